@@ -26,7 +26,8 @@ def main() -> int:
         except Missing as error:
             sys.exit(str(error))
     with tempfile.TemporaryDirectory(prefix="fresh-", dir="/var/tmp") as directory:
-        root, clone = Path(directory, "root"), Path(directory, "knarr")
+        root = Path(directory, "root")
+        clone = Path(directory, "knarr")
         subprocess.run(["cp", "--archive", pristine, root], check=True)
         shutil.copy("/etc/hosts", root / "etc/hosts")  # Debian's installer writes it, but debootstrap does not
         subprocess.run(["git", "clone", "--quiet", PROJECT, clone], check=True)

@@ -93,7 +93,8 @@ class Campaign:
         self.options = options
         self.sources = [str(imported_path(path)) for path in options.sources]
         self.reached_by = defaultdict(set)
-        self.items, self.seconds = [], {}
+        self.items = []
+        self.seconds = {}
         self.functions = defaultdict(list)
 
     def record(self, file):

@@ -57,7 +57,8 @@ def main(part: str, *flags: str) -> int:
     """Run the phases of a part, until one is interrupted. ``flags`` are for pytest."""
     compile_packages()
     stopping.interrupt_on_signals()
-    results, codes = Results(), []
+    results = Results()
+    codes = []
     for phase in PHASES[part]:
         with tempfile.TemporaryDirectory() as directory:
             report = Path(directory, "report.xml")
@@ -83,7 +84,8 @@ def compile_packages() -> None:
 
 def summarize(results: Results, is_ci: bool) -> int:
     """Print the reasons for skipping and the totals. Return the number of tests that count as failed."""
-    failed, skipped = results.failed, 0
+    failed = results.failed
+    skipped = 0
     for reason, names in sorted(results.skipped.items()):
         if is_ci and not skips.is_declared(reason):
             failed += len(names)

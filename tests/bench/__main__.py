@@ -116,7 +116,8 @@ def measure(name: str, rounds: int, seconds: float) -> Section:
 
 def write(section: Section, flags: str) -> None:
     """Put a section into docs/reference/benchmarks.md, and update the README's table from that page."""
-    figures, readme = ROOT / "docs/reference/benchmarks.md", ROOT / "README.md"
+    figures = ROOT / "docs/reference/benchmarks.md"
+    readme = ROOT / "README.md"
     figures.write_text(page.with_section(figures.read_text(), section, flags, machine(), SECTIONS))
     readme.write_text(page.with_headlines(readme.read_text(), figures.read_text()))
 

@@ -116,12 +116,15 @@ class Connection:
         if not received:
             raise CallFailed("the server closed the connection")
         inbox = self._inbox + received
-        at, end, free = 0, len(inbox), 0
+        at = 0
+        end = len(inbox)
+        free = 0
         while end - at >= 9:
             size = int.from_bytes(inbox[at : at + 3], "big")
             if end - at < 9 + size:
                 break
-            kind, flags = inbox[at + 3], inbox[at + 4]
+            kind = inbox[at + 3]
+            flags = inbox[at + 4]
             stream = int.from_bytes(inbox[at + 5 : at + 9], "big")
             if kind == DATA:
                 self._responded.add(stream)
@@ -136,7 +139,8 @@ class Connection:
         if self._received > 1 << 28:
             self.sock.sendall(frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", self._received)))
             self._received = 0
-        free, self._held = free + self._held, 0
+        free = free + self._held
+        self._held = 0
         if free:
             self._send(free)
 
@@ -232,9 +236,13 @@ class Caller:
         received = self._sock.recv(1 << 18)
         if not received:
             raise CallFailed("the server closed the connection")
-        inbox, ended = self._inbox + received, False
+        inbox = self._inbox + received
+        ended = False
         while len(inbox) >= 9 and len(inbox) >= (end := 9 + int.from_bytes(inbox[:3], "big")):
-            kind, flags, payload, inbox = inbox[3], inbox[4], inbox[9:end], inbox[end:]
+            kind = inbox[3]
+            flags = inbox[4]
+            payload = inbox[9:end]
+            inbox = inbox[end:]
             if kind == DATA:
                 self._response += payload
             elif kind == SETTINGS and not flags & ACK:
@@ -332,12 +340,15 @@ class _WatchConnection:
         received = self.sock.recv(1 << 18)
         if not received:
             raise CallFailed("the server closed the connection")
-        inbox, at, messages = self._inbox + received, 0, 0
+        inbox = self._inbox + received
+        at = 0
+        messages = 0
         while len(inbox) - at >= 9:
             size = int.from_bytes(inbox[at : at + 3], "big")
             if len(inbox) - at < 9 + size:
                 break
-            kind, flags = inbox[at + 3], inbox[at + 4]
+            kind = inbox[at + 3]
+            flags = inbox[at + 4]
             if kind == DATA and size:
                 messages += 1
             elif kind == SETTINGS and not flags & ACK:

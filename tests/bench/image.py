@@ -22,7 +22,8 @@ def write_image(path: Path) -> None:
     with tarfile.open(fileobj=layer, mode="w") as tar:
         for name in DIRECTORIES:
             entry = tarfile.TarInfo(name)
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+            entry.type = tarfile.DIRTYPE
+            entry.mode = 0o755
             tar.addfile(entry)
         for name in EMPTY:
             tar.addfile(tarfile.TarInfo(name))

@@ -70,8 +70,12 @@ class Endpoint:
 def api_server(path: Path) -> Iterator[Endpoint]:
     """Run etcd and kube-apiserver with their files in ``path``, and yield once they are ready. Raises Skip."""
     _write_pki(path)
-    certificate, key, ca = path / "admin.crt", path / "admin.key", path / "ca.crt"
-    store, peer, port = f"https://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", free_port()
+    certificate = path / "admin.crt"
+    key = path / "admin.key"
+    ca = path / "ca.crt"
+    store = f"https://127.0.0.1:{free_port()}"
+    peer = f"http://127.0.0.1:{free_port()}"
+    port = free_port()
     etcd = ["etcd", f"--data-dir={path}/etcd", "--log-level=error", f"--initial-cluster=default={peer}"]
     etcd += [f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
     etcd += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
@@ -83,7 +87,8 @@ def api_server(path: Path) -> Iterator[Endpoint]:
     server += [f"--etcd-certfile={certificate}", f"--etcd-keyfile={key}"]
     server += [f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}"]
     server += ["--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.96.0.0/16"]
-    endpoint, log = Endpoint(f"https://127.0.0.1:{port}", path), path / "apiserver.log"
+    endpoint = Endpoint(f"https://127.0.0.1:{port}", path)
+    log = path / "apiserver.log"
     with process(etcd, path / "etcd.log", kill=True):
         # The API server's first connection must succeed, or it waits a second before the next attempt.
         wait_until(lambda: is_listening(int(store.rpartition(":")[2])), "etcd", log=path / "etcd.log")
@@ -120,17 +125,21 @@ def _write_kubeconfig(endpoint: Endpoint) -> Path:
 
 def _write_pki(path: Path) -> None:
     """Write a CA, and one certificate in system:masters for all servers and clients. Keys are P-256, like knarr's."""
-    ca_key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
-    day, loopback = datetime.timedelta(days=1), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
+    ca_key = ec.generate_private_key(ec.SECP256R1())
+    now = datetime.datetime.now(datetime.UTC)
+    day = datetime.timedelta(days=1)
+    loopback = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
     for name, subject, key, extension in (
         ("ca", "CN=ca", ca_key, x509.BasicConstraints(ca=True, path_length=None)),
         ("admin", "CN=admin,O=system:masters", ec.generate_private_key(ec.SECP256R1()), None),
     ):
-        issuer, serial = x509.Name.from_rfc4514_string("CN=ca"), x509.random_serial_number()
+        issuer = x509.Name.from_rfc4514_string("CN=ca")
+        serial = x509.random_serial_number()
         builder = x509.CertificateBuilder(
             issuer, x509.Name.from_rfc4514_string(subject), key.public_key(), serial, now - day, now + day
         )
         builder = builder.add_extension(extension or x509.SubjectAlternativeName([loopback]), critical=False)
-        pem, key_format = serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL
+        pem = serialization.Encoding.PEM
+        key_format = serialization.PrivateFormat.TraditionalOpenSSL
         (path / f"{name}.crt").write_bytes(builder.sign(ca_key, hashes.SHA256()).public_bytes(pem))
         (path / f"{name}.key").write_bytes(key.private_bytes(pem, key_format, serialization.NoEncryption()))

@@ -42,7 +42,10 @@ def _files() -> Iterator[Path]:
 
 
 def _layer(files: Iterator[Path], size: int) -> tuple[bytes, int]:
-    buffer, total, directories, count = io.BytesIO(), 0, set[Path](), 0
+    buffer = io.BytesIO()
+    total = 0
+    directories = set[Path]()
+    count = 0
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for file in files:
             for directory in reversed(file.parents[:-1]):
@@ -73,7 +76,8 @@ def write_base(path: Path) -> None:
         tar.add(source, "bin/busybox")
         for name in ("sh", "cat", "mkdir", "echo", "cp", "ls"):
             link = tarfile.TarInfo(f"bin/{name}")
-            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
+            link.type = tarfile.SYMTYPE
+            link.linkname = "busybox"
             tar.addfile(link)
         output = subprocess.run(["ldd", source], capture_output=True, text=True, check=False).stdout
         for library in re.findall(r"(/\S+)\s+\(0x", output):

@@ -71,7 +71,8 @@ def with_section(page: str, section: Section, flags: str, machine: str, order: S
 
 def with_headlines(readme: str, page: str) -> str:
     """Return the README with the figures of the page in its table. Rows that the page lacks are omitted."""
-    sections, lines = _sections(page), []
+    sections = _sections(page)
+    lines = []
     for label, name, measure in HEADLINES:
         if row := _find_row(sections.get(name, ""), measure):
             ours, theirs, peer, ratio = row
@@ -107,7 +108,8 @@ def _format_section(section: Section, flags: str) -> str:
 
 def _format_table(rows: Sequence[Row]) -> str:
     """A table without empty columns. A peer that all rows share is named in the heading only."""
-    lines, headings = [list(cells(row)) for row in rows], list(HEADINGS)
+    lines = [list(cells(row)) for row in rows]
+    headings = list(HEADINGS)
     peers = {row.peer_name for row in rows} - {""}
     if len(peers) == 1:
         headings[2] = next(iter(peers))

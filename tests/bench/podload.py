@@ -55,7 +55,9 @@ class Client:
 
 async def bind_pods(endpoint: Endpoint, nodes: int, pods: int, cpu_s: Callable[[], Counter[str]]) -> Result:
     """Run the load. ``cpu_s`` returns the CPU time that each component has used so far. Raises Skip."""
-    client, prober, result = Client(endpoint, CONNECTIONS), Client(endpoint, 1), Result()
+    client = Client(endpoint, CONNECTIONS)
+    prober = Client(endpoint, 1)
+    result = Result()
     async with client.session, prober.session:
         await client.call("POST", "/api/v1/namespaces", {"metadata": {"name": "bench"}})
         await until_async(lambda: client.call("GET", f"{NAMESPACE}/serviceaccounts/default"), retry_on=Skip)
@@ -66,7 +68,8 @@ async def bind_pods(endpoint: Endpoint, nodes: int, pods: int, cpu_s: Callable[[
             # The first pod is not timed: it shows that the scheduler has started.
             await _create_pod(client, pods)
             await until_async(lambda: _are_bound(client), "the first binding")
-            before, start = cpu_s(), time.monotonic()
+            before = cpu_s()
+            start = time.monotonic()
             background.append(asyncio.create_task(_probe(prober, f"{PODS}/p{pods:05}", result)))
             await _for_each(pods, lambda number: _create_pod(client, number))
             result.created = pods / (time.monotonic() - start)
@@ -96,7 +99,8 @@ def _now() -> str:
 
 
 async def _register(client: Client, number: int) -> None:
-    name, now = f"node-{number:05}", _now()[:19] + "Z"
+    name = f"node-{number:05}"
+    now = _now()[:19] + "Z"
     labels = {"type": "bench", "kubernetes.io/hostname": name, "zone": f"z{number % 3}"}
     await client.call("POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}})
     ready = {"type": "Ready", "status": "True", "lastHeartbeatTime": now, "lastTransitionTime": now}

@@ -67,7 +67,8 @@ def network_namespace() -> Iterator[list[str]]:
     """Create a network namespace with lo up, and yield the command prefix that enters it."""
     keeper = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
     try:
-        current, namespace = Path("/proc/self/ns/net"), Path(f"/proc/{keeper.pid}/ns/net")
+        current = Path("/proc/self/ns/net")
+        namespace = Path(f"/proc/{keeper.pid}/ns/net")
         wait_until(lambda: namespace.readlink() != current.readlink(), "the network namespace")
         inside = ["nsenter", f"--net={namespace}", "--"]
         subprocess.run([*inside, "ip", "link", "set", "lo", "up"], check=True)

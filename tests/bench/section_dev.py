@@ -97,7 +97,8 @@ def _measure(
 
 
 def _save(path: Path, url: str, log: Path) -> float:
-    text, start = os.urandom(8).hex(), time.perf_counter()
+    text = os.urandom(8).hex()
+    start = time.perf_counter()
     path.write_text(text)
     while _fetch(url) != text:
         if time.perf_counter() > start + TIMEOUT_S:

@@ -108,7 +108,8 @@ def _start(stack: ExitStack, command: list[str], daemon: Daemon) -> Daemon:
 
 
 def _memory(daemons: tuple[Daemon, Daemon]) -> list[Row]:
-    alone, together = [], []
+    alone = []
+    together = []
     for daemon in daemons:
         for number in range(HELD):
             daemon.run("docker", "run", "-d", "--name", f"held{number}", "base", "sleep", "3600")

@@ -27,7 +27,8 @@ CRD_VARIABLE = "KNARR_BENCH_CRDS"
 """Names a directory of CRDs that the suite also installs."""
 PHASES = ("start", "CRDs", f"{SPECS * 7:,} sequential requests", "stop", "whole suite")
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-SHIPS, DEPLOYMENTS = "/apis/bench.invalid/v1/namespaces/default/ships", "/apis/apps/v1/namespaces/default/deployments"
+SHIPS = "/apis/bench.invalid/v1/namespaces/default/ships"
+DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
 SHIP_CRD = """
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

@@ -52,7 +52,8 @@ class RootlessCluster:
 
     def processes(self) -> dict[Path, str]:
         """The /proc directory and the program of each process in the cluster's user namespace."""
-        namespace, programs = self.ctl("enter", "readlink", "/proc/self/ns/user").strip(), {}
+        namespace = self.ctl("enter", "readlink", "/proc/self/ns/user").strip()
+        programs = {}
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):  # the process has exited
                 if str((process / "ns/user").readlink()) == namespace:
@@ -83,7 +84,8 @@ def run(rounds: int, seconds: float) -> Section:
 def rootless_cluster() -> Iterator[RootlessCluster]:
     """Run a cluster with its pods and containers during the block."""
     with Computer() as computer:
-        cluster, image = RootlessCluster(computer), computer.directory / "image.tar"
+        cluster = RootlessCluster(computer)
+        image = computer.directory / "image.tar"
         write_image(image)
         try:
             cluster.ctl("up")
@@ -145,7 +147,8 @@ def measure(cluster: RootlessCluster, state: str, rounds: int) -> list[Row]:
 
 def usage(processes: dict[Path, str]) -> tuple[Counter[str], Counter[str]]:
     """The CPU time in nanoseconds and the wake-ups so far, by program. Clock ticks would be too coarse."""
-    cpu_ns, wakeups = Counter[str](), Counter[str]()
+    cpu_ns = Counter[str]()
+    wakeups = Counter[str]()
     for process, program in processes.items():
         with suppress(OSError):  # the process has exited
             for thread in (process / "task").iterdir():

@@ -150,7 +150,8 @@ def _peak(pid: int) -> Iterator[list[float]]:
     if not pid:
         yield peak
         return
-    before, done = _family_mib(pid), threading.Event()
+    before = _family_mib(pid)
+    done = threading.Event()
 
     def sample() -> None:
         while not done.wait(SAMPLE_S):
@@ -210,7 +211,8 @@ def _containerd(stack: ExitStack, path: Path, inside: list[str]) -> Party:
 
 
 def _tools(path: Path, inside: list[str], context: Path) -> Party:
-    layout, bundle = path / "layout", path / "bundle"
+    layout = path / "layout"
+    bundle = path / "bundle"
 
     def pull(image: str) -> None:
         _run([*inside, "skopeo", "copy", "--src-tls-verify=false", f"docker://{image}", f"oci:{layout}:latest"])

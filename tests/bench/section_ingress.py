@@ -108,7 +108,8 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
     (path / "haproxy.cfg").write_text(HAPROXY)
     path.chmod(0o755)  # nginx's worker drops root
     log = path / "log"
-    rows, peer = [], f"haproxy {version('haproxy', '-v')}"
+    rows = []
+    peer = f"haproxy {version('haproxy', '-v')}"
     with (
         process([*inside, "nginx", "-c", f"{path}/nginx.conf", "-p", str(path)], log) as nginx,
         process([*inside, "haproxy", "-db", "-f", f"{path}/haproxy.cfg"], log) as haproxy,

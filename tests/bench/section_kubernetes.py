@@ -41,7 +41,8 @@ def compare(nodes: int, pods: int, rounds: int) -> list[Row]:
                 load = bind_pods(endpoint, nodes, pods, lambda path=path: cpu_s_by_program(path))
                 results[side].append(asyncio.run(load))
                 memory[side].append(sum(map(pss_mib, naming(path))))
-    label, peer = f"{nodes:,} nodes, {pods:,} pods", kube.name()
+    label = f"{nodes:,} nodes, {pods:,} pods"
+    peer = kube.name()
     rows = [
         Row(f"{label}: {rate}", "per s", *([getattr(run, rate) for run in runs] for runs in results), peer)
         for rate in ("bound", "created")

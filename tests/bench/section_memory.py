@@ -29,9 +29,11 @@ def run(rounds: int, seconds: float) -> Section:
         time.sleep(SETTLE_S)
         before = cpu_s_by_program(running.state), cpu_s_by_program(path)
         time.sleep(IDLE_S)
-        our_cpu, their_cpu = cpu_s_by_program(running.state) - before[0], cpu_s_by_program(path) - before[1]
+        our_cpu = cpu_s_by_program(running.state) - before[0]
+        their_cpu = cpu_s_by_program(path) - before[1]
         ours, theirs = _memory_by_program(running.state), _memory_by_program(path)
-    peer, percent = kube.name(), 100 / IDLE_S
+    peer = kube.name()
+    percent = 100 / IDLE_S
     our_mib, our_s = (sum(figures[name] for name in CONTROL_PLANE) for figures in (ours, our_cpu))
     parts = ", ".join(f"{name} {mib:.0f}" for name, mib in ours.most_common())
     rows = [

@@ -56,7 +56,9 @@ def run(rounds: int, seconds: float) -> Section:
 
 def _knarr(instance: Cluster, project: Path) -> float:
     _write_project(project)
-    waiting, line, start = {*DEPENDENCIES}, "", time.monotonic()
+    waiting = {*DEPENDENCIES}
+    line = ""
+    start = time.monotonic()
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(instance.command("dev"), cwd=project, text=True, **streams) as child:
         try:

@@ -130,7 +130,8 @@ def _start_host(stack: contextlib.ExitStack, path: Path) -> tuple[list[str], lis
 def _pod(host: list[str], address: str) -> Iterator[list[str]]:
     """Create a pod's network namespace on the host's bridge, and yield the command prefix that enters it."""
     with network_namespace() as inside:
-        pid, name = inside[1].split("/")[2], "pod" + address.rpartition(".")[2]
+        pid = inside[1].split("/")[2]
+        name = "pod" + address.rpartition(".")[2]
         pair = f"ip link add {name} master knarr0 type veth peer name eth0 netns {pid}"
         for where, command in (
             (host, pair),
@@ -147,7 +148,10 @@ def _measure(stack: contextlib.ExitStack, path: Path, rounds: int, seconds: floa
     path.chmod(0o755)  # nginx's worker drops root
     (path / "haproxy.cfg").write_text(HAPROXY)
     (path / "services.yaml").write_text(SERVICES)
-    hosts, clients, servers, log = {}, {}, {}, path / "log"
+    hosts = {}
+    clients = {}
+    servers = {}
+    log = path / "log"
     for name in ("knarr", "peers"):
         hosts[name], clients[name], servers[name] = _start_host(stack, path / name)
     subprocess.run([*hosts["peers"], "nft", "-f", "-"], input=DNAT, text=True, check=True)
@@ -207,7 +211,8 @@ def wrk(inside: list[str], address: str, flags: list[str], url: str, seconds: fl
 
 
 def _rows(samples: Samples) -> list[Row]:
-    rows, haproxy = [], f"haproxy {version('haproxy', '-v')}"
+    rows = []
+    haproxy = f"haproxy {version('haproxy', '-v')}"
     per_request = (("requests", "", "per s", 1), ("p99", ", p99", "ms", 1), ("cpu", ", CPU time of each", "µs", 1e6))
     for ours, theirs, peer in (("kernel", "dnat", "nftables DNAT"), ("userspace", "haproxy", haproxy)):
         for load, measure, _, _ in LOADS:

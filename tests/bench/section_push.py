@@ -80,7 +80,8 @@ def _once(command: list[str]) -> float:
 
 def _layer(content: str) -> bytes:
     """A layer of one file."""
-    buffer, file = io.BytesIO(), tarfile.TarInfo("file")
+    buffer = io.BytesIO()
+    file = tarfile.TarInfo("file")
     file.size = LAYER_BYTES
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         tar.addfile(file, io.BytesIO(random.Random(content).randbytes(LAYER_BYTES)))

@@ -63,7 +63,9 @@ def _measure(runtime: Runtime) -> list[Row]:
 
 
 def _one_more(runtime: Runtime, container: str) -> list[Row]:
-    starts, stops, execs = [], [], []
+    starts = []
+    stops = []
+    execs = []
     for _ in range(CYCLES):
         begin = time.perf_counter()
         sandbox, _ = runtime.start()

@@ -55,7 +55,8 @@ def run(rounds: int, seconds: float) -> Section:
 
 def _knarr() -> tuple[float, float, float]:
     """Return the seconds until ``ctl up`` exits and until the app responds, and the CPU time."""
-    before_s, start = children_cpu_s(), time.monotonic()
+    before_s = children_cpu_s()
+    start = time.monotonic()
     with cluster() as running:
         up_s = time.monotonic() - start
         deploy_app(running)

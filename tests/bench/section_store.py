@@ -27,7 +27,8 @@ KEYS = 10_000
 MEMORY_KEYS = 100_000
 PROGRAMS = {"ours": [PYTHON, "-m", "knarr.raftstore"], "peer": ["etcd", "--log-level", "error"]}
 
-PUT, READ = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
+PUT = "/etcdserverpb.KV/Put"
+READ = "/etcdserverpb.KV/Range"
 
 Samples = dict[tuple[str, str, str], list[float]]
 """Keyed by metric, program, and ``rate``, ``p50`` or ``p99``."""
@@ -74,11 +75,14 @@ def _members(size: int) -> str:
 
 def _start(stack: ExitStack, path: Path, who: str, size: int) -> Cluster:
     """Start a cluster of ``size`` members, and wait until it serves requests. Raises Skip."""
-    clients, peers = [free_port() for _ in range(size)], [free_port() for _ in range(size)]
+    clients = [free_port() for _ in range(size)]
+    peers = [free_port() for _ in range(size)]
     initial_cluster = ",".join(f"m{at}=http://127.0.0.1:{port}" for at, port in enumerate(peers))
-    members, logs = [], []
+    members = []
+    logs = []
     for at in range(size):
-        client, peer = f"http://127.0.0.1:{clients[at]}", f"http://127.0.0.1:{peers[at]}"
+        client = f"http://127.0.0.1:{clients[at]}"
+        peer = f"http://127.0.0.1:{peers[at]}"
         flags = [
             "--name",
             f"m{at}",

@@ -27,7 +27,8 @@ def pod(name: str, number: int, **spec: Any) -> dict[str, Any]:
 
 
 def _container(rng: random.Random, name: str) -> dict[str, Any]:
-    port, memory = rng.randrange(1024, 10_000), rng.randrange(16, 512, 16)
+    port = rng.randrange(1024, 10_000)
+    memory = rng.randrange(16, 512, 16)
     variables = rng.sample(range(100), rng.randrange(7))
     container = {
         "name": name,

@@ -157,7 +157,8 @@ class Faults:
             while (entry := await self._listed(others, member.peer_url)) is None:
                 request = pb.MemberAddRequest(peerURLs=[member.peer_url], isLearner=by_learner)
                 await self._change(others, "MemberAdd", request)
-            member.id, member.initial_state = entry.ID, "existing"
+            member.id = entry.ID
+            member.initial_state = "existing"
             while await self._cluster.status(number) is None:
                 if not member.is_running:  # it exits if it cannot reach any member of the cluster
                     await asyncio.to_thread(member.start)

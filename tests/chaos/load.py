@@ -98,7 +98,8 @@ class Load:
 
     async def perform(self, op: Op) -> None:
         """Make the call that ``op`` describes and record its outcome in it."""
-        kv, key = self._cluster.stubs(op.member).kv, op.key.encode()
+        kv = self._cluster.stubs(op.member).kv
+        key = op.key.encode()
         op.invoked = time.monotonic()
         try:
             if op.kind in ("get", "local"):
@@ -183,7 +184,8 @@ class Load:
 
     async def _compact(self, number: int) -> None:
         """Compact the history that is older than ``KEPT_S``, once a revision is known to be that old."""
-        kv, now = self._cluster.stubs(number).kv, time.monotonic()
+        kv = self._cluster.stubs(number).kv
+        now = time.monotonic()
         revision = (await kv.Range(pb.RangeRequest(key=b"revision"), timeout=TIMEOUT_S)).header.revision
         self._seen.append((now, revision))
         old = [revision for at, revision in self._seen if at < now - KEPT_S]

@@ -97,7 +97,8 @@ async def _inject(faults: Faults, fault: Fault, report: Report, began: float) ->
 
     def log_fault(targets: list[int]) -> None:
         names = " ".join(f"m{number}" for number in targets)
-        at, length = time.monotonic() - began, "" if fault.kind in CHANGES else f", {fault.seconds:.1f} s"
+        at = time.monotonic() - began
+        length = "" if fault.kind in CHANGES else f", {fault.seconds:.1f} s"
         report.happened.append(f"{at:6.1f} s  {fault.kind} {fault.amount or ''} {names}{length}")
         report.counts[fault.kind] += 1
 

@@ -71,7 +71,8 @@ async def test_a_leader_lease_expires_while_the_leader_is_paused(tmp_path: Path)
         assert old is not None
         others = [number for number in range(3) if number != old]
         load = Load(cluster, seed=0)
-        first, read = Op(0, "put", "c/0", 0, written="old", member=old), Op(1, "get", "c/0", 0, member=old)
+        first = Op(0, "put", "c/0", 0, written="old", member=old)
+        read = Op(1, "get", "c/0", 0, member=old)
         await load.perform(first)
         await load.perform(read)
         assert (first.revision > 0, read.result) == (True, "old")

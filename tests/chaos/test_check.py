@@ -42,7 +42,8 @@ def test_a_valid_history_has_no_violations() -> None:
 
 
 def stale_read(history: History) -> None:
-    history.ops[8].revision, history.ops[8].result = 2, "a"
+    history.ops[8].revision = 2
+    history.ops[8].result = "a"
 
 
 def wrong_value(history: History) -> None:
@@ -50,7 +51,8 @@ def wrong_value(history: History) -> None:
 
 
 def lost_write(history: History) -> None:
-    history.ops[4].returned, history.ops[4].revision = 5.0, 4
+    history.ops[4].returned = 5.0
+    history.ops[4].revision = 4
 
 
 def late_cas(history: History) -> None:
@@ -58,7 +60,8 @@ def late_cas(history: History) -> None:
 
 
 def both_won(history: History) -> None:
-    history.ops[3].effective, history.ops[3].result = True, "a"
+    history.ops[3].effective = True
+    history.ops[3].result = "a"
 
 
 def write_done_twice(history: History) -> None:

@@ -29,7 +29,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.needs("helm"), pytest.mark.xdist_group("chart-releases")]
-cluster, helm = test_dev_convergence.cluster, charts.helm
+cluster = test_dev_convergence.cluster
+helm = charts.helm
 
 
 def write(directory, files):
@@ -54,15 +55,14 @@ class Chart(Project):
     def install(self, documents, name="", plain=(), meanwhile=lambda: None):
         """Deploy the chart beside ``plain`` objects, and return the error, if any."""
         write(self.directory, {"templates/all.yaml": documents})
-        selection, release = (
-            Selection([str(self.directory)], release=name),
-            Release(self.kit.kubeconfig, self.namespace),
-        )
+        selection = Selection([str(self.directory)], release=name)
+        release = Release(self.kit.kubeconfig, self.namespace)
         application = load_application(selection, self.directory, set(), release)
         plain = [item | {"metadata": item["metadata"] | {"namespace": self.namespace}} for item in plain]
         application.documents.extend(plain)
         without_images = partial(prepare, project_id=self.objects.project, service_of=lambda _: None, versions={})
-        releases, errors = Releases(self.client, self.objects, None, without_images), []
+        releases = Releases(self.client, self.objects, None, without_images)
+        errors = []
         releases.reset(application, application.documents)
         run_blocking(self.applier.apply(plain, False, True))
         releases.request({}, ())
@@ -102,7 +102,8 @@ def chart(cluster, helm, tmp_path):
     ],
 )
 def test_any_edits_and_failures_end_like_a_fresh_installation(chart, seed, failures):
-    rng, kinds = random.Random(seed), ["Service", "ConfigMap", "Secret", "Deployment", "StatefulSet", "Job"]
+    rng = random.Random(seed)
+    kinds = ["Service", "ConfigMap", "Secret", "Deployment", "StatefulSet", "Job"]
     for fails in failures:
         documents = [document for kind in kinds for document in random_objects(rng, kind)]
         error = chart.install(documents + [workload("Deployment", "bad", replicas=-1)] * fails)
@@ -116,7 +117,8 @@ def test_any_edits_and_failures_end_like_a_fresh_installation(chart, seed, failu
 
 @mainly_with(4)
 def test_an_object_outlives_a_new_release_name_and_a_move_to_a_manifest(chart):
-    secret, other = manifest("Secret", "login"), manifest("ConfigMap", "other")
+    secret = manifest("Secret", "login")
+    other = manifest("ConfigMap", "other")
     assert not chart.install([secret, manifest("PersistentVolumeClaim", "rows", spec=STORAGE)])
     uid = chart.kit.get("secret/login")["metadata"]["uid"]
     assert not chart.install([secret], "renamed")
@@ -219,7 +221,8 @@ def test_the_history_is_bounded(chart):
 @mainly_with(3)
 def test_the_fixture_installs_and_upgrades_a_release(cluster, helm, tmp_path):
     with cluster.namespace() as first, cluster.namespace() as second:
-        group, directory = f"{first.namespace}.test", tmp_path / "chart"
+        group = f"{first.namespace}.test"
+        directory = tmp_path / "chart"
         role = manifest("ClusterRole", group, "rbac.authorization.k8s.io/v1")
         stuck = hook("post-install", completions=1, parallelism=0)
         write(

@@ -78,7 +78,8 @@ class Directory:
     """A project directory on a host."""
 
     def __init__(self, host: Host, path: Path) -> None:
-        self.host, self.path = host, path
+        self.host = host
+        self.path = path
 
     def sh(self, command: str, check: bool = True) -> str:
         result = self.host.run("bash", "-c", f"cd {self.path} && {command}", check=check)
@@ -194,7 +195,8 @@ def test_the_tutorial_does_what_it_shows(host: Host) -> None:
 
 
 def manifests(replicas: int = 1, **container: object) -> str:
-    labels, port = {"app": "web"}, {"port": 8100, "targetPort": 8000}
+    labels = {"app": "web"}
+    port = {"port": 8100, "targetPort": 8000}
     container = {"name": "web", "image": "registry.example/web:1.0", **container}
     template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
     deployment = {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}

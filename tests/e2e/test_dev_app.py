@@ -152,7 +152,8 @@ def shop(host: Host, request: pytest.FixtureRequest) -> Iterator[Directory]:
 
 
 def stop_at_a_breakpoint(shop: Directory) -> None:
-    source, mapping = f"{shop.path}/src/api.py", {"localRoot": f"{shop.path}/src", "remoteRoot": "/app"}
+    source = f"{shop.path}/src/api.py"
+    mapping = {"localRoot": f"{shop.path}/src", "remoteRoot": "/app"}
     configuration = json.dumps({"connect": {"host": "127.0.0.1", "port": 5678}, "pathMappings": [mapping]})
     client = f"{DEBUG_CLIENT}\nsend('disconnect'), receive('disconnect')"
     assert shop.host.run("python3", "-c", client, configuration, source).stdout == f"{source} 42\n"

@@ -18,7 +18,9 @@ from support.rootless_host import USER
 from support.waiting import until
 
 pytestmark = [*test_dev.pytestmark, pytest.mark.needs("helm"), pytest.mark.xdist_group("dev-charts")]
-host, app, helm = test_dev.host, test_dev.app, charts.helm
+host = test_dev.host
+app = test_dev.app
+helm = charts.helm
 
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
 FAILED = "error: cannot deploy the Helm release shop: "
@@ -121,7 +123,8 @@ def test_the_release_is_what_helm_installs(shop: Shop) -> None:
         return [shop.get("configmap/seen", ".data"), shop.helm("get values shop"), shop.helm("get notes shop")]
 
     shop.helm("install shop ./chart --create-namespace --values dev.yaml")
-    expected, password = observe(), shop.get("secret/login", ".data")
+    expected = observe()
+    password = shop.get("secret/login", ".data")
     with shop.running(f"{shop.dev} --values dev.yaml") as output:
         remedy = output.expect(f"{FAILED}it already exists.* with its data: (.*)\n")[1]
         assert shop.history() == ["deployed"]
@@ -190,7 +193,10 @@ def test_a_chart_of_the_last_release_is_adopted_and_keeps_its_data_through_a_mov
     def claims() -> str:
         return shop.get("pvc", ".items[*].metadata['uid', 'deletionTimestamp']".replace("'", "'\\''"))
 
-    data, password, pod, seed = claims(), shop.get("secret/login", ".data"), shop.get("pod/db-0"), shop.get("job/seed")
+    data = claims()
+    password = shop.get("secret/login", ".data")
+    pod = shop.get("pod/db-0")
+    seed = shop.get("job/seed")
     shop.template("settings", manifest("ConfigMap", "a", data={"new": "1"}))
     with shop.running(shop.dev) as output:
         output.expect("(?s)are now the Helm release shop.*statefulset/db is ready")

@@ -182,7 +182,8 @@ def test_ports_are_at_their_addresses_before_the_pod_is_ready(project: Directory
 
 @pytest.mark.long
 def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
-    name, other = project.path.name, Directory(project.host, project.path / "other")
+    name = project.path.name
+    other = Directory(project.host, project.path / "other")
     project.save("compose.yaml", json.dumps({"services": {"web": server("compose", "8410:8000")}}))
     other.save("compose.yaml", json.dumps({"services": {"web": server("other", "8411:8000")}}))
     project.sh("ctl up && ctl compose up -d")

@@ -8,7 +8,9 @@ from e2e import test_dev_compose
 from e2e.test_dev import Directory
 from support import releases
 
-pytestmark, host, project = test_dev_compose.pytestmark, test_dev_compose.host, test_dev_compose.project
+pytestmark = test_dev_compose.pytestmark
+host = test_dev_compose.host
+project = test_dev_compose.project
 
 DOCKERFILE = """
 FROM compose-tools
@@ -48,7 +50,8 @@ def dev(project: Directory) -> str:
 
 
 def test_volumes_and_the_address_outlive_a_pod(project: Directory, dev: str) -> None:
-    names, volumes = "data anonymous named node_modules", ["/anonymous", "named:/named", "/node_modules"]
+    names = "data anonymous named node_modules"
+    volumes = ["/anonymous", "named:/named", "/node_modules"]
     save_project(project, 1, names, build="db", volumes=volumes)
     with project.running(dev) as output:
         address = output.expect(r"start 1 has s1 s1 s1 s1 at (\S+)\n")[1]

@@ -35,7 +35,8 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secre
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("dev-convergence")]
 host = test_dev.host
 
-NAMES, NODE_PORTS = "abc", [30411, 30412, 30413]
+NAMES = "abc"
+NODE_PORTS = [30411, 30412, 30413]
 STORAGE = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
 
 
@@ -49,12 +50,15 @@ class Project:
     """A directory, and the steps of ``ctl dev`` that need no runtime."""
 
     def __init__(self, client, directory, namespace):
-        self.client, self.directory, self.namespace = client, directory, namespace
+        self.client = client
+        self.directory = directory
+        self.namespace = namespace
         self.stop()
 
     def stop(self):
         origin = self.origin = Origin(self.directory, self.namespace)
-        self.objects, self.is_running = Objects(self.client, project_id(*origin), origin), False
+        self.objects = Objects(self.client, project_id(*origin), origin)
+        self.is_running = False
         self.applier = Applier(self.objects)
 
     def move(self, name, how=Path.rename):
@@ -129,7 +133,8 @@ def database(size="1Mi", **spec):
 
 def random_objects(rng, kind):
     """Any objects of a kind. Two results differ in names, in mutable fields, and in immutable ones."""
-    objects, ports = [], rng.sample(NODE_PORTS, 3)
+    objects = []
+    ports = rng.sample(NODE_PORTS, 3)
     for name, port in zip(rng.sample(NAMES, rng.randint(1, 3)), ports, strict=False):
         data = {key: rng.choice("12") for key in rng.sample("klm", 2)}
         if kind == "ConfigMap":
@@ -150,7 +155,8 @@ def random_objects(rng, kind):
 
 @pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 15))])
 async def test_any_edits_end_like_a_fresh_deployment(project, seed):
-    rng, files = random.Random(seed), {}
+    rng = random.Random(seed)
+    files = {}
     for _ in range(8):
         for kind in ["Service", *rng.sample(["ConfigMap", "Secret", "Deployment", "StatefulSet", "Job"], 3)]:
             files[kind] = random_objects(rng, kind) if kind == "Service" or rng.random() < 0.8 else []
@@ -178,7 +184,8 @@ async def test_any_edits_end_like_a_fresh_deployment(project, seed):
     "name", [pytest.param(name, marks=() if name == "manifests" else pytest.mark.long) for name in dev_projects.FORMATS]
 )
 def test_whenever_it_says_ready_it_equals_a_fresh_deployment(host, name, seed):
-    rng, application = random.Random(f"{name}{seed}"), dev_projects.Application(name)
+    rng = random.Random(f"{name}{seed}")
+    application = dev_projects.Application(name)
     directory = test_dev.Directory(host, host.home / f"{name}{seed}")
     directory.save("README", "")
     host.prepare("ctl up")
@@ -302,7 +309,8 @@ async def sleepers(project):
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     spec = {"group": "example.test", "scope": "Namespaced", "names": {"kind": "Sleeper", "plural": "sleepers"}}
     spec["versions"] = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
-    name, client = "sleepers.example.test", project.client
+    name = "sleepers.example.test"
+    client = project.client
     crd = await client.create(
         from_json(manifest("CustomResourceDefinition", name, "apiextensions.k8s.io/v1", spec=spec))
     )
@@ -359,7 +367,8 @@ async def test_a_kind_that_cannot_be_listed_is_reported_and_keeps_its_images(pro
 
 
 async def test_a_watch_of_a_kind_without_objects_survives_an_update_of_its_definition(project, sleepers):
-    client, cls = project.client, by_name("sleepers").message
+    client = project.client
+    cls = by_name("sleepers").message
     first = await create(project, manifest("Sleeper", "a", "example.test/v1"))
     async with (
         asyncio.timeout(30),

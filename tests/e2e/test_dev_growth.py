@@ -107,7 +107,8 @@ def save(app: Directory, output: Output, number: int) -> None:
 
 
 def sample(host: Host) -> Footprints:
-    result, state = footprints(host.home), host.directory / "s"
+    result = footprints(host.home)
+    state = host.directory / "s"
     for line in host.run("du", "-xkd1", str(state), check=False).stdout.splitlines()[:-1]:  # files vanish meanwhile
         size, path = line.split("\t")
         result[f"{os.path.relpath(path, state)}/"] = Counter(disk_kib=int(size))
@@ -116,11 +117,13 @@ def sample(host: Host) -> Footprints:
 
 def growth(samples: list[Footprints]) -> list[str]:
     """What has not leveled off. A leak raises both the lowest and the highest value; a periodic cleanup does not."""
-    quarter, found = max(len(samples) // 4, 1), []
+    quarter = max(len(samples) // 4, 1)
+    found = []
     for name in sorted(samples[-1]):
         for measure, tolerance in TOLERANCE.items():
             series = [footprint[name][measure] for footprint in samples]
-            early, late = series[-2 * quarter : -quarter], series[-quarter:]
+            early = series[-2 * quarter : -quarter]
+            late = series[-quarter:]
             if min(min(late) - min(early), max(late) - max(early)) > tolerance:
                 found.append(f"{measure} of {name}: {series}")
     return found

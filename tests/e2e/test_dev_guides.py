@@ -16,7 +16,9 @@ from support.rootless_host import PROJECT
 from support.waiting import until
 
 DOCS = PROJECT / "docs"
-pytestmark, host, project = [*test_dev.pytestmark, pytest.mark.long], test_dev.host, test_dev_compose.project
+pytestmark = [*test_dev.pytestmark, pytest.mark.long]
+host = test_dev.host
+project = test_dev_compose.project
 
 DEBUG_CLIENT = """
 import itertools, json, socket, sys
@@ -68,7 +70,8 @@ def test_debuggers_attach_to_programs_that_wait_for_them(project: Directory) -> 
     project.save("web/Dockerfile", "FROM node-tools\nCOPY . /app\n")
     project.save("web/main.js", "const answer = 6 * 7;\nconsole.log(answer);\n")
     project.sh("ctl image from-host node --tag node-tools && ctl up")
-    namespace, source = f"-n {project.path.name}", f"{project.path}/api/main.py"
+    namespace = f"-n {project.path.name}"
+    source = f"{project.path}/api/main.py"
     with project.running(f"ctl dev {namespace}") as output:
         output.expect(r"service/api-local: \w+://127.0.0.1:5678")
         output.expect(r"service/web-local: \w+://127.0.0.1:9229")

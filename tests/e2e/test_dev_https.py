@@ -137,7 +137,8 @@ def browse(directory: Directory, url: str) -> str:
 @pytest.mark.long
 @pytest.mark.needs("chromium", "update-ca-certificates")
 def test_chromium_and_curl_accept_the_urls_between_trust_and_its_undo(host: Host) -> None:
-    directory, flags = project(host, "trusted", "web", 8503), "" if host.is_root else "--only=browsers"
+    directory = project(host, "trusted", "web", 8503)
+    flags = "" if host.is_root else "--only=browsers"
     system_store = "ls -A /etc/ssl/certs /usr/local/share/ca-certificates; md5sum /etc/ssl/certs/ca-certificates.crt"
     if host.is_root:
         directory.sh("update-ca-certificates --fresh")  # the private mount hides this machine's additions

@@ -14,7 +14,8 @@ from support.emulated_terminal import in_terminal
 from support.waiting import until
 
 pytestmark = [*test_dev.pytestmark, pytest.mark.xdist_group("dev-compose")]
-host, app = test_dev.host, test_dev.app
+host = test_dev.host
+app = test_dev.app
 in_both_places = pytest.mark.parametrize("place", ["pods", "engine"])
 
 SLEEP = "exec python3 -c 'import time; time.sleep(999)'"
@@ -89,7 +90,8 @@ def test_a_failed_or_slow_build_delays_no_other_service(app: Directory, dev: str
 @contextmanager
 def collecting_alarms(app: Directory) -> Iterator[list[str]]:
     """Ask ``ctl why`` and read the status throughout the block."""
-    alarms, is_over = [], threading.Event()
+    alarms = []
+    is_over = threading.Event()
 
     def collect() -> None:
         while not is_over.wait(0.1):
@@ -223,7 +225,8 @@ def test_the_engine_keeps_addresses_and_data(app: Directory, dev: str) -> None:
 
 
 def test_the_engine_leaves_what_others_created(app: Directory, dev: str) -> None:
-    name, twin = f"{app.path.name}-{app.path.name}", Directory(app.host, app.path / "twin" / app.path.name)
+    name = f"{app.path.name}-{app.path.name}"
+    twin = Directory(app.host, app.path / "twin" / app.path.name)
     for directory in (app, twin):
         save_services(directory, db=shell("echo one", volumes=["data:/data"]))
     app.sh(f"ctl compose -p {name} up -d")

@@ -24,7 +24,8 @@ pytestmark = [
 def shell(request: pytest.FixtureRequest) -> Iterator[Shell]:
     """A shell in which the quick start has run."""
     with Computer() as host:
-        state_dir, prefix = host.home / ".local/share/knarr", host.as_user
+        state_dir = host.home / ".local/share/knarr"
+        prefix = host.as_user
         if request.param == "root":
             variables = [f"HOME={host.home}", f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}"]
             prefix = [

@@ -63,7 +63,8 @@ def wheel(directory: Path) -> Path:
 
 class Environment:
     def __init__(self, directory: Path, name: str) -> None:
-        self._directory, self.prefix = directory, directory / name
+        self._directory = directory
+        self.prefix = directory / name
         self.python = self.prefix / "bin/python"
         uv(directory, "venv", f"--python={sys.executable}", self.prefix)
 
@@ -86,7 +87,8 @@ def tool(directory: Path, wheel: Path):
     def install(name: str) -> Path:
         if not python_of(name).exists():
             pytest.skip(f"needs a {name} Python")
-        tools, programs = directory / f"tools-{name}", directory / f"bin-{name}"
+        tools = directory / f"tools-{name}"
+        programs = directory / f"bin-{name}"
         if not programs.exists():
             flags = (f"--python={python_of(name).resolve()}", *OFFLINE)
             uv(directory, "tool", "install", *flags, wheel, UV_TOOL_DIR=str(tools), UV_TOOL_BIN_DIR=str(programs))
@@ -209,7 +211,8 @@ def test_an_upgrade_by_pip_leaves_no_old_files(directory: Path, wheel: Path) -> 
     if archive.returncode:
         pytest.skip(f"needs the commit {LAST_WITH_TOP_LEVEL_PACKAGES}: run the tests in a complete clone")
     subprocess.run(["tar", "-xC", source], input=archive.stdout, check=True)
-    upgraded, fresh = Environment(directory, "upgraded"), Environment(directory, "fresh")
+    upgraded = Environment(directory, "upgraded")
+    fresh = Environment(directory, "fresh")
     upgraded.pip("install", "--no-deps", build(directory, source, "--wheel"))
     listings = []
     for environment in (upgraded, fresh):

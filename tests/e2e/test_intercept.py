@@ -173,7 +173,8 @@ def test_the_program_is_the_container_until_it_exits(project: Directory) -> None
     await_responses(project, {"api:8000": "pod variable", "client:8001": "client"})
 
     printed = ctl(project, "intercept deployment/api -- python3 inspect_pod.py")
-    account, user = f"system:serviceaccount:{project.path.name}:default", 0 if project.host.is_root else USER
+    account = f"system:serviceaccount:{project.path.name}:default"
+    user = 0 if project.host.is_root else USER
     assert json.dumps([account, "file", "hidden", "variable", str(project.host.home), None, user]) in printed
     assert "does not get PYTHONPATH" in printed
     assert "the volume at /usr/bin/x is not mounted" in printed

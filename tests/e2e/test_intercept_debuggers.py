@@ -17,7 +17,8 @@ from support.rootless_host import PROJECT
 from support.waiting import until
 
 pytestmark = [*test_intercept.pytestmark, pytest.mark.long]
-host, project = test_intercept.host, test_intercept.project
+host = test_intercept.host
+project = test_intercept.project
 
 GUIDE = (PROJECT / "docs/develop/debug.md").read_text()
 CONFIGURATIONS = {item["name"]: item for item in json.loads(re.findall(r"```jsonc\n(.*?)```", GUIDE, re.S)[0])}

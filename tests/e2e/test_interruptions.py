@@ -15,7 +15,9 @@ from support.host_shell import Shell, host_shell
 pytestmark = [pytest.mark.root, pytest.mark.timeout(3600)]
 
 INTERRUPT = Path(__file__).parents[1] / "support" / "interrupt.py"
-HEALTHY, STOPPED, ABSENT = {"Healthy"}, {"Stopped"}, set()
+HEALTHY = {"Healthy"}
+STOPPED = {"Stopped"}
+ABSENT = set()
 ON_A, ON_B = "ctl lab run a --", "ctl lab run b --"
 LAB = f"ctl lab up --machines 2 --control-planes 0; {ON_A} ctl up"
 JOIN = f"$({ON_A} ctl token create | cut -d' ' -f2-)"

@@ -29,7 +29,8 @@ class Project:
     """A directory of the user. ``run`` mounts it on /src."""
 
     def __init__(self, host: Computer, name: str) -> None:
-        self.host, self.path = host, host.home / name
+        self.host = host
+        self.path = host.home / name
         host.run("mkdir", "-p", str(self.path))
 
     def sh(self, script: str, check: bool = True) -> str:

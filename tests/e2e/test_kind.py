@@ -52,7 +52,8 @@ class Host(Computer):
 
     def __init__(self, is_root):
         super().__init__()
-        self.is_root, self._variables = is_root, ""
+        self.is_root = is_root
+        self._variables = ""
 
     @property
     def as_user(self):

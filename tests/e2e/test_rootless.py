@@ -334,10 +334,8 @@ def test_ids_are_not_emulated_with_subordinate_ids(many: User) -> None:
 
 
 def test_a_failure_due_to_one_id_is_explained(many: User, one: User) -> None:
-    python, cause = (
-        ("python3", "-c", "import os, sys; print('chown: Invalid argument'); os.chown('/', 6, 6)"),
-        "/etc/subuid",
-    )
+    python = ("python3", "-c", "import os, sys; print('chown: Invalid argument'); os.chown('/', 6, 6)")
+    cause = "/etc/subuid"
     run = ("ctl", "container", "run", "--name=owner", "--user=5", "python:host", *python)
     assert cause in one.run(*run, check=False).stderr and cause not in many.run(*run, check=False).stderr
     assert cause in one.run("ctl", "why", "container/owner", check=False).stdout
@@ -454,7 +452,8 @@ def test_the_engine_reports_the_cgroup_version_of_the_host(one: User) -> None:
 
 
 def test_a_container_joins_the_namespaces_of_another(one: User) -> None:
-    run, python = ("container", "run", "--pull=never"), ("python:host", "python3", "-c")
+    run = ("container", "run", "--pull=never")
+    python = ("python:host", "python3", "-c")
     one.ctl(*run, "-d", "--name=donor", "--ipc=shareable", *python, "import time; time.sleep(601)")
     show = "import os; print(os.readlink('/proc/self/ns/ipc'), open('/proc/1/cmdline').read())"
     expected = one.ctl("container", "exec", "donor", "python3", "-c", show)

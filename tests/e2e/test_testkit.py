@@ -213,7 +213,8 @@ def test_workers_share_a_cluster_without_containers_where_namespaces_are_denied(
     project.write({"test_operator.py": OPERATOR_TEST + CONTROL_PLANE_TESTS})
     assert "3 passed" in project.run(*UNPRIVILEGED, *PYTEST_COMMAND.split(), "-n", "2").stdout
     words = (project.home / "clusters").read_text().split()
-    workers, clusters = set(words[::2]), set(words[1::2])
+    workers = set(words[::2])
+    clusters = set(words[1::2])
     assert (len(workers), len(clusters)) == (2, 1)
     assert is_removed(*clusters)
 
@@ -267,7 +268,8 @@ def test_the_example_and_the_fixture_knarr_cluster(project: Project) -> None:
 )
 def test_the_cluster_is_removed_if_pytest_is_interrupted(project: Project, number: int, flags: list[str]) -> None:
     project.write({"test_hangs.py": HANGING_TEST})
-    argv, started = [*project.as_user, "env", "--default-signal", "pytest", *flags], project.home / "started"
+    argv = [*project.as_user, "env", "--default-signal", "pytest", *flags]
+    started = project.home / "started"
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL, start_new_session=True) as child:
         try:
             state_dir = until(started.read_text, "the test's start", 200, retry_on=FileNotFoundError)

@@ -217,7 +217,8 @@ def test_a_pod_serves_a_webhook_and_an_aggregated_api(home: Home) -> None:
     api = {"group": "fleet.test", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, **server}
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]}
     hook = {"name": "deny.fleet.test", "clientConfig": server, "rules": [rule], "sideEffects": "None"}
-    named, hooks = {"metadata": {"name": "v1.fleet.test"}}, [{**hook, "admissionReviewVersions": ["v1"]}]
+    named = {"metadata": {"name": "v1.fleet.test"}}
+    hooks = [{**hook, "admissionReviewVersions": ["v1"]}]
     kind = "ValidatingWebhookConfiguration"
     home.apply(
         {"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", **named, "spec": api},

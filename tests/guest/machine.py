@@ -24,7 +24,8 @@ from guest.session import GuestDied, Session
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 SCRIPTS = ("boot.sh", "agent.sh", "agent.service", "world.sh", "world.service")
-DISK_BYTES, SWAP_BYTES = 12 << 30, 256 << 20
+DISK_BYTES = 12 << 30
+SWAP_BYTES = 256 << 20
 KERNEL_ARGUMENTS = (
     "console=ttyS0 quiet panic=-1 rdinit=/init cgroup_no_v1=all mitigations=off audit=0 no_timer_check hugepages=8"
     " rcupdate.rcu_expedited=1 systemd.condition-needs-update=0 systemd.getty_auto=0 systemd.show_status=no"
@@ -59,9 +60,12 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
     def __init__(
         self, parts: Parts, shared: Sequence[Path] = (), seconds: float = 3600, cable: Cable | None = None
     ) -> None:
-        self._parts, self._shared, self._cable = parts, shared, cable
+        self._parts = parts
+        self._shared = shared
+        self._cable = cable
         self._deadline = time.monotonic() + seconds
-        self._life, self._boot = contextlib.ExitStack(), contextlib.ExitStack()
+        self._life = contextlib.ExitStack()
+        self._boot = contextlib.ExitStack()
         self._folder = Path(self._life.enter_context(tempfile.TemporaryDirectory(prefix="guest-", dir="/var/tmp")))
         try:
             _compile()
@@ -199,7 +203,8 @@ def _make_disk(path: Path, size: int) -> None:
 
 def _share(stack: contextlib.ExitStack, directory: Path, tag: str, source: Path, more: Sequence[Path]) -> Path:
     """Start a virtiofsd that shares ``source`` read-only, enforced by the host, and return its socket."""
-    root, path = directory / f"{tag}-root", directory / f"{tag}-socket"
+    root = directory / f"{tag}-root"
+    path = directory / f"{tag}-socket"
     root.mkdir()
     steps = []
     for place, target in [(source, root), *((place, Path(f"{root}{place}")) for place in more)]:

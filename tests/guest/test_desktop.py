@@ -18,7 +18,8 @@ from support import stoppable, systemd_container
 ROOT = Path(__file__).parents[2]
 SHARED = tuple(dict.fromkeys((ROOT, Path(sys.prefix), Path(sys.base_prefix))))
 SECONDS = 7200
-MARKS, ROOT_MARKS = f"{HOME}/marks", "/var/lib/marks"
+MARKS = f"{HOME}/marks"
+ROOT_MARKS = "/var/lib/marks"
 BASE_IMAGE = "ctl image from-host busybox --tag busybox:host"
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(SECONDS), pytest.mark.long]

@@ -64,7 +64,8 @@ class Disk:
             outcome = "lost"
         self._under_way = None
         last = self._segments()[-1]
-        written, durable = bytes(last.data), last.durable
+        written = bytes(last.data)
+        durable = last.durable
         self._files.lose_power(dice, _SECTOR_BYTES)
         if last.durable != durable:
             outcome = "kept" if last.durable == written else "torn"

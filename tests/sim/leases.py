@@ -79,7 +79,8 @@ class Holders:
 
     def act(self) -> None:
         """Acquire a lease, or renew one."""
-        world, rng = self._world, self._world.dice
+        world = self._world
+        rng = self._world.dice
         world.later(rng.random() * world.plan.lease_ticks, self.act)
         members = [m for m in world.members.values() if m.alive and m.node.role is Role.LEADER]
         if not members:
@@ -113,7 +114,8 @@ class Holders:
     def revoked(self, lease: str) -> None:
         """Check a revocation that a member has applied."""
         self._world.counts["lease revoked"] += 1
-        now, until = self._world.now, self._until.pop(lease, 0)
+        now = self._world.now
+        until = self._until.pop(lease, 0)
         check(now >= until, "a lease lives as long as it was promised", lease=lease, now=now, until=until)
 
 

@@ -87,11 +87,14 @@ class Member:
     def start(self) -> None:
         """Start from the state on the disk."""
         self.life += 1
-        self.alive, self.stalled, self._writing = True, False, False
+        self.alive = True
+        self.stalled = False
+        self._writing = False
         state, entries = self.disk.recover()
         self.state_machine = self.disk.checkpoint.copy() if self.disk.checkpoint else StateMachine()
         log = RaftLog.recover((self.state_machine.index, self.state_machine.term), entries, state.commit)
-        rng, ticks = self.world.dice, self.settings["election_ticks"]
+        rng = self.world.dice
+        ticks = self.settings["election_ticks"]
         config = Config(
             self.id, spread_ticks=lambda: rng.randrange(ticks), snapshot=self._make_snapshot, **self.settings
         )

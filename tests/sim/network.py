@@ -41,7 +41,8 @@ class Network:
 
     def send(self, sender: int, message: Message, deliver: Callable[[Message], Any]) -> bool:
         """Send ``message``, and return whether it will arrive. The receiver may be down by then."""
-        rng, conditions = self._dice, self.conditions
+        rng = self._dice
+        conditions = self.conditions
         if (sender, message.to) in self._cut:
             self._counts["message cut off"] += 1
             return False
@@ -55,7 +56,8 @@ class Network:
         return True
 
     def _delay(self) -> float:
-        rng, conditions = self._dice, self.conditions
+        rng = self._dice
+        conditions = self.conditions
         if rng.random() < conditions.straggling:
             self._counts["message delayed for long"] += 1
             return rng.random() * 40

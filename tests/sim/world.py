@@ -157,7 +157,8 @@ class World:
         if not self._chaos:
             return
         self.later(1, self._misfortune)
-        rng, plan = self.dice, self.plan
+        rng = self.dice
+        plan = self.plan
         members = [self.members[id] for id in sorted(self.members)]
         for chance, inject in (
             (plan.crash, self._crash_one),
@@ -177,7 +178,8 @@ class World:
             self.crash(member)
 
     def _partition(self, member: Member) -> None:
-        ids, rng = sorted(self.members), self.dice
+        ids = sorted(self.members)
+        rng = self.dice
         kind = rng.choice(["isolated", "deaf", "mute", "split", "one way", "bridged"])
         rng.shuffle(ids)
         half = len(ids) // 2
@@ -250,10 +252,12 @@ class World:
         proposer.pump()
 
     def _draw_change(self) -> ConfChange:
-        current, rng = self.membership, self.dice
+        current = self.membership
+        rng = self.dice
         if current.joint and not current.auto_leave:
             return ConfChange.leave()
-        voters, learners = sorted(current.voters), sorted(current.learners)
+        voters = sorted(current.voters)
+        learners = sorted(current.learners)
         changes = []
         for _ in range(rng.choice([1, 1, 2, 3])):
             kind = rng.choice(["add", "add learner", "promote", "demote", "remove"])
@@ -301,7 +305,8 @@ class World:
 
     def _draw_operation(self) -> Operation:
         rng = self.dice
-        key, kind = rng.choice(KEYS), rng.choice(["put", "put", "cas", "get", "get"])
+        key = rng.choice(KEYS)
+        kind = rng.choice(["put", "put", "cas", "get", "get"])
         self._instant += 1
         operation = Operation(key, kind, invoked=self._instant)
         if kind != "get":
@@ -316,7 +321,8 @@ class World:
         """Deliver a member's response to the client."""
         if operation.returned == float("inf"):
             self._instant += 1
-            operation.returned, operation.result = self._instant, result
+            operation.returned = self._instant
+            operation.result = result
             self.counts["answered " + operation.kind] += 1
             for client, awaited in self._waits_for.items():
                 if awaited is operation:
@@ -347,7 +353,8 @@ class World:
         self.plan.disk_delay = 0.05
         for id in sorted(self.members):
             member = self.members[id]
-            member.stalled, member.speed = False, 1.0
+            member.stalled = False
+            member.speed = 1.0
             if not member.alive:
                 member.start()
         self._final = f"put final {self.seed} "

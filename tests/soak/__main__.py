@@ -25,7 +25,9 @@ SETTLES_S = 240.0
 
 async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> list[str]:
     """Perform one run, print its figures, and return the violations."""
-    ledger, samples, end = Ledger(), growth.new_samples(), asyncio.Event()
+    ledger = Ledger()
+    samples = growth.new_samples()
+    end = asyncio.Event()
     async with cluster.client() as client, asyncio.TaskGroup() as clients:
         address = await load.deploy(client)
         work = {

@@ -34,7 +34,8 @@ SMALL, DISK = "c", "size=1g"
 """The machine whose disk can be filled, and the option for its size. The disk is in memory."""
 VICTIMS = {"kill": "bc", "replace": "bc", "fill": SMALL}
 """The possible targets of faults that exclude some machines. The processes on machine a live as long as the run."""
-PEACE_S, RECOVERY_S = 15.0, 240.0
+PEACE_S = 15.0
+RECOVERY_S = 240.0
 LEADER = 0.5
 """The probability of deliberately targeting the machine with the store's leader."""
 
@@ -78,7 +79,8 @@ def rows(happened: Iterable[Fault], ledger: Ledger) -> Iterator[tuple[str, ...]]
 def with_small_disk() -> Iterator[Cluster]:
     """A cluster on three machines, of which ``SMALL`` has a disk of its own."""
     cluster = Cluster(machines=3)
-    lab, disk = Lab(cluster.state_dir), cluster.state_dir / SMALL
+    lab = Lab(cluster.state_dir)
+    disk = cluster.state_dir / SMALL
     with ExitStack() as stack:
         stack.callback(cluster.close)
         lab.start(cluster.machines)
@@ -109,7 +111,8 @@ async def inject_faults(
     remaining: list[str] = []
     while time.monotonic() < until:
         remaining = remaining or chance.sample(kinds, len(kinds))
-        what, leading = remaining.pop(), await asyncio.to_thread(leader, cluster)
+        what = remaining.pop()
+        leading = await asyncio.to_thread(leader, cluster)
         victims = VICTIMS.get(what, "abc")
         machine = leading if leading and leading in victims and chance.random() < LEADER else chance.choice(victims)
         led = leading == machine

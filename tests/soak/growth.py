@@ -54,7 +54,8 @@ def rows(samples: Samples) -> list[tuple[str, int, int, int, int]]:
     for (name, _), series in samples.items():
         if len(series) >= 0.9 * longest:
             third = max(len(series) // 3, 1)
-            early, late = series[third : third + max(third // 2, 1)] or series[-1:], series[-max(third // 2, 1) :]
+            early = series[third : third + max(third // 2, 1)] or series[-1:]
+            late = series[-max(third // 2, 1) :]
             (memory, files), (memory_now, files_now) = (
                 [median(column) for column in zip(*part, strict=True)] for part in (early, late)
             )

@@ -12,7 +12,10 @@ from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
-NAMESPACE, IMAGE, REPLICAS, COMPLETIONS = "default", "soak.invalid/busybox:host", 3, 2
+NAMESPACE = "default"
+IMAGE = "soak.invalid/busybox:host"
+REPLICAS = 3
+COMPLETIONS = 2
 KEPT = 200
 """The approximate number of config maps at any time. Older ones are deleted, and must then stay deleted."""
 LOST_S = 1
@@ -117,7 +120,8 @@ def ask(host: str, ledger: Ledger) -> Callable[[], Awaitable[None]]:
     """Send a request to the service, as a client on the machines' network."""
 
     async def once() -> None:
-        succeeded, start = False, time.monotonic()
+        succeeded = False
+        start = time.monotonic()
         try:
             async with asyncio.timeout(2):
                 reader, writer = await asyncio.open_connection(host, 80)
@@ -147,7 +151,9 @@ async def deploy(client: Client) -> str:
     container.readinessProbe.handler.tcpSocket.port.intVal = 80
     container.readinessProbe.periodSeconds = 1
     spread = web.spec.template.spec.topologySpreadConstraints.add()
-    spread.maxSkew, spread.topologyKey, spread.whenUnsatisfiable = 1, "kubernetes.io/hostname", "ScheduleAnyway"
+    spread.maxSkew = 1
+    spread.topologyKey = "kubernetes.io/hostname"
+    spread.whenUnsatisfiable = "ScheduleAnyway"
     spread.labelSelector.matchLabels["soak"] = "web"
     await client.create(web)
     service = core.Service(metadata=_meta("web", "web"))

@@ -32,7 +32,8 @@ async def cycle(client: Client, number: int) -> None:
 
 
 async def run(cluster: Cluster, cycles: int) -> growth.Samples:
-    samples, start = growth.new_samples(), time.monotonic()
+    samples = growth.new_samples()
+    start = time.monotonic()
     async with cluster.client() as client:
         for first in range(0, cycles, AT_ONCE):
             await asyncio.gather(*(cycle(client, number) for number in range(first, first + AT_ONCE)))

@@ -54,7 +54,8 @@ def _resolve(schema: dict, named: dict) -> dict:
 
 def mutate(value: Any, path: Path, new: Any) -> Any:
     """A copy of ``value`` with ``new`` at ``path``."""
-    result, key = value.copy(), path[0]
+    result = value.copy()
+    key = path[0]
     if path[1:]:
         result[key] = mutate(value[key], path[1:], new)
     elif new is REMOVED:

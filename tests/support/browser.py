@@ -24,7 +24,8 @@ class Browser:
     """One page of a browser with the new profile ``profile``. Use it with ``async with``."""
 
     def __init__(self, profile: Path) -> None:
-        self._profile, self._argv = profile, [PROGRAM or "", *FLAGS, f"--user-data-dir={profile}", "about:blank"]
+        self._profile = profile
+        self._argv = [PROGRAM or "", *FLAGS, f"--user-data-dir={profile}", "about:blank"]
         self._responses: dict[int, asyncio.Future[Any]] = {}
         self._calls = 0
         self.problems: list[str] = []

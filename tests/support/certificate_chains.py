@@ -22,7 +22,8 @@ HOST = "hook.default.svc"
 SERVER, CLIENT, CODE_SIGNING, ANY_PURPOSE = (*(f"1.3.6.1.5.5.7.3.{n}" for n in (1, 2, 3)), "2.5.29.37.0")
 KEY_ID, USAGE, NAMES, BASIC, CONSTRAINTS, AUTHORITY_ID, PURPOSES = (f"2.5.29.{n}" for n in (14, 15, 17, 19, 30, 35, 37))
 POLICIES, MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY, ANY_POLICY = (f"2.5.29.{n}" for n in (32, 33, 36, 54, "32.0"))
-TRUE, NULL = b"\x01\x01\xff", b"\x05\x00"
+TRUE = b"\x01\x01\xff"
+NULL = b"\x05\x00"
 
 
 def encode(tag: int, *parts: bytes) -> bytes:
@@ -139,7 +140,8 @@ def _time(time: datetime) -> bytes:
 
 
 def _signer(key: Any, hash_name: str, uses_pss: bool) -> tuple[bytes, Callable[[bytes], bytes]]:
-    hash_, index = getattr(hashes, hash_name)(), ["SHA1", "SHA224", "SHA256", "SHA384", "SHA512"].index(hash_name)
+    hash_ = getattr(hashes, hash_name)()
+    index = ["SHA1", "SHA224", "SHA256", "SHA384", "SHA512"].index(hash_name)
     if isinstance(key, ec.EllipticCurvePrivateKey):
         algorithm = f"1.2.840.10045.4.3.{index}" if index else "1.2.840.10045.4.1"
         return sequence(oid(algorithm)), lambda data: key.sign(data, ec.ECDSA(hash_))

@@ -28,7 +28,8 @@ async def write_status(client: Client, obj: Any) -> Any:
 
 
 async def mark_running(client: Client, pod: core.Pod, ip: str) -> None:
-    pod.status.phase, pod.status.podIP = "Running", ip
+    pod.status.phase = "Running"
+    pod.status.podIP = ip
     meta.set_condition(pod.status.conditions, "Ready", "True")
     await write_status(client, pod)
 

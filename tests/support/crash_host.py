@@ -94,7 +94,8 @@ class Host:
 
     def processes(self) -> dict[int, list[str]]:
         """Return the name and arguments of each running process except init, by its pid outside the namespace."""
-        namespace, processes = Path(f"/proc/{self._init}/ns/pid").readlink(), {}
+        namespace = Path(f"/proc/{self._init}/ns/pid").readlink()
+        processes = {}
         for directory in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):
                 is_ours = (directory / "ns/pid").readlink() == namespace and int(directory.name) != self._init

@@ -55,7 +55,8 @@ def base_archive() -> bytes:
             tar.add(Path(path).resolve(), path)
         for applet in ("sh", "sleep", "dd", "cat", "true"):
             link = tarfile.TarInfo(f"bin/{applet}")
-            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
+            link.type = tarfile.SYMTYPE
+            link.linkname = "busybox"
             tar.addfile(link)
     return buffer.getvalue()
 
@@ -64,7 +65,8 @@ class Workload:
     """The requests of one thread."""
 
     def __init__(self, host: Host) -> None:
-        self.host, self.api = host, host.client()
+        self.host = host
+        self.api = host.client()
         self.allowed: dict[Fact, set[Any]] = {}
         self.is_cut = threading.Event()
         """Set before the power is cut: later responses guarantee nothing."""

@@ -32,7 +32,8 @@ class HostPath(NodeServicer, RegistrationServicer):
     """``data`` has a directory for each volume. ``received`` lists the calls."""
 
     def __init__(self, data: Path, socket: Path) -> None:
-        self.data, self.socket = data, socket
+        self.data = data
+        self.socket = socket
         self.received: list[tuple[str, Any]] = []
         self.server = grpc.aio.server()
         add_NodeServicer_to_server(self, self.server)
@@ -100,7 +101,8 @@ class Sidecars:
     """Provisions, attaches and expands the volumes of ``NAME``, each a directory under ``data``."""
 
     def __init__(self, client: Client, data: Path) -> None:
-        self.client, self.data = client, data
+        self.client = client
+        self.data = data
         self._changed = asyncio.Event()
         self.claims = Informer(client, core.PersistentVolumeClaim)
         self.attachments = Informer(client, VolumeAttachment)
@@ -120,7 +122,8 @@ class Sidecars:
                 for attachment in self.attachments.list():
                     if not attachment.status.attached:
                         updated = meta.copy_of(attachment)
-                        updated.status.attached, updated.status.attachmentMetadata["device"] = True, "/dev/made-up"
+                        updated.status.attached = True
+                        updated.status.attachmentMetadata["device"] = "/dev/made-up"
                         with contextlib.suppress(errors.NotFound, errors.Conflict):
                             await self.client.update_status(updated)
 
@@ -138,7 +141,9 @@ class Sidecars:
         volume.spec.storageClassName = class_.metadata.name
         volume.spec.persistentVolumeReclaimPolicy = "Delete"
         source = volume.spec.persistentVolumeSource.csi
-        source.driver, source.volumeHandle, source.fsType = NAME, handle, "ext4"
+        source.driver = NAME
+        source.volumeHandle = handle
+        source.fsType = "ext4"
         volume.spec.claimRef.CopyFrom(reference_to(claim))
         term = volume.spec.nodeAffinity.required.nodeSelectorTerms.add()
         term.matchExpressions.add(key=ZONE, operator="In", values=[node.metadata.labels[ZONE]])

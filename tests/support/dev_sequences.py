@@ -26,7 +26,8 @@ class Session(ExitStack):
 
     def __init__(self, directory: Directory, application: Application) -> None:
         super().__init__()
-        self.directory, self.application = directory, application
+        self.directory = directory
+        self.application = application
         self.namespace = f"-n {directory.path.name}"
         self.written: dict[str, str] = {}
         self.log = ""

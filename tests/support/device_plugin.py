@@ -29,7 +29,8 @@ class Dongles(DevicePluginServicer):
     async def run(self) -> None:
         """Serve until canceled."""
         while True:
-            server, socket = grpc.aio.server(), self.place / "dongle.sock"
+            server = grpc.aio.server()
+            socket = self.place / "dongle.sock"
             add_DevicePluginServicer_to_server(self, server)
             server.add_insecure_port(f"unix://{socket}")
             await server.start()

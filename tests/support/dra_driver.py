@@ -20,7 +20,9 @@ class Gpus(DRAPluginServicer, RegistrationServicer):
     """``specs`` is the runtime's directory of specs (CDI). ``received`` lists the calls, with the names of claims."""
 
     def __init__(self, client: Any, specs: Path, socket: Path) -> None:
-        self.client, self.specs, self.socket = client, specs, socket
+        self.client = client
+        self.specs = specs
+        self.socket = socket
         self.received: list[tuple[str, list[str]]] = []
         self.server = grpc.aio.server()
         add_DRAPluginServicer_to_server(self, self.server)

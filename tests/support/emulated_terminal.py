@@ -23,7 +23,8 @@ class Terminal:
     process: subprocess.Popen
 
     def __init__(self, master: int, slave: int) -> None:
-        self._master, self._slave = master, slave
+        self._master = master
+        self._slave = slave
         self._screen = pyte.Screen(COLUMNS, ROWS)
         self._stream = pyte.ByteStream(self._screen)
 

@@ -28,11 +28,14 @@ from support.waiting import until
 def write_certificate(stem: Path, subject: str, *hosts: str, is_rsa: bool = False) -> tuple[Path, Path]:
     """A self-signed certificate for 127.0.0.1 and ``hosts``, and its key."""
     key = rsa.generate_private_key(65537, 2048) if is_rsa else ec.generate_private_key(ec.SECP256R1())
-    name, now, day = x509.Name.from_rfc4514_string(subject), datetime.datetime.now(datetime.UTC), datetime.timedelta(1)
+    name = x509.Name.from_rfc4514_string(subject)
+    now = datetime.datetime.now(datetime.UTC)
+    day = datetime.timedelta(1)
     names = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1")), *map(x509.DNSName, hosts)])
     builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), now - day, now + day)
     certificate = builder.add_extension(names, critical=False).sign(key, hashes.SHA256())
-    pem, files = serialization.Encoding.PEM, (stem.with_suffix(".crt"), stem.with_suffix(".key"))
+    pem = serialization.Encoding.PEM
+    files = (stem.with_suffix(".crt"), stem.with_suffix(".key"))
     files[0].write_bytes(certificate.public_bytes(pem))
     form = serialization.PrivateFormat.TraditionalOpenSSL if is_rsa else serialization.PrivateFormat.PKCS8
     files[1].write_bytes(key.private_bytes(pem, form, serialization.NoEncryption()))
@@ -47,13 +50,16 @@ class ControlPlane:
 
     def __init__(self, assets: Path, *flags: str, serving_ca: Path | None = None, **variables: str) -> None:
         self._serving_ca = serving_ca
-        self._assets, self._flags, self._environment = assets, flags, os.environ | variables
+        self._assets = assets
+        self._flags = flags
+        self._environment = os.environ | variables
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
             self.directory = directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="knarr-suite-")))
             self.port, store_port = free_port(), free_port()
-            self.url, store = f"https://127.0.0.1:{self.port}", f"http://127.0.0.1:{store_port}"
+            self.url = f"https://127.0.0.1:{self.port}"
+            store = f"http://127.0.0.1:{store_port}"
             self.store = store
             self.ca = self._serving_ca or write_certificate(directory / "apiserver", "CN=localhost")[0]
             self.admin = write_certificate(directory / "admin", "CN=admin,O=system:masters")

@@ -31,7 +31,8 @@ def footprint(pid: int) -> Counter[str]:
 
 def footprints(home: Path) -> Footprints:
     """The footprints of all processes that were started with this ``HOME``, and of their descendants."""
-    children, found = defaultdict(list), []
+    children = defaultdict(list)
+    found = []
     for pid in procfs.pids():
         with suppress(OSError):
             children[int(_stat(pid)[1])].append(pid)
@@ -52,7 +53,8 @@ def _stat(pid: int) -> list[str]:
 
 def _program(pid: int) -> str:
     """Such as "control apiserver", "ctl dev", or "pod" for the supervisors of pods."""
-    name, words = Path(f"/proc/{pid}/comm").read_text().strip().partition(":")[0], command_line(pid)
+    name = Path(f"/proc/{pid}/comm").read_text().strip().partition(":")[0]
+    words = command_line(pid)
     if name != "pod" and "-m" in words:
         return " ".join(word for word in words[words.index("-m") + 1 :][:2] if word[:1].isalpha()).removeprefix(
             "knarr."

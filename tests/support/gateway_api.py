@@ -116,7 +116,8 @@ class Objects:
                 set_content(obj, {name: body[name] for name in ("spec", "status") if name in body})
             else:
                 obj = from_json(body)
-            obj.metadata.creationTimestamp.seconds, obj.metadata.generation = age, 1
+            obj.metadata.creationTimestamp.seconds = age
+            obj.metadata.generation = 1
             obj.metadata.uid = f"uid-{age}"
             resource = f"{PLURALS[kind]}.{names.GROUP}" if kind in PLURALS else f"{kind.lower()}s"
             self.by_resource.setdefault(resource, {})[meta.key(obj)] = obj

@@ -12,7 +12,8 @@ class Shell:
     """Calling it runs a script in the home directory, and returns its output. Keywords become environment variables."""
 
     def __init__(self, host: Computer, who: str) -> None:
-        self._home, user = host.home, host.as_user
+        self._home = host.home
+        user = host.as_user
         self._root = [*user[: user.index("setpriv")], *user[user.index("env") :]]
         self._prefix = self._root if who == "root" else user
 

@@ -36,7 +36,8 @@ SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin:{Path(__file__).parents[2] / '.ve
 def ingress(annotations: dict[str, str], path: str = "/private") -> Ingress:
     prefixed = {ingress_annotations.NGINX + key: value for key, value in annotations.items()}
     obj = Ingress(metadata={"name": path.strip("/") or "root", "namespace": "default", "annotations": prefixed})
-    obj.metadata.generation, obj.spec.ingressClassName = 1, "knarr"
+    obj.metadata.generation = 1
+    obj.spec.ingressClassName = "knarr"
     obj.spec.rules.add().ingressRuleValue.http.paths.add(path=path, pathType="Prefix").backend.service.name = "web"
     return obj
 
@@ -88,7 +89,8 @@ async def knarr_proxy(plan: Any, backend: int) -> AsyncIterator[int]:
     """Serve the first router of a plan, with the port ``backend`` as the endpoint of every target."""
     for target in plan["targets"].values():
         target["backends"] = [["127.0.0.1", backend]]
-    state, listener = ServerState(), Listener(next(iter(plan["routers"])))
+    state = ServerState()
+    listener = Listener(next(iter(plan["routers"])))
     state.follow(plan)
     loop = asyncio.get_running_loop()
     async with await loop.create_server(lambda: ClientConnection(state, listener), "127.0.0.1", 0) as server:
@@ -126,7 +128,8 @@ def nginx(server: str) -> Iterator[int]:
 @contextlib.contextmanager
 def traefik(backend: int) -> Iterator[int]:
     """Run Traefik with one route to ``backend``. It responds with 404 until it has read that."""
-    port, servers = free_port(), [{"url": f"http://127.0.0.1:{backend}"}]
+    port = free_port()
+    servers = [{"url": f"http://127.0.0.1:{backend}"}]
     routers = {"all": {"rule": "PathPrefix(`/`)", "service": "web"}}
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as config:
         json.dump({"http": {"routers": routers, "services": {"web": {"loadBalancer": {"servers": servers}}}}}, config)
@@ -173,7 +176,8 @@ async def get_http2(port: int, target: bytes, host: bytes = b"a.test", headers: 
     block = hpack.Encoder().encode([*fields, *((name.lower(), value) for name, value in headers)], huffman=False)
     request = frames.frame(frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1, block)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    status, body = 0, b""
+    status = 0
+    body = b""
     with contextlib.closing(writer):
         writer.write(frames.PREFACE + frames.settings_frame({}) + request)
         while True:

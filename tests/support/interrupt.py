@@ -24,7 +24,9 @@ def run_command(words: list[str], channel: socket.socket) -> None:
     from knarr.ctl.lib.parsing import cli
     from knarr.ctl.main import main
 
-    seen, echo, pid = set(), cli.echo, os.getpid()
+    seen = set()
+    echo = cli.echo
+    pid = os.getpid()
 
     def on_event(event: str, _: object) -> None:
         if event not in EVENTS or threading.current_thread() is not threading.main_thread() or os.getpid() != pid:
@@ -56,7 +58,9 @@ def interrupt(number: signal.Signals, target: int, words: list[str]) -> dict[str
             signal.signal(inherited, signal.SIG_DFL)
         run_command(words, childs_end)
     childs_end.close()
-    watched, output, steps = [channel, terminal], b"", []
+    watched = [channel, terminal]
+    output = b""
+    steps = []
     while True:
         if channel not in select.select(watched, [], [])[0]:
             with suppress(OSError):

@@ -23,7 +23,8 @@ KEPT = re.compile(
 
 def enter() -> None:
     """Replace the environment of this process. The home directory is removed on exit."""
-    home, pid = Path(tempfile.mkdtemp(prefix="knarr-home-")), os.getpid()
+    home = Path(tempfile.mkdtemp(prefix="knarr-home-"))
+    pid = os.getpid()
     atexit.register(lambda: os.getpid() == pid and shutil.rmtree(home, ignore_errors=True))  # not by a fork
     for name in [name for name in os.environ if not KEPT.fullmatch(name)]:
         value = os.environ.pop(name)

@@ -31,7 +31,8 @@ def unexpected(
     entries = [
         entry for entry in yaml.safe_load(file.read_text())[comparison] if version in entry.get("versions", [version])
     ]
-    counts, problems = Counter(), []
+    counts = Counter()
+    problems = []
     for line in found:
         index = next((index for index, entry in enumerate(entries) if re.search(entry["match"], line)), None)
         counts[index] += 1

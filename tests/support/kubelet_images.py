@@ -32,7 +32,8 @@ def _layer(programs: dict[str, str], files: dict[str, bytes]) -> bytes:
     with tarfile.open(fileobj=layer, mode="w") as tar:
         for name in ("tmp", "etc", "dev", "proc", "sys"):
             directory = tarfile.TarInfo(name)
-            directory.type, directory.mode = tarfile.DIRTYPE, 0o1777 if name == "tmp" else 0o755
+            directory.type = tarfile.DIRTYPE
+            directory.mode = 0o1777 if name == "tmp" else 0o755
             tar.addfile(directory)
         _add_files(tar, files)
         for name, path in programs.items():
@@ -45,7 +46,8 @@ def _layer(programs: dict[str, str], files: dict[str, bytes]) -> bytes:
 def _add_files(tar: tarfile.TarFile, files: dict[str, bytes]) -> None:
     for name, content in files.items():
         info = tarfile.TarInfo(name)
-        info.size, info.mode = len(content), 0o755
+        info.size = len(content)
+        info.mode = 0o755
         tar.addfile(info, io.BytesIO(content))
 
 

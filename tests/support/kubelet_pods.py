@@ -56,7 +56,9 @@ async def run_in(plane: Any, name: str, command: list[str], stdin: bytes = b"") 
     if stdin:
         await call.write(stream_pb2.ExecRequest(stdin=stdin))
         await call.write(stream_pb2.ExecRequest(stdin_closed=True))
-    out, err, code = b"", b"", -1
+    out = b""
+    err = b""
+    code = -1
     async with asyncio.timeout(60):
         async for message in call:
             out, err = out + message.stdout, err + message.stderr

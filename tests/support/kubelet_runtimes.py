@@ -29,7 +29,10 @@ class RuntimeProcess:
     """A CRI runtime that can be killed and started again on the same state."""
 
     def __init__(self, name: str, command: list[str], socket_path: Path, log: Path) -> None:
-        self.name, self.command, self.socket, self.log_path = name, command, socket_path, log
+        self.name = name
+        self.command = command
+        self.socket = socket_path
+        self.log_path = log
         self.process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -40,7 +43,8 @@ class RuntimeProcess:
     async def start(self) -> None:
         """Start the runtime and wait until it responds."""
         self.process = spawn(self.command, self.log_path)
-        runtime, process = Runtime(self.endpoint), self.process
+        runtime = Runtime(self.endpoint)
+        process = self.process
 
         async def version() -> bool:
             if process.poll() is not None:

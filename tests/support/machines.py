@@ -23,10 +23,13 @@ class Machine:
     """One machine. Its name is also that of its node."""
 
     def __init__(self, lab: Lab, here: Namespaces, outside: "Machine | None" = None) -> None:
-        self._lab, self._here = lab, here
+        self._lab = lab
+        self._here = here
         self.outside = outside
         """The machine with the switch, which is not part of any cluster."""
-        self.name, self.address, self.state_dir = here.name, here.address, here.state_dir
+        self.name = here.name
+        self.address = here.address
+        self.state_dir = here.state_dir
 
     @property
     def network(self) -> Path:

@@ -45,7 +45,10 @@ class Shell:
     """Runs a page's commands in one bash, started by the command ``prefix``, after the script ``setup``."""
 
     def __init__(self, directory: Path, state_dir: Path, prefix: Sequence[str], setup: str = "") -> None:
-        self.directory, self.state_dir, self.prefix, self._setup = directory, state_dir, prefix, setup
+        self.directory = directory
+        self.state_dir = state_dir
+        self.prefix = prefix
+        self._setup = setup
 
     def run(self, commands: list[str]) -> list[tuple[int, str]]:
         """The exit code and output of each command."""

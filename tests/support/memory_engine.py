@@ -10,7 +10,10 @@ class MemoryEngine:
     """``image`` is the ID of every image."""
 
     def __init__(self):
-        self.containers, self.networks, self.volumes, self.image = {}, {}, {}, "sha256:one"
+        self.containers = {}
+        self.networks = {}
+        self.volumes = {}
+        self.image = "sha256:one"
 
     def list_containers(self, all=False, filters=None):
         def matches(item):
@@ -41,7 +44,8 @@ class MemoryEngine:
             return getattr(self, path.split("/")[1]).setdefault(body["Name"], resource)
         if any(item["Names"] == [f"/{name}"] for item in self.containers.values()):
             raise DaemonError(f"the name {name} is in use", status=409)
-        host, mounts = body["HostConfig"], []
+        host = body["HostConfig"]
+        mounts = []
         binds = [dict(zip(("Source", "Target"), bind.split(":"), strict=False)) for bind in host["Binds"]]
         for mount in (*host["Mounts"], *binds):
             volume = {"Name": mount.get("Source") or os.urandom(32).hex()}

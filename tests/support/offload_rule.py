@@ -21,7 +21,8 @@ DEPTH, WIDTH = 6, 20
 @contextmanager
 def enforced() -> Iterator[list[str]]:
     """Yield a list that collects the violations. An exception would only become a server's response."""
-    violations, try_in_loop = [], offload._try_in_loop
+    violations = []
+    try_in_loop = offload._try_in_loop
 
     async def run_twice(function, run_in_thread):
         inputs = [*_inputs(function, DEPTH)]

@@ -10,7 +10,8 @@ import pytest
 
 PROJECT = Path(__file__).parents[2]
 CACHE = PROJECT / ".cache/releases"
-WITH_ENGINE, BEFORE_ENGINE = "192c479b", "0d933ba"
+WITH_ENGINE = "192c479b"
+BEFORE_ENGINE = "0d933ba"
 WITH_SNAPSHOTS = "ed8828ca"
 WITH_KIND = "c2e0cbe7"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")

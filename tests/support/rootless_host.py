@@ -23,7 +23,9 @@ class Computer:
     """``programs``: which of pasta and slirp4netns are available. ``has_ids``: whether /etc/subuid grants IDs."""
 
     def __init__(self, programs: tuple[str, ...] = (), has_ids: bool = True) -> None:
-        self._programs, self._has_ids, self._stack = programs, has_ids, ExitStack()
+        self._programs = programs
+        self._has_ids = has_ids
+        self._stack = ExitStack()
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:

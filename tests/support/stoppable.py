@@ -18,7 +18,8 @@ def script(name: str, pause_s: float = 0) -> str:
 
 def container(name: str, text: str = "", **fields: object) -> dict[str, object]:
     """A container that runs the script ``text``, by default :func:`script`."""
-    command, mount = ["busybox", "sh", "-c", text or script(name)], {"name": "marks", "mountPath": "/marks"}
+    command = ["busybox", "sh", "-c", text or script(name)]
+    mount = {"name": "marks", "mountPath": "/marks"}
     return {"name": name, "image": "busybox:host", "command": command, "volumeMounts": [mount], **fields}
 
 

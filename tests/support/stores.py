@@ -6,7 +6,8 @@ from pathlib import Path
 
 def store_command(data: Path, client_port: int, peer_port: int, kind: str = "raftstore") -> list[str]:
     """``kind`` is ``raftstore`` or ``etcd``, which have the same flags. It elects itself quickly."""
-    client, peer = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
+    client = f"http://127.0.0.1:{client_port}"
+    peer = f"http://127.0.0.1:{peer_port}"
     return [
         *(["etcd"] if kind == "etcd" else [sys.executable, "-m", "knarr.raftstore"]),
         *("--name=default", f"--data-dir={data}", f"--initial-cluster=default={peer}"),

@@ -84,7 +84,8 @@ def test_markers_put_each_test_in_exactly_one_part(run_pytest):
         files = {"unit/test_a.py": MARKED, "e2e/test_b.py": MARKED, "e2e/build/test_c.py": "def test_plain(): pass"}
         return {line.rpartition("/")[2] for line in run_pytest(files, "--collect-only", *flags) if "::" in line}
 
-    quick, rest = collect("--part=quick"), collect("--part=rest")
+    quick = collect("--part=quick")
+    rest = collect("--part=rest")
     assert quick == {"test_a.py::test_plain", "test_a.py::test_quick", "test_b.py::test_quick"}
     assert len(rest) == 6 and not quick & rest
 

@@ -64,7 +64,8 @@ def addresses(workdir: Path, certificate: Path | None) -> Iterator[tuple[str, st
         "--rest-listen",
         f"127.0.0.1:{rest}",
     ]
-    url, tls = f"{'https' if certificate else 'http'}://127.0.0.1:{rest}", None
+    url = f"{'https' if certificate else 'http'}://127.0.0.1:{rest}"
+    tls = None
     if certificate:
         server += [f"--{flag}={certificate}" for flag in ("tls-cert-file", "tls-private-key-file", "client-ca-file")]
         tls = ssl.create_default_context(cafile=certificate)

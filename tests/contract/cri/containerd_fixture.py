@@ -66,7 +66,9 @@ def runtime_class(knarrs: type[Any], programs: tuple[str, ...], image: str) -> t
     """
 
     class ContainerdRuntime(knarrs):
-        name, pause, network = "containerd", "/bin/sleep", "10.251."
+        name = "containerd"
+        pause = "/bin/sleep"
+        network = "10.251."
 
         def start(self) -> None:
             self.daemon = containerd(self.base / "containerd", self.pod_cidr, self.tag, programs, image)
@@ -197,7 +199,8 @@ def layer_of(programs: tuple[str, ...]) -> bytes:
     with tarfile.open(fileobj=out, mode="w") as tar:
         for directory in ("tmp", "proc", "sys", "dev", "etc", "root"):
             member = tarfile.TarInfo(directory)
-            member.type, member.mode = tarfile.DIRTYPE, 0o1777 if directory == "tmp" else 0o755
+            member.type = tarfile.DIRTYPE
+            member.mode = 0o1777 if directory == "tmp" else 0o755
             tar.addfile(member)
         for name, text in (("passwd", "root:x:0:0:root:/root:/bin/sh\n"), ("group", "root:x:0:\n")):
             add_file(tar, f"etc/{name}", text.encode(), 0o644)
@@ -211,7 +214,8 @@ def layer_of(programs: tuple[str, ...]) -> bytes:
 
 def add_file(tar: tarfile.TarFile, name: str, data: bytes, mode: int) -> None:
     member = tarfile.TarInfo(name)
-    member.size, member.mode = len(data), mode
+    member.size = len(data)
+    member.mode = mode
     tar.addfile(member, io.BytesIO(data))
 
 

@@ -190,7 +190,8 @@ def test_links_in_a_volume_lead_mounts_nowhere_outside(runtime: Any, sandbox: An
 
 
 def test_masks_and_read_only_paths_follow_no_link_outside(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
-    outside, inside = tmp_path / "outside", tmp_path / "volume"
+    outside = tmp_path / "outside"
+    inside = tmp_path / "volume"
     outside.mkdir()
     inside.mkdir()
     (outside / "secret").write_text("kept")
@@ -298,7 +299,8 @@ def test_an_image_whose_dev_is_a_link_gets_no_devices(
 
 
 def test_processes_of_another_pod_are_out_of_reach(runtime: Any, sandbox: Any) -> None:
-    attacker, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
+    attacker = start(runtime, sandbox)
+    other = runtime.run(runtime.run_sandbox())
     target = host_pid(runtime, other)
     result = attack(
         runtime,
@@ -382,7 +384,8 @@ def test_a_tracing_container_never_sees_a_more_privileged_process(runtime: Any, 
     """A container with CAP_SYS_PTRACE could use all privileges of a runtime process that enters it."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD if way == "pod" else cri.CONTAINER
-    sandbox, security = runtime.run_sandbox(config), {"capabilities": {"add_capabilities": ["SYS_PTRACE"]}}
+    sandbox = runtime.run_sandbox(config)
+    security = {"capabilities": {"add_capabilities": ["SYS_PTRACE"]}}
     (runtime.base / "nodes").touch()
     watcher = start(runtime, sandbox, "python3", "-c", WATCH, f"{runtime.base}/nodes", name="watcher", **security)
     until(lambda: "ready" in runtime.log_of(watcher), "the watcher")
@@ -421,7 +424,8 @@ def test_pods_cannot_share_files_through_the_root_of_their_first_processes(runti
 
 
 def test_semaphores_and_shared_memory_stay_in_the_pod(runtime: Any, sandbox: Any) -> None:
-    attacker, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
+    attacker = start(runtime, sandbox)
+    other = runtime.run(runtime.run_sandbox())
     put = "found = call(N['shmget'], 4242, 4096, 0o1666); open('/dev/shm/mine', 'w')"
     assert isinstance(attack(runtime, attacker, put), int)
     probe = "found = [call(N['shmget'], 4242, 4096, 0), os.path.exists('/dev/shm/mine')]"
@@ -434,7 +438,8 @@ def test_keys_stay_in_the_process_that_made_them(own_runtime: Any) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.syscall(NUMBERS["keyctl"], 1, None) > 0  # KEYCTL_JOIN_SESSION_KEYRING: now the daemon has one
     own_runtime.start()
-    attacker, other = start(own_runtime, own_runtime.run_sandbox()), own_runtime.run(own_runtime.run_sandbox())
+    attacker = start(own_runtime, own_runtime.run_sandbox())
+    other = own_runtime.run(own_runtime.run_sandbox())
     name = f"secret-{own_runtime.tag}".encode()
     put = (
         f"name = {name!r}\n"

@@ -39,7 +39,8 @@ class Load(threading.Thread):
 
     def __init__(self, runtime: Any, seed: int) -> None:
         super().__init__()
-        self.runtime, self.random = runtime, random.Random(seed)
+        self.runtime = runtime
+        self.random = random.Random(seed)
         self.over = threading.Event()
         self.surprises: list[str] = []
 

@@ -371,7 +371,8 @@ def test_mounts(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
 
 def test_mount_targets_stay_inside_the_root(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     """Symlinks in a mount's target path resolve within the container, never on the host."""
-    trap, data = tmp_path / "trap", tmp_path / "data"
+    trap = tmp_path / "trap"
+    data = tmp_path / "data"
     data.mkdir()
     trap.mkdir()
     (trap / "out").symlink_to("/../../.." + str(tmp_path / "victim"))

@@ -71,7 +71,8 @@ class Calls:
         return "RunPodSandbox", {"config": config}
 
     def create(self) -> tuple[str, dict[str, Any]]:
-        pod, command = self.named(self.pods), self.random.choice([LONG_RUNNING, LONG_RUNNING, *SHORT_LIVED])
+        pod = self.named(self.pods)
+        command = self.random.choice([LONG_RUNNING, LONG_RUNNING, *SHORT_LIVED])
         name = f"{'server' if command == LONG_RUNNING else 'task'} {len(self.containers)}"
         self.containers[name] = pod.removesuffix("…")
         config = {
@@ -133,7 +134,8 @@ class Side:
     """One of the two runtimes, with its mapping from names to IDs."""
 
     def __init__(self, runtime: Any, logs: Path) -> None:
-        self.runtime, self.logs = runtime, logs
+        self.runtime = runtime
+        self.logs = logs
         self.ids: dict[str, str] = {}
         self.configs: dict[str, cri.PodSandboxConfig] = {}
 
@@ -183,11 +185,9 @@ def normalize(value: Any) -> Any:
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_every_response_matches_containerd(knarr: Any, containerd: Any, tmp_path: Path, seed: int) -> None:
-    calls, actual_side, reference_side = (
-        Calls(seed),
-        Side(knarr, tmp_path / "ours"),
-        Side(containerd, tmp_path / "theirs"),
-    )
+    calls = Calls(seed)
+    actual_side = Side(knarr, tmp_path / "ours")
+    reference_side = Side(containerd, tmp_path / "theirs")
     try:
         for step in range(CALLS):
             rpc, fields = calls.next()

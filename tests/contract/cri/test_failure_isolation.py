@@ -64,7 +64,8 @@ def test_a_pod_whose_network_setup_fails_can_be_retried(with_cni: Any) -> None:
 def test_a_failed_network_teardown_of_a_dead_pod_does_not_crash_the_daemon(with_cni: Any) -> None:
     plugin = with_cni.base / "late"
     install(plugin, PLUGIN)
-    sandbox, neighbor = with_cni.run_sandbox(), with_cni.run(with_cni.run_sandbox())
+    sandbox = with_cni.run_sandbox()
+    neighbor = with_cni.run(with_cni.run_sandbox())
     install(plugin, BROKEN)
     os.kill(with_cni.supervisor_of(sandbox[0]), signal.SIGKILL)
     until(lambda: "the agent is away" in with_cni.log.read_text(), "the plugin's refusal")
@@ -80,7 +81,8 @@ def test_a_failed_network_teardown_of_a_dead_pod_does_not_crash_the_daemon(with_
 
 
 def test_on_a_full_disk_pods_can_be_stopped_and_names_are_not_reserved(small: Any) -> None:
-    greedy, other = small.run_sandbox(), small.run_sandbox()
+    greedy = small.run_sandbox()
+    other = small.run_sandbox()
     filling = "dd if=/dev/zero of=/fill bs=1M; dd if=/dev/zero of=/rest bs=4k; echo full; sleep 1000"
     filler = small.run(greedy, "sh", "-c", filling)
     until(lambda: "full" in small.log_of(filler), "a full disk")

@@ -54,7 +54,8 @@ def images(runtime: Any) -> Iterator[Images]:
 
 def test_an_image_is_pulled_reported_and_removed(images: Images, push: Push, registry: str) -> None:
     digest = push("test/one", "one")
-    before, name = images.ids(), f"{registry}/test/one:v1"
+    before = images.ids()
+    name = f"{registry}/test/one:v1"
     assert images.status(name) is None
     ref = images.pull(name)
     by_digest = f"{registry}/test/one@{digest}"

@@ -235,7 +235,8 @@ def test_a_plugin_receives_pod_lifecycle_events_in_order(runtime: Any, plug: Any
 
 
 def test_a_plugin_gets_only_the_events_that_it_subscribed_to(runtime: Any, plug: Any) -> None:
-    first, other = plug("first", "00"), plug("other", "50", 1 << nri.STOP_POD_SANDBOX - 1)
+    first = plug("first", "00")
+    other = plug("other", "50", 1 << nri.STOP_POD_SANDBOX - 1)
     sandbox, _ = runtime.run_sandbox()
     runtime.remove(sandbox)
     until(lambda: "RemovePodSandbox" in first.methods(pod=sandbox), "the first one")
@@ -335,7 +336,8 @@ def test_a_plugin_error_leaks_nothing_and_other_plugins_are_notified(runtime: An
 
 
 def test_nothing_is_listed_before_plugins_have_approved_it(runtime: Any, plug: Any) -> None:
-    reached, go = threading.Event(), threading.Event()
+    reached = threading.Event()
+    go = threading.Event()
 
     def slow(_: Any) -> Any:
         reached.set()
@@ -357,7 +359,8 @@ def test_nothing_is_listed_before_plugins_have_approved_it(runtime: Any, plug: A
 def test_conflicting_adjustments_from_two_plugins_are_rejected(runtime: Any, plug: Any) -> None:
     for name, index in (("late", "20"), ("early", "10")):
         plug(name, index, CreateContainer=adjusting(nri.ContainerAdjustment(env=[nri.KeyValue(key="X", value=name)])))
-    sandbox, config = runtime.run_sandbox(), runtime.container_config("true")
+    sandbox = runtime.run_sandbox()
+    config = runtime.container_config("true")
     text = runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, config))
     assert "early and late both change env X" in text
 
@@ -387,7 +390,8 @@ def test_limits_are_changed_by_plugins(runtime: Any, plug: Any) -> None:
 def test_a_late_plugin_is_synchronized_with_all_state(runtime: Any, plug: Any) -> None:
     sandbox = runtime.run_sandbox()
     before = runtime.create(sandbox, runtime.container_config("true", name="before"))
-    reached, go = threading.Event(), threading.Event()
+    reached = threading.Event()
+    go = threading.Event()
 
     def slow(_: Any) -> Any:
         reached.set()

@@ -182,7 +182,9 @@ async def try_image(place: Path, network: BridgeNetwork, recording: Recording, a
 
 
 async def try_all(recording: Recording, tag: str, pod_cidr: str, tmp_path: Path, share: float) -> int:
-    tried, before, dice = 0, {}, random.Random(1)
+    tried = 0
+    before = {}
+    dice = random.Random(1)
     for at, image in recording.images():
         for variant, content in variants(image, before):
             if dice.random() >= share:
@@ -216,7 +218,8 @@ def memory() -> Iterator[Path]:
 async def test_recovery_from_every_point_in_a_pods_lifecycle(
     own_runtime: Any, recording: Recording, memory: Path, share: float
 ) -> None:
-    tag, pod_cidr = own_runtime.tag[:-1] + "p", f"10.249.{own_runtime.number.value}.0/24"
+    tag = own_runtime.tag[:-1] + "p"
+    pod_cidr = f"10.249.{own_runtime.number.value}.0/24"
     network = BridgeNetwork(bridge=tag, pod_cidr=pod_cidr, state_dir=memory / "last")
     try:
         tried = await try_all(recording, tag, pod_cidr, memory, share)

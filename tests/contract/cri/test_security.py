@@ -313,7 +313,8 @@ def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_po
 
 
 def test_a_pod_does_not_see_another(runtime: Any, sandbox: Any) -> None:
-    attacker, other = runtime.run(sandbox), runtime.run(runtime.run_sandbox(), "sleep", "98765")
+    attacker = runtime.run(sandbox)
+    other = runtime.run(runtime.run_sandbox(), "sleep", "98765")
     assert "98765" not in runtime.command_lines(attacker)
     assert other not in runtime.sh(attacker, "cat /proc/self/cgroup /proc/self/mountinfo | grep -v overlay || true")
 

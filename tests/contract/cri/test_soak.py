@@ -21,7 +21,8 @@ EXECS = int(os.environ.get("KNARR_SOAK_EXECS", "100"))
 SAMPLES = 20
 GROWTH_MAX_KIB = 4096
 """From the end of the first quarter, when caches and allocators have what they want, to the end, however long."""
-SECONDS_PER_CYCLE, SECONDS_PER_EXEC = 1.0, 0.2
+SECONDS_PER_CYCLE = 1.0
+SECONDS_PER_EXEC = 0.2
 
 
 def anonymous_kib(pid: int) -> int:

@@ -140,7 +140,8 @@ def test_only_an_idle_process_that_cannot_get_its_signal_is_not_worth_waiting_fo
         init = {"dev.knarr/init": str(is_init).lower()}
         container = knarr.run(sandbox, "sh", "-c", script, change=isolate, annotations=init)
         knarr.logged(container, "ready")
-        pid, plan = pid_of(knarr, container), {"grace_s": stop_plan.DEFAULT_GRACE_S}
+        pid = pid_of(knarr, container)
+        plan = {"grace_s": stop_plan.DEFAULT_GRACE_S}
         until(lambda: "(sleeping)" in Path(f"/proc/{pid}/status").read_text(), "an idle process")
         until(lambda: stop_plan.is_wait_pointless(plan, pid, signal.SIGTERM) == is_pointless, "the verdict")
         assert not stop_plan.is_wait_pointless({"grace_s": 31}, pid, signal.SIGTERM)
@@ -154,7 +155,8 @@ def test_a_container_that_has_changed_its_user_dies_with_its_supervisor(own_runt
     sandbox = isolated_sandbox(own_runtime)
     script = python("import os, signal; os.setuid(999); print('ready', flush=True); signal.pause()")
     container = start(own_runtime, sandbox, tmp_path, "db", script)
-    pid, supervisor = pid_of(own_runtime, container), own_runtime.supervisor_of(sandbox[0])
+    pid = pid_of(own_runtime, container)
+    supervisor = own_runtime.supervisor_of(sandbox[0])
     assert "\nUid:\t999\t" in Path(f"/proc/{pid}/status").read_text()
     own_runtime.kill()
     os.kill(supervisor, signal.SIGKILL)

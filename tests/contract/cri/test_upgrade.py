@@ -34,7 +34,8 @@ def test_the_pods_of_a_released_version_accept_execs_and_containers(
     own_runtime.start()
 
     def with_init_and_terminal(config: cri.ContainerConfig) -> None:
-        config.annotations["dev.knarr/init"], config.tty = "true", True
+        config.annotations["dev.knarr/init"] = "true"
+        config.tty = True
 
     for sandbox, old in pods:
         assert own_runtime.sh(old, "id -u; echo shared > /dev/shm/file") == "0"

@@ -113,7 +113,8 @@ def test_volumes_with_mapped_ids(runtime: Any, pod: Any, tmp_path: Path) -> None
 
 def test_images_as_volumes_belong_to_root_inside(runtime: Any, pod: Any) -> None:
     """One container mounts an image of one layer and one of several."""
-    one, two = "contract:1", "contract-of-two-layers:1"
+    one = "contract:1"
+    two = "contract-of-two-layers:1"
     text = f"FROM {one}\nRUN umask 077; echo more > /more\n"
     start = images_pb2.BuildStart(dockerfile=text.encode(), tags=[two])
     for _ in runtime.images.Build(iter([images_pb2.BuildRequest(start=start)])):

@@ -61,7 +61,8 @@ def sorted_lines(text: str) -> list[str]:
 
 @pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
 def test_ctl_config_does_the_same_as_kubectl_config(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    ctl_config, kubectl_config = tmp_path / "ours", tmp_path / "theirs"
+    ctl_config = tmp_path / "ours"
+    kubectl_config = tmp_path / "theirs"
     for path in (ctl_config, kubectl_config):
         path.write_text(json.dumps(RENDERED))
     for line in LINES.strip().splitlines():

@@ -39,7 +39,8 @@ class Network:
     """A host whose user has a network namespace with a port forwarder."""
 
     def __init__(self, computer: Computer, stack: ExitStack) -> None:
-        self.computer, self.stack = computer, stack
+        self.computer = computer
+        self.stack = stack
         self.holder = computer.hold([*computer.as_user, "unshare", "--map-root-user", "--net"])
         self.ensure()
         self.machine, self.cluster, self.world = map(self._side, (computer.pid, self.holder, computer.world))
@@ -250,7 +251,8 @@ def test_a_host_port_in_use_is_reported_and_opens_when_it_is_free(plain: Network
 
 
 def test_a_large_transfer_arrives_intact_and_the_response_follows_a_half_close(plain: Network) -> None:
-    data, server = random.randbytes(8 << 20), plain.listen(plain.world, TCP, FAR, 8005)
+    data = random.randbytes(8 << 20)
+    server = plain.listen(plain.world, TCP, FAR, 8005)
     client = plain.connect(plain.cluster, TCP, FAR, 8005)
     sender = threading.Thread(target=lambda: (client.sendall(data), client.shutdown(socket.SHUT_WR)))
     sender.start()

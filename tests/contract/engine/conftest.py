@@ -199,7 +199,8 @@ def remove_added_images(client: docker.DockerClient) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a registry that requires the user ``me`` with the password ``pass:word``."""
-    directory, address = tmp_path_factory.mktemp("registry"), f"127.0.0.1:{reservations.free_port()}"
+    directory = tmp_path_factory.mktemp("registry")
+    address = f"127.0.0.1:{reservations.free_port()}"
     (directory / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
     flags = [f"--root={directory}/root", f"--listen={address}", f"--users={directory}/users"]
     with subprocess.Popen(

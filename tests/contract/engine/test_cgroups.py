@@ -84,7 +84,8 @@ def test_the_lifecycle_covers_nested_cgroups(client, pid_mode):
     options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "pid_mode": pid_mode, "detach": True}
     container = client.containers.run("busybox", ["sh", "-c", NESTING], **options)
     until(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()))
-    cgroups, path = detect(), cgroup_path(container)
+    cgroups = detect()
+    path = cgroup_path(container)
     assert cgroups.children(path) == ["first", "other"]
     assert not [*TOP.glob("first"), *TOP.glob("*/first")]
     assert output(container, "cat", "/proc/self/cgroup").endswith("0::/first" if IS_V2 else ":/")

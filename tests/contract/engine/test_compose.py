@@ -54,7 +54,8 @@ def plugin_directories(base: Path) -> list[str]:
     if not (plugins := os.environ.get("KNARR_TEST_PLUGINS")):
         return []
     for package in Path(plugins).parent.glob("conda-meta/docker-buildx-*.json"):
-        buildx, version = shlex.quote(f"{plugins}/docker-buildx"), json.loads(package.read_text())["version"]
+        buildx = shlex.quote(f"{plugins}/docker-buildx")
+        version = json.loads(package.read_text())["version"]
         (wrapper := base / "docker-buildx").write_text(
             f'#!/bin/sh\n[ "$1" = docker-cli-plugin-metadata ] || exec {buildx} "$@"\n'
             f'{buildx} "$@" | sed s/0.0.0+unknown/{version}/\n'
@@ -171,7 +172,9 @@ def interrupt(node, request: bytes, command: list[str], number: int = signal.SIG
 
     A relay delays the first request that contains the text ``request`` until a second after the signal.
     """
-    arrived, signaled, path = threading.Event(), threading.Event(), node.base / "relay/run/docker.sock"
+    arrived = threading.Event()
+    signaled = threading.Event()
+    path = node.base / "relay/run/docker.sock"
 
     class Relay(socketserver.BaseRequestHandler):
         def handle(self):
@@ -211,7 +214,8 @@ def test_an_interrupted_up_stops_a_container_that_was_just_starting(node, client
     assert "exited" in [container.status for container in client.containers.list(all=True)]
 
 
-COMPOSE_RUN, CONTAINER_RUN = "compose run --pull=never --rm db", "container run --pull=never --rm busybox sleep 600"
+COMPOSE_RUN = "compose run --pull=never --rm db"
+CONTAINER_RUN = "container run --pull=never --rm busybox sleep 600"
 
 
 @pytest.mark.parametrize(

@@ -141,7 +141,8 @@ def test_gpus_are_the_devices_of_a_cdi_spec(client, node):
     spec = {"cdiVersion": "0.6.0", "kind": "nvidia.com/gpu", "devices": [{"name": "all", "containerEdits": edits}]}
     (node.base / "cdi").mkdir(exist_ok=True)
     (node.base / "cdi/gpu.json").write_text(json.dumps(spec))
-    every, script = [DeviceRequest(count=-1, capabilities=[["gpu"]])], ["sh", "-c", "echo $GPU; ls /dev/gpu0"]
+    every = [DeviceRequest(count=-1, capabilities=[["gpu"]])]
+    script = ["sh", "-c", "echo $GPU; ls /dev/gpu0"]
     assert client.containers.run("busybox", script, device_requests=every) == b"yes\n/dev/gpu0\n"
     assert_rejected(
         400,

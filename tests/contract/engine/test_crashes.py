@@ -78,7 +78,8 @@ def test_power_cuts_at_random_points_lose_nothing_that_was_acknowledged(host: Ho
 
 def cut_during_workload(workload: Workload, scenarios: list[str], request_number: int, delay: float) -> None:
     """Cut the power ``delay`` tenths of a second after the request with this number has begun."""
-    numbers, is_due = itertools.count(), threading.Event()
+    numbers = itertools.count()
+    is_due = threading.Event()
     workload.on_request = lambda: is_due.set() if next(numbers) == request_number else None
 
     def work() -> None:
@@ -149,7 +150,8 @@ def test_after_kills_of_engine_and_runtime_a_container_exists_fully_or_not_at_al
     host: Host, dice: random.Random
 ) -> None:
     for _ in range(0, KILLS, KILLS_PER_ROUND):
-        workloads, is_over = [Workload(host) for _ in range(3)], threading.Event()
+        workloads = [Workload(host) for _ in range(3)]
+        is_over = threading.Event()
         with ThreadPoolExecutor(len(workloads)) as threads:
             running = [threads.submit(churn, load, random.Random(dice.random()), is_over) for load in workloads]
             try:

@@ -17,7 +17,8 @@ def archive(*names: str) -> bytes:
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name in names:
             entry = tarfile.TarInfo(name)
-            entry.size, entry.uid = len(name), 7
+            entry.size = len(name)
+            entry.uid = 7
             tar.addfile(entry, io.BytesIO(name.encode()))
     return buffer.getvalue()
 
@@ -76,7 +77,8 @@ def test_copies_to_read_only_paths_are_rejected(client: docker.DockerClient, tmp
 
 
 def test_copied_files_are_owned_by_the_container_user_on_request(client: docker.DockerClient) -> None:
-    container, api = create(client, "stat -c %u:%g /a", user="5:6"), client.api
+    container = create(client, "stat -c %u:%g /a", user="5:6")
+    api = client.api
     api.put(f"{api.base_url}/containers/{container.id}/archive?path=/&copyUIDGID=1", data=archive("a"))
     container.start()
     container.wait()

@@ -8,7 +8,8 @@ import docker
 import pytest
 from support.waiting import until
 
-MS, HOUR = 10**6, 3600 * 10**9
+MS = 10**6
+HOUR = 3600 * 10**9
 
 
 def health(container: Any) -> dict[str, Any]:
@@ -56,7 +57,8 @@ def test_a_slow_check_is_killed(client: docker.DockerClient) -> None:
 def test_flags_extend_or_disable_an_images_check(node: Any, client: docker.DockerClient, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text("FROM busybox\nHEALTHCHECK --interval=1h --retries=1 CMD exit 7\n")
     node.ctl("image", "build", "--tag", "checked", str(tmp_path))
-    checked, unchecked = run(client, "checked", Interval=50 * MS), run(client, "checked", Test=["NONE"])
+    checked = run(client, "checked", Interval=50 * MS)
+    unchecked = run(client, "checked", Test=["NONE"])
     until(lambda: health(checked)["Status"] == "unhealthy")
     assert health(checked)["Log"][0]["ExitCode"] == 7
     assert "Health" not in client.api.inspect_container(unchecked.id)["State"]

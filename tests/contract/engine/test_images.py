@@ -98,7 +98,8 @@ def test_removal_reports_dockers_conflicts(client: DockerClient) -> None:
 
 
 def test_prune_spares_tagged_and_used_images(client: DockerClient) -> None:
-    used, unused = imported(client, "one", "LABEL a=1"), imported(client, "one", "LABEL a=2")
+    used = imported(client, "one", "LABEL a=1")
+    unused = imported(client, "one", "LABEL a=2")
     tagged = imported(client, "one", "LABEL a=3")
     client.api.create_container(used, "none")
     assert client.api.prune_images({"label": "other"}) == {"ImagesDeleted": None, "SpaceReclaimed": 0}
@@ -155,7 +156,8 @@ def test_an_import_keeps_its_archive_as_the_layer(client: DockerClient, tmp_path
 def test_saved_images_load_again_with_their_tags(client: DockerClient) -> None:
     since = time.time()
     first, second = imported(client, "one:1"), imported(client, "one:2")
-    data, nameless = b"".join(client.api.get_image("one")), b"".join(client.api.get_image(first))
+    data = b"".join(client.api.get_image("one"))
+    nameless = b"".join(client.api.get_image(first))
     for name in ("one:1", "one:2"):
         client.api.remove_image(name)
     assert [*client.api.load_image(nameless)] == [{"stream": f"Loaded image ID: {first}\n"}]
@@ -170,7 +172,8 @@ def test_saved_images_load_again_with_their_tags(client: DockerClient) -> None:
 
 
 def test_push_and_pull_use_the_credentials_of_the_request(client: DockerClient, registry: str) -> None:
-    api, name = client.api, f"{registry}/team/app"
+    api = client.api
+    name = f"{registry}/team/app"
     first, second = imported(client, f"{name}:1"), imported(client, f"{name}:2")
     assert [*api.push(name, "1", stream=True, decode=True)][-1]["error"].startswith("denied: ")
     assert "does not exist locally with the tag" in api.push(name, "3", auth_config=LOGIN)
@@ -202,7 +205,8 @@ def test_a_login_is_checked_with_its_registry(client: DockerClient, registry: st
 
 
 def test_new_images_reach_the_other_nodes(node: Any, client: DockerClient) -> None:
-    other, link = type(node)(), node.state_dir / "nodes/second"
+    other = type(node)()
+    link = node.state_dir / "nodes/second"
     link.parent.mkdir(exist_ok=True)
     link.symlink_to(other.state_dir)
     try:

@@ -30,8 +30,10 @@ from knarr.linux.netns import entered
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
-MACHINE, WORLD = "198.51.100.1", "198.51.100.2"
-MACHINE6, WORLD6 = "2001:db8::1", "2001:db8::2"
+MACHINE = "198.51.100.1"
+WORLD = "198.51.100.2"
+MACHINE6 = "2001:db8::1"
+WORLD6 = "2001:db8::2"
 CLUSTER_DNS = "10.96.0.10"
 SILENCE_S = 0.25
 """How long a connection that must be dropped is tried."""
@@ -249,7 +251,8 @@ def test_containers_resolve_others_on_their_networks_by_name(client: Any) -> Non
     for name in ("front", "back"):
         client.networks.create(name)
     web = Web(client, "web", "front", endpoint={"links": [("API", "upstream")]})
-    api, db = Web(client, "API", "front", "back"), Web(client, "db", "back", endpoint={"aliases": ["store"]})
+    api = Web(client, "API", "front", "back")
+    db = Web(client, "db", "back", endpoint={"aliases": ["store"]})
     copy = Web(client, "copy", "back", endpoint={"aliases": ["store"]})
     assert web.run("wget -qO- http://api/hostname") == "API\n"
     for name in ("api", "api.front", "upstream", api.it.id[:12]):
@@ -284,7 +287,8 @@ def test_the_knarr_network_resolves_cluster_names_after_container_names(client: 
     services = {"db.default": "10.96.0.21", "queue.default": "10.96.0.22", "cache.shop": "10.96.0.23"}
     known = {f"{name}.svc.cluster.local": ip for name, ip in services.items()}
     with machine.serving_names(CLUSTER_DNS, known), machine.serving_names(MACHINE, {"example.test": "192.0.2.8"}):
-        db, web = Web(client, "db", "app", dns=[MACHINE]), Web(client, "web", "app", "knarr", dns=[MACHINE])
+        db = Web(client, "db", "app", dns=[MACHINE])
+        web = Web(client, "web", "app", "knarr", dns=[MACHINE])
         assert web.resolve("db") == [db.ip("app")]
         assert web.resolve("db.default.svc.cluster.local") == web.resolve("db.default") == ["10.96.0.21"]
         assert (web.resolve("queue"), web.resolve("cache.shop.svc")) == (["10.96.0.22"], ["10.96.0.23"])
@@ -296,8 +300,10 @@ def test_the_knarr_network_resolves_cluster_names_after_container_names(client: 
 def test_a_network_is_reachable_only_through_published_ports(client: Any, machine: Place, world: Place) -> None:
     client.networks.create("one"), client.networks.create("two"), client.networks.create("closed", internal=True)
     client.networks.create("apart", options={"com.docker.network.bridge.enable_icc": "false"})
-    one, two = Web(client, "one", "one", ports={80: 8001}), Web(client, "two", "two", ports={80: ("127.0.0.1", 8002)})
-    plain, closed = Web(client, "plain", ports={80: 8003}), Web(client, "closed", "closed", ports={80: 8004})
+    one = Web(client, "one", "one", ports={80: 8001})
+    two = Web(client, "two", "two", ports={80: ("127.0.0.1", 8002)})
+    plain = Web(client, "plain", ports={80: 8003})
+    closed = Web(client, "closed", "closed", ports={80: 8004})
     left, right = Web(client, "left", "apart"), Web(client, "right", "apart")
     forbidden = [(source, one.ip("one"), 80) for source in (two, plain, world)]
     forbidden += [(one, plain.ip("bridge"), 80), (one, closed.ip("closed"), 80), (left, right.ip("apart"), 80)]
@@ -315,7 +321,8 @@ def test_a_network_is_reachable_only_through_published_ports(client: Any, machin
 
 def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any, machine: Place, world: Place) -> None:
     client = node.client()
-    plain, joined = Web(client, "plain", ports={80: 8001}), Web(client, "joined", client.networks.create("app").name)
+    plain = Web(client, "plain", ports={80: 8001})
+    joined = Web(client, "joined", client.networks.create("app").name)
     client.networks.get("bridge").connect(joined.it)
     addresses = plain.ip("bridge"), joined.ip("bridge")
     machine.sh("iptables -I FORWARD -j ACCEPT")  # Docker's rules would drop the packets, too
@@ -333,8 +340,10 @@ def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any
 def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_networks(
     client: Any, machine: Place, world: Place
 ) -> None:
-    front, bridge = client.networks.create("front"), client.networks.get("bridge")
-    web, other = Web(client, "web", ports={80: None}), Web(client, "other", "front")
+    front = client.networks.create("front")
+    bridge = client.networks.get("bridge")
+    web = Web(client, "web", ports={80: None})
+    other = Web(client, "other", "front")
     port = web.host_port()
     web.run("echo '192.0.2.9 mine' >> /etc/hosts")
 
@@ -388,7 +397,8 @@ def test_an_ipv6_network_has_dns_and_outbound_access(client: Any, machine: Place
     machine.sh(f"ip address add {MACHINE6}/64 dev eth0 nodad")
     world.sh(f"ip address add {WORLD6}/64 dev eth0 nodad; ip -6 route add default via {MACHINE6}")
     client.networks.create("six", enable_ipv6=True)
-    web, db = Web(client, "web", "six"), Web(client, "db", "six")
+    web = Web(client, "web", "six")
+    db = Web(client, "db", "six")
     address = db.ip("six", "GlobalIPv6Address")
     assert web.resolve("db", "AAAA") == [address] and address.startswith("fd")
     assert web.get(address) == machine.get(address) == "db"
@@ -406,11 +416,9 @@ def test_a_port_belongs_to_one_container_pod_or_program(client: Any, node: Any, 
     client.networks.create("one")
     with grpc.insecure_channel(node.endpoint) as channel, machine.entered(), socket.create_server(("", 8003)):
         runtime = RuntimeServiceStub(channel)
-        first, plain, pod = (
-            Web(client, "first", "one", ports={80: 8000}),
-            Web(client, "plain", ports={80: 8001}),
-            run_pod(8002),
-        )
+        first = Web(client, "first", "one", ports={80: 8000})
+        plain = Web(client, "plain", ports={80: 8001})
+        pod = run_pod(8002)
         causes = {
             8000: 'Bind for 127.0.0.1:8000 failed: port is already allocated, to container "first"',
             8001: 'port is already allocated, to container "plain"',
@@ -481,7 +489,8 @@ def test_a_container_can_move_the_dns_server_with_its_iptables(
     node: Any, client: Any, variant: str, options: Any
 ) -> None:
     client.networks.create("app")
-    peer, web = Web(client, "peer", "app"), Web(client, "web", "app", **options)
+    peer = Web(client, "peer", "app")
+    web = Web(client, "web", "app", **options)
     assert web.sh("iptables-legacy-save") == peer.sh("iptables-nft-save; iptables-legacy-save") == ""
     web.run(f"mkdir -p /usr/sbin; cd /usr/sbin; touch xtables-{variant}-multi; ln -s xtables-{variant}-multi iptables")
     web.stop()
@@ -505,7 +514,8 @@ def test_a_container_can_move_the_dns_server_with_its_iptables(
 
 def test_a_nested_cluster_may_use_the_clusters_ranges_within_its_network(client: Any) -> None:
     client.networks.create("app")
-    one, two = Web(client, "one", "app"), Web(client, "two", "app")
+    one = Web(client, "one", "app")
+    two = Web(client, "two", "app")
     for address in ("10.244.1.2", "10.96.0.2"):
         two.sh(f"ip address add {address}/32 dev lo")
         one.sh(f"ip route add {address} via {two.ip('app')}")
@@ -519,7 +529,8 @@ def test_the_default_network_names_the_mtu_of_its_containers(client: Any) -> Non
 
 def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_everything(client: Any) -> None:
     client.networks.create("app")
-    db, api = Web(client, "db", ports={80: None}, environment=["USER=shop"]), Web(client, "api", "app")
+    db = Web(client, "db", ports={80: None}, environment=["USER=shop"])
+    api = Web(client, "api", "app")
     web = Web(client, "web", links={"db": "my-db"})
     assert (
         web.run("wget -qO- http://my-db/hostname; echo $MY_DB_PORT $MY_DB_ENV_USER")
@@ -538,9 +549,11 @@ def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_ever
 def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(node: Any, machine: Place) -> None:
     client = node.client()
     client.networks.create("app")
-    web, db = Web(client, "web", "app", ports={80: 8000}), Web(client, "db", "app", "bridge", ports={80: 8001})
+    web = Web(client, "web", "app", ports={80: 8000})
+    db = Web(client, "db", "app", "bridge", ports={80: 8001})
     gone = Web(client, "gone", "app", ports={80: 8002})
-    addresses, pid = (db.ip("app"), gone.ip("app")), gone.it.attrs["State"]["Pid"]
+    addresses = (db.ip("app"), gone.ip("app"))
+    pid = gone.it.attrs["State"]["Pid"]
     node.kill_engine()
     until(lambda: db.it.name in web.sh("busybox nslookup -type=a db. 127.0.0.11 | grep Name || true"))  # unasked
     assert web.resolve("db") == [addresses[0]]
@@ -599,7 +612,8 @@ def test_ctl_has_dockers_commands_for_networks(client: Any, node: Any) -> None:
         return node.ctl("container", "network", *words)
 
     flags = ("--subnet=10.9.0.0/24", "--gateway=10.9.0.9", "--aux-address=a=10.9.0.1", "--label=app=shop")
-    id, web = network("create", *flags, "shop").strip(), Web(client, "web")
+    id = network("create", *flags, "shop").strip()
+    web = Web(client, "web")
     network("create", "--internal", "spare")
     assert network("ls", "-f", "label=app").split() == [
         *("NETWORK", "ID", "NAME", "DRIVER", "SCOPE"),

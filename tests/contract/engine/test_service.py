@@ -126,7 +126,8 @@ def test_containers_keep_running_while_engine_and_runtime_are_killed(node):
 
 @pytest.mark.parametrize("kills", [2, pytest.param(6, marks=pytest.mark.long)])
 def test_no_kill_of_the_engine_during_a_start_loses_a_containers_files(node, kills):
-    api, chance = node.client().api, random.Random(1)
+    api = node.client().api
+    chance = random.Random(1)
     container = api.create_container("busybox", ["sh", "-c", "echo x >>/count; wc -l </count"], name="counter")
     for _ in range(kills):
         with socket.socket(socket.AF_UNIX) as client:
@@ -205,7 +206,8 @@ def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path):
 
 
 def test_dockers_socket_path_is_linked_only_if_it_is_free(tmp_path, monkeypatch):
-    layout, settings = Layout(Path("/var/lib/knarr")), Settings("node", "127.0.0.1")
+    layout = Layout(Path("/var/lib/knarr"))
+    settings = Settings("node", "127.0.0.1")
     monkeypatch.setattr(dockers, "DEFAULT_SOCKET", usual := tmp_path / "docker.sock")
     monkeypatch.setenv("PATH", str(tmp_path))
     dockers.prepare(LocalCluster(Layout(tmp_path), settings))

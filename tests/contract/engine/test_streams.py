@@ -57,7 +57,8 @@ def test_clients_that_attach_before_the_start_get_every_byte_even_after_the_remo
     client: docker.DockerClient,
 ) -> None:
     container = create(client, "printf first >&2; head -c 900000 /dev/zero; printf last", auto_remove=True)
-    both, only_errors = attach(container), attach(container, stdout=0)
+    both = attach(container)
+    only_errors = attach(container, stdout=0)
     container.start()
     until(lambda: not client.api.containers(all=True))
     assert outputs(both) == (bytes(900000) + b"last", b"first")
@@ -146,7 +147,8 @@ def test_a_client_that_half_closes_and_then_disconnects_is_released(node: Any, c
                 count += "eventpoll" in str(fd.readlink())
         return count
 
-    before, connection = pollers(), attach(container)
+    before = pollers()
+    connection = attach(container)
     connection._sock.shutdown(socket.SHUT_WR)
     until(lambda: pollers() > before)
     connection._sock.shutdown(socket.SHUT_RDWR)
@@ -218,7 +220,8 @@ def test_output_waits_until_the_client_has_read_the_headers(node: Any, client: d
 
 
 def test_an_exec_begins_with_its_terminals_size_and_is_resized(client: docker.DockerClient) -> None:
-    api, container = client.api, run(client)
+    api = client.api
+    container = run(client)
     config = {"Cmd": ["sh", "-c", "while stty size; do read x; done"], "ConsoleSize": [20, 70], "Tty": True}
     config |= {"AttachStdin": True, "AttachStdout": True}
     id = api.post(f"{api.base_url}/containers/{container.id}/exec", json=config).json()["Id"]

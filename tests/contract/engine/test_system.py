@@ -13,7 +13,8 @@ def test_version_and_info_describe_the_host(client: DockerClient) -> None:
     for _ in range(2):
         last = client.containers.run("busybox", ["sleep", "600"], detach=True)
     last.pause()
-    version, info = client.version(), client.info()
+    version = client.version()
+    info = client.info()
     assert version["ApiVersion"] == client.api.api_version and version["Version"] == info["ServerVersion"]
     assert [info[f"Containers{state}"] for state in ("", "Running", "Paused", "Stopped")] == [3, 1, 1, 1]
     assert (info["Images"], info["KernelVersion"]) == (len(client.images.list()), os.uname().release)
@@ -29,7 +30,8 @@ def test_disk_usage_counts_a_shared_layer_once(client: DockerClient) -> None:
     usage = client.df()
     client.images.remove(image.id)
     rows = {row["Id"]: row for row in usage["Images"]}
-    base, own = rows[container.attrs["Image"]], rows[image.id]
+    base = rows[container.attrs["Image"]]
+    own = rows[image.id]
     assert usage["LayersSize"] - before == own["Size"] - own["SharedSize"] >= 65536
     assert (base["Containers"], own["Containers"], own["SharedSize"]) == (1, 0, base["Size"])
     assert [volume["UsageData"] for volume in usage["Volumes"]] == [{"RefCount": 1, "Size": 65536}]
@@ -54,7 +56,8 @@ def test_swarm_and_plugins_are_rejected_with_dockers_messages(client: DockerClie
 
 
 def test_unsupported_input_is_named_in_the_body_or_in_a_header(client: DockerClient) -> None:
-    api, url = client.api, client.api.base_url
+    api = client.api
+    url = client.api.base_url
     body = {"Image": "busybox", "Cmd": ["true"], "NetworkingConfig": {"EndpointsConfig": {"bridge": {"Zone": "a"}}}}
     created = api.post(f"{url}/v1.44/containers/create?name=web&Image=busybox&size=1", json=body).json()
     named = [warning.split()[0] for warning in created["Warnings"] if "discarded" in warning]
@@ -67,7 +70,8 @@ def test_unsupported_input_is_named_in_the_body_or_in_a_header(client: DockerCli
 
 
 def test_a_request_is_refused_rather_than_carried_out_differently(client: DockerClient) -> None:
-    api, url = client.api, client.api.base_url
+    api = client.api
+    url = client.api.base_url
     container = client.containers.create("busybox", "true", name="web")
     assert api.delete(f"{url}/containers/web?link=1").status_code == 409
     assert api.post(f"{url}/containers/prune?label=a").status_code == 400

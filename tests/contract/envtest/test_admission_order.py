@@ -48,7 +48,8 @@ class Webhook(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        request, role = review["request"], "mutating" if "mutating" in self.path else "validating"
+        request = review["request"]
+        role = "mutating" if "mutating" in self.path else "validating"
         response = {"uid": request["uid"], "allowed": True}
         if request["userInfo"]["username"] == "admin":
             self.server.calls.append({"path": self.path, "version": review["apiVersion"], **request})
@@ -76,7 +77,9 @@ def webhooks(api: ControlPlane) -> Iterator[ThreadingHTTPServer]:
     damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
     bundle = "# Autorité de test\n".encode() + damaged + certificate.read_bytes().replace(b"\n", b"\r\n") + b"\xff\n"
     with ThreadingHTTPServer(("127.0.0.1", 0), Webhook) as server:
-        server.socket, server.calls, server.step = context.wrap_socket(server.socket, server_side=True), [], {}
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        server.calls = []
+        server.step = {}
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         service = {"metadata": {"name": "hook"}, "spec": {"type": "ExternalName", "externalName": "localhost"}}
         api.call("POST", "/api/v1/namespaces/default/services", service)
@@ -134,12 +137,15 @@ def changes(before: Any, after: Any) -> dict[str, Any]:
 
 def run_step(api: ControlPlane, server: Any, base: str, step: dict[str, Any]) -> dict[str, Any]:
     verb, _, suffix = step["do"].partition(" ")
-    path, body = base + suffix, step.get("body")
+    path = base + suffix
+    body = step.get("body")
     code, stored, _ = api.request("GET", re.sub(r"(/status)?(\?.*)?$", "", path))
     stored = stored if code == 200 and "items" not in stored else None
     if verb == "EDIT":
-        verb, body = "PUT", merge(json.loads(json.dumps(stored)), body)
-    server.calls, server.step = [], step
+        verb = "PUT"
+        body = merge(json.loads(json.dumps(stored)), body)
+    server.calls = []
+    server.step = step
     type_ = PATCHES.get(verb, "application/json")
     code, response, warnings = api.request("PATCH" if verb in PATCHES else verb, path, body, type_)
     outcome = {"step": f"{step['do']} ({base.rpartition('/')[2]})", "code": code, "warnings": warnings, "calls": []}

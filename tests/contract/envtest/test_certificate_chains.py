@@ -134,7 +134,8 @@ def is_authenticated(plane: ControlPlane, chain: Chain, version: ssl.TLSVersion)
 @pytest.mark.parametrize(("traits", "combinations"), [pytest.param(COMMON, 30, id="sample"), ALL])
 def test_the_same_chains_are_accepted(assets: Path, tmp_path: Path, traits: tuple, combinations: int) -> None:
     chains = [*generate(traits, combinations, seed=int(os.environ.get("KNARR_TEST_SEED", 1)))]
-    differences, accepted = [], {"webhook": 0, "client": 0}
+    differences = []
+    accepted = {"webhook": 0, "client": 0}
     readable = [chain.bundle for chain in chains if not chain.has(*MALFORMED)]
     with start_both(assets, tmp_path, b"".join(readable)) as planes, serve_webhook() as webhook:
         webhook.context = chains[0].context(ssl.PROTOCOL_TLS_SERVER, tmp_path)

@@ -101,7 +101,8 @@ def test_watchers_see_a_pod_without_a_node_terminate_before_it_is_gone(api: Cont
 
 
 def test_a_quota_is_in_force_once_it_has_a_status(api: ControlPlane) -> None:
-    path, hard = "/api/v1/namespaces/kube-public", {"secrets": "0"}
+    path = "/api/v1/namespaces/kube-public"
+    hard = {"secrets": "0"}
     quota = api.call("POST", f"{path}/resourcequotas", {"metadata": {"name": "a"}, "spec": {"hard": hard}})
     assert api.request("POST", f"{path}/secrets?dryRun=All", {"metadata": {"name": "a"}})[0] == 201
     api.call("PUT", f"{path}/resourcequotas/a/status", {**quota, "status": {"hard": hard, "used": hard}})
@@ -210,7 +211,8 @@ def test_the_messages_that_envtest_hides_are_printed_after_the_command(tmp_path:
 
 
 def test_only_its_own_files_are_replaced(tmp_path: Path) -> None:
-    argv, variables = [*CTL, "envtest", "--dir", str(tmp_path)], os.environ | {"PATH": str(tmp_path)}
+    argv = [*CTL, "envtest", "--dir", str(tmp_path)]
+    variables = os.environ | {"PATH": str(tmp_path)}
     for _ in range(2):
         subprocess.run(argv, env=variables, check=True, capture_output=True)
     assert str(tmp_path) not in (tmp_path / "kubectl").read_text()

@@ -17,7 +17,8 @@ from knarr.linux.architecture import architecture
 pytestmark = pytest.mark.quick
 
 REQUIRED = ("--etcd-servers=http://127.0.0.1:1", "--cert-dir=certs", "--client-ca-file=ca.crt")
-TEAM, RBAC = "/api/v1/namespaces/team", "/apis/rbac.authorization.k8s.io/v1/namespaces/team"
+TEAM = "/api/v1/namespaces/team"
+RBAC = "/apis/rbac.authorization.k8s.io/v1/namespaces/team"
 PATCH = "application/strategic-merge-patch+json"
 
 

@@ -25,7 +25,8 @@ INPUT = {file.stem: yaml.safe_load(file.read_text()) for file in Path(__file__).
 OBJECTS = [*INPUT["custom"], *INPUT["workloads"], *INPUT["cluster"]]
 FACTS = ("enum", *(f"x-kubernetes-{name}" for name in ("list-type", "list-map-keys", "map-type", "patch-merge-key")))
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-APPLY, MERGE = "application/apply-patch+yaml", "application/merge-patch+json"
+APPLY = "application/apply-patch+yaml"
+MERGE = "application/merge-patch+json"
 SEED = 1
 GATES = [
     "ContainerRestartRules",
@@ -79,7 +80,8 @@ class Server:
         def find() -> list[dict]:
             return [item for item in self.get(group_path(obj))["resources"] if item["kind"] == obj["kind"]]
 
-        resource, namespace = until(find)[0], obj["metadata"].get("namespace", "default")
+        resource = until(find)[0]
+        namespace = obj["metadata"].get("namespace", "default")
         return group_path(obj) + f"/namespaces/{namespace}" * resource["namespaced"] + f"/{resource['name']}"
 
     def store(self, obj: dict) -> None:
@@ -132,7 +134,8 @@ def field_requests(reference: Server) -> Iterator[tuple[str, Request]]:
     """Each change of a status as a patch. Each other change as a create, and as one of three kinds of update."""
     seen = set()
     for obj in OBJECTS:
-        named, collection = schemas_of(reference, group_path(obj)), reference.collection(obj)
+        named = schemas_of(reference, group_path(obj))
+        collection = reference.collection(obj)
         url = f"{collection}/{obj['metadata']['name']}"
         schema = next(schema for name, schema in named.items() if name.endswith(f".{obj['kind']}"))
         yield f"delete {obj['kind']} {obj['metadata']['name']}", Request("DELETE", f"{url}?dryRun=All")
@@ -216,7 +219,8 @@ def differences(servers: list[Server], name: str, request: Request) -> Iterator[
     ours, theirs = (aspects(*server.send(request)) for server in servers)
     for aspect, values in ours.items():
         if values != theirs[aspect]:
-            extra, missing = sorted(values - theirs[aspect]), sorted(theirs[aspect] - values)
+            extra = sorted(values - theirs[aspect])
+            missing = sorted(theirs[aspect] - values)
             yield f"{aspect} {name}: knarr {extra}, Kubernetes {missing}"
             if aspect in ("verdict", "causes"):
                 return

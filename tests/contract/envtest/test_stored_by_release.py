@@ -12,9 +12,11 @@ from support import releases
 from support.envtest import ControlPlane
 from support.waiting import until
 
-APPLY, MERGE = "application/apply-patch+yaml", "application/merge-patch+json"
+APPLY = "application/apply-patch+yaml"
+MERGE = "application/merge-patch+json"
 DEFINITION = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/boats.sea.example"
-BOAT, POD = "/apis/sea.example/v1/boats/old", "/api/v1/namespaces/default/pods/old"
+BOAT = "/apis/sea.example/v1/boats/old"
+POD = "/api/v1/namespaces/default/pods/old"
 SCALER = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/old"
 BINDING = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings/old"
 POLICY = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/old"

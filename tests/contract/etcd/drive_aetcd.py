@@ -67,7 +67,8 @@ async def leases_and_locks(client: Any) -> None:
     assert (await lease.refresh()).TTL == 600
     await lease.revoke()
     assert await client.get(b"leased") is None
-    holder, waiter = client.lock(b"lock", ttl=60), client.lock(b"lock", ttl=60)
+    holder = client.lock(b"lock", ttl=60)
+    waiter = client.lock(b"lock", ttl=60)
     assert await holder.acquire() and await holder.is_acquired()
     waiting = asyncio.create_task(waiter.acquire(timeout=60))
     await holder.release()

@@ -22,7 +22,8 @@ def watches(client: Any) -> None:
     events, cancel = client.watch_prefix("w/", prev_kv=True)
     client.put("w/1", "a")
     client.delete("w/1")
-    put, deletion = next(events), next(events)
+    put = next(events)
+    deletion = next(events)
     assert (put["kv"]["key"], put["kv"]["value"]) == (b"w/1", b"a")
     assert deletion["type"] == "DELETE" and deletion["prev_kv"]["value"] == "YQ=="
     cancel()

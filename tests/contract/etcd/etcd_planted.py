@@ -76,7 +76,8 @@ _reload = Lessor.reload
 
 def forget_leases(lessor: Lessor) -> None:
     """Does not reload leases."""
-    lessor.leases, lessor._lease_of = {}, {}
+    lessor.leases = {}
+    lessor._lease_of = {}
 
 
 def forget_keys_of_leases(lessor: Lessor) -> None:

@@ -85,7 +85,8 @@ VALID_RANGES = [RANGES[0], RANGES[1], RANGES[2], RANGES[3], RANGES[6]]  # etcd 3
 
 def step(dice: random.Random) -> tuple[str, Any, str]:
     """Return a random request that exercises or changes permissions, and the user who sends it."""
-    name, role = dice.choice(NAMES), dice.choice(ROLES)
+    name = dice.choice(NAMES)
+    role = dice.choice(ROLES)
     key, end = dice.choice(RANGES)
     put = pb.PutRequest(key=key, value=b"1", prev_kv=dice.random() < 0.3)
     delete = pb.DeleteRangeRequest(key=key, range_end=end, prev_kv=dice.random() < 0.3)
@@ -118,7 +119,8 @@ def step(dice: random.Random) -> tuple[str, Any, str]:
     ]
     kind, request = dice.choice([*choices, *choices[-4:] * 2])
     if kind == "kv.Txn" and any(op.HasField("request_put") for op in request.failure) and not key:
-        kind, request = "kv.Range", get
+        kind = "kv.Range"
+        request = get
     if kind.startswith("auth.") and request.DESCRIPTOR.name != "AuthUserGetRequest":
         username = dice.choice(["root", "root", "root", "ann", ""])
     else:

@@ -388,8 +388,10 @@ def test_a_member_changes_its_peer_url(
     cluster: Cluster, ctl: Callable[..., str], start_port: Callable[[], int]
 ) -> None:
     """Its --initial-cluster does not need to change."""
-    moving, initial = cluster.follower(), cluster.initial
-    id, moving.peer_url = member_id(moving), f"http://127.0.0.1:{start_port()}"
+    moving = cluster.follower()
+    initial = cluster.initial
+    id = member_id(moving)
+    moving.peer_url = f"http://127.0.0.1:{start_port()}"
     ctl(cluster.await_leader().address, "member", "update", id, f"--peer-urls={moving.peer_url}")
     moving.kill()
     moving.start(initial)
@@ -403,7 +405,8 @@ def test_a_member_changes_its_peer_url(
 
 @pytest.mark.parametrize("checkpoint", [False, True], ids=["log", "database"])
 def test_a_directory_of_another_member_is_refused(cluster: Cluster, checkpoint: bool) -> None:
-    one, two = cluster.members["m1"], cluster.members["m2"]
+    one = cluster.members["m1"]
+    two = cluster.members["m2"]
     cluster.await_equal()
     if checkpoint:
         compact_logs(cluster)
@@ -451,7 +454,8 @@ def test_members_authenticate_with_certificates(
 
 async def test_a_rolling_restart_costs_clients_at_most_a_retry(cluster: Cluster) -> None:
     client = Client([f"http://{member.address}" for member in cluster.members.values()])
-    stop, written = asyncio.Event(), 0
+    stop = asyncio.Event()
+    written = 0
 
     async def put(number: int) -> None:
         try:
@@ -563,7 +567,8 @@ async def test_a_watch_fails_over_when_its_member_stops(cluster: Cluster) -> Non
     first, *others = cluster.members.values()
     client = Client([f"http://{member.address}" for member in (first, *others)])
     seen: list[bytes] = []
-    created, arrived = asyncio.Event(), asyncio.Event()
+    created = asyncio.Event()
+    arrived = asyncio.Event()
 
     async def watch() -> None:
         async for response in client.watch(b"key"):

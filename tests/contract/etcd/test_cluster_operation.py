@@ -57,7 +57,8 @@ def test_users_and_roles_apply_on_every_member(cluster: Cluster, ctl: Callable[.
     ctl(two, "user", "grant-role", "ann", "notes")
     ctl(three, "user", "grant-role", "root", "root")
     ctl(one, "auth", "enable")
-    as_root, as_ann = ("--user", "root:secret"), ("--user", "ann:secret")
+    as_root = ("--user", "root:secret")
+    as_ann = ("--user", "ann:secret")
     for address in (one, two, three):  # a login is valid on whichever member gets the next request
         assert "user name is empty" in ctl(address, "get", "notes/", ok=False)
         ctl(address, *as_ann, "put", "notes/1", address)
@@ -111,7 +112,8 @@ def test_metrics_report_leader_and_peers(new_cluster: Callable[..., Cluster], st
     cluster.await_equal()
     ids = {name: member_id(member) for name, member in cluster.members.items()}
     for name in cluster.members:
-        metrics, leads = fetch_metrics(urls[name]), name == leader.name
+        metrics = fetch_metrics(urls[name])
+        leads = name == leader.name
         assert metrics[f'etcd_server_id{{server_id="{ids[name]}"}}'] == 1
         assert (metrics["etcd_server_has_leader"], metrics["etcd_server_is_leader"]) == (1, leads)
         assert metrics["etcd_server_is_learner"] == 0 and metrics["etcd_server_leader_changes_seen_total"] >= 1

@@ -72,7 +72,8 @@ class Requests:
         def bound() -> int:
             return dice.randint(1, self.revision + 1) if dice.random() < 0.1 else 0
 
-        order, target = dice.choice([0, 0, 0, 1, 2]), dice.choice([0, 0, 0, 1, 2, 3, 4])
+        order = dice.choice([0, 0, 0, 1, 2])
+        target = dice.choice([0, 0, 0, 1, 2, 3, 4])
         if not self.has_stable_sort:
             target = pb.RangeRequest.KEY
         # Without a sort order, etcd 3.4 applies the limit before sorting, and later releases after.
@@ -241,10 +242,8 @@ def test_every_response_matches_etcd(pair: tuple[Stubs, Stubs], seed: int) -> No
     requests = Requests(seed, reference)
     for step in range(150):
         kind, request = requests.next()
-        expected, actual = (
-            normalized_response(reference, kind, request),
-            normalized_response(knarr_store, kind, request),
-        )
+        expected = normalized_response(reference, kind, request)
+        actual = normalized_response(knarr_store, kind, request)
         if actual != expected:
             pytest.fail(f"seed {seed}, step {step}: {kind} {request}\nours: {actual}\netcd: {expected}")
         requests.revision = current_revision(reference)

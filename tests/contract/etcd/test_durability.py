@@ -23,7 +23,8 @@ async def test_no_acknowledged_write_is_lost_by_kill_9(start_knarr: Any) -> None
                 acknowledged[key] = (await client.put(key, key * 20)).header.revision
 
     for round in range(3):
-        killed, enough_writes = asyncio.Event(), len(acknowledged) + 50
+        killed = asyncio.Event()
+        enough_writes = len(acknowledged) + 50
         async with Client([server.url], timeout_s=0.5) as client, asyncio.TaskGroup() as tasks:
             for worker in range(16):
                 tasks.create_task(write(client, round * 16 + worker, killed))

@@ -281,7 +281,8 @@ async def test_a_leader_whose_disk_is_full_transfers_leadership(cluster_led_from
 @pytest.fixture
 def fragile_disk(tmp_path: Path) -> Iterator[Callable[[], None]]:
     """An ext4 at the store's directory that turns read-only on errors. Call once to break it, again to repair it."""
-    image, disk = tmp_path / "image", tmp_path / "data"
+    image = tmp_path / "image"
+    disk = tmp_path / "data"
     disk.mkdir()
     with image.open("wb") as file:
         file.truncate(100 << 20)

@@ -51,7 +51,9 @@ def _normalize(response: Any) -> Any:
     return [_normalize(item) for item in response] if isinstance(response, list) else response
 
 
-A, B, C = text(b"a"), text(b"b"), text(b"c\xff")
+A = text(b"a")
+B = text(b"b")
+C = text(b"c\xff")
 EQUAL = {"key": A, "result": "EQUAL", "target": "VERSION", "version": "1"}
 
 REQUESTS: list[tuple[str, Any]] = [

@@ -87,7 +87,8 @@ def test_calls_are_counted_as_etcd_does(
     use(knarr_store)
     use(etcd_beside)
     assert count_calls(knarr_store) == count_calls(etcd_beside)
-    actual, reference = fetch_series(knarr_store), fetch_series(etcd_beside)
+    actual = fetch_series(knarr_store)
+    reference = fetch_series(etcd_beside)
     assert {
         re.split("[{ ]", series)[0] for series in reference
     } == REQUIRED_METRICS and reference.keys() <= actual.keys()

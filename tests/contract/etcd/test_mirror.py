@@ -20,7 +20,8 @@ def contents(address: str) -> dict[bytes, bytes]:
 
 @pytest.mark.parametrize("direction", ["from etcd", pytest.param("to etcd", marks=pytest.mark.long)])
 def test_a_mirror_follows(direction: str, any_etcdctl: str, start_knarr: Any, newest_etcd: Any, tmp_path: Path) -> None:
-    knarr_store, reference = start_knarr().address, newest_etcd.address
+    knarr_store = start_knarr().address
+    reference = newest_etcd.address
     source, target = (reference, knarr_store) if direction == "from etcd" else (knarr_store, reference)
     with grpc.insecure_channel(source) as channel:
         kv = rpc.KVStub(channel)

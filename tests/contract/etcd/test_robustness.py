@@ -231,7 +231,8 @@ async def test_planted_bug_is_caught(
     for owner, name, replacement in etcd_planted.BUGS[bug]:
         if promise is a_restored_store_never_reuses_a_revision:  # this process does the restore
             monkeypatch.setattr(owner, name, replacement)
-    started, planted = [], bug
+    started = []
+    planted = bug
 
     def start(*flags: str, bug: str = "") -> Any:
         started.append(start_knarr(*flags, bug=f"{planted}+{bug}".rstrip("+")))

@@ -44,7 +44,9 @@ def test_etcdctl_saves_a_snapshot(any_etcdctl: str, start_knarr: Any, tmp_path: 
 async def test_a_killed_member_is_salvaged_with_the_writes_since_its_checkpoint(
     start_knarr: Any, tmp_path: Path
 ) -> None:
-    server, file, scratch = start_knarr(), tmp_path / "snapshot", tmp_path / "scratch"
+    server = start_knarr()
+    file = tmp_path / "snapshot"
+    scratch = tmp_path / "scratch"
     scratch.mkdir()
     with pytest.raises(StorageError, match="in use by another process"):
         snapshot.salvage(tmp_path / "data", file, scratch)
@@ -91,7 +93,8 @@ async def test_a_restored_store_has_the_pairs_at_a_later_revision(start_knarr: A
 
 
 async def test_a_cluster_is_bootstrapped_from_a_snapshot(start_knarr: Any, new_cluster: Any, tmp_path: Path) -> None:
-    server, file = start_knarr(), str(tmp_path / "snapshot")
+    server = start_knarr()
+    file = str(tmp_path / "snapshot")
     before = await fill(server.url)
     assert ctl("--endpoints", server.url, "store", "snapshot", "save", file).returncode == 0
     cluster = new_cluster()

@@ -25,7 +25,8 @@ async def open_calls(channel: grpc.aio.Channel) -> list[Any]:
     renewing = rpc_pb2_grpc.LeaseStub(channel).LeaseKeepAlive()
     await renewing.write(rpc_pb2.LeaseKeepAliveRequest(ID=lease.ID))
     assert (await renewing.read()).TTL == 600
-    locks, elections = lock_pb2_grpc.LockStub(channel), election_pb2_grpc.ElectionStub(channel)
+    locks = lock_pb2_grpc.LockStub(channel)
+    elections = election_pb2_grpc.ElectionStub(channel)
     await locks.Lock(lock_pb2.LockRequest(name=b"lock", lease=lease.ID))
     await elections.Campaign(election_pb2.CampaignRequest(name=b"election", lease=lease.ID))
     observing = elections.Observe(election_pb2.LeaderRequest(name=b"election"))
@@ -49,7 +50,8 @@ async def test_open_calls_do_not_delay_shutdown(
     front_end: str, tmp_path: Path, start_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serving, "DRAIN_S", 3600.0)
-    url, peer = f"http://127.0.0.1:{start_port()}", f"http://127.0.0.1:{start_port()}"
+    url = f"http://127.0.0.1:{start_port()}"
+    peer = f"http://127.0.0.1:{start_port()}"
     config = Config(
         tmp_path,
         listen_client_urls=(url,),

@@ -16,7 +16,8 @@ FILES = {"a": b"A"}
 DOCKERFILE = 'FROM scratch\nCOPY a /d/a\nENTRYPOINT ["/d/a"]\n'
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 EMPTY = "application/vnd.oci.empty.v1+json"
-CHART, SIGNATURE = "application/x.chart", "application/x.signature"
+CHART = "application/x.chart"
+SIGNATURE = "application/x.signature"
 SECURE = ["--src-tls-verify=false", "--dest-tls-verify=false"]
 
 
@@ -38,7 +39,8 @@ def put_artifact(
 ) -> str:
     """Put an artifact into a registry as any client would; returns its digest."""
     base = f"http://{registry}/v2/{repository}"
-    config, layer = b"{}", f"the content of {kind}".encode()
+    config = b"{}"
+    layer = f"the content of {kind}".encode()
     for blob in (config, layer):
         location = send("POST", f"{base}/blobs/uploads/", b"")["Location"]
         location = location if location.startswith("http") else f"http://{registry}{location}"
@@ -67,7 +69,8 @@ async def test_an_artifact_passes_through_unchanged_according_to_skopeo(
     runtime: Any, registry: str, tool: Call, tmp_path: Path
 ) -> None:
     digest = await push_artifact(registry, "chart", "v1", CHART)
-    name, copy = f"{registry}/chart:v1", f"{registry}/copied/chart:v1"
+    name = f"{registry}/chart:v1"
+    copy = f"{registry}/copied/chart:v1"
     result = await runtime.ctl("pull", name)
     assert result.code == 0 and f"Digest: {digest}" in result.out, result.err
     listed = await runtime.ctl("ls", "--artifacts", "--no-trunc")
@@ -90,7 +93,8 @@ async def test_referrers_are_listed_copied_and_saved(
     runtime: Any, registry: str, build: Call, tool: Call, tmp_path: Path
 ) -> None:
     await build("x", DOCKERFILE, FILES)
-    name, copy = f"{registry}/x:v1", f"{registry}/copy/x:v1"
+    name = f"{registry}/x:v1"
+    copy = f"{registry}/copy/x:v1"
     await runtime.ctl("tag", "x", name)
     await runtime.ctl("push", name)
     raw = (await tool("skopeo", "inspect", "--raw", "--tls-verify=false", f"docker://{name}")).raw

@@ -34,7 +34,8 @@ async def run_and_interrupt(runtime: Any, reached: asyncio.Event, *words: str) -
 @pytest.mark.parametrize("verb", ["pull", "push"])
 async def test_ctrl_c(verb: str, runtime: Any, registry: str, build: Call, tmp_path: Path) -> None:
     """A proxy in front of the real registry stalls in the middle of a blob."""
-    reached, gone = asyncio.Event(), asyncio.Event()
+    reached = asyncio.Event()
+    gone = asyncio.Event()
 
     async def stall(request: web.Request) -> web.StreamResponse:
         path = request.path

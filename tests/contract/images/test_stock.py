@@ -56,7 +56,8 @@ async def test_an_image_of_a_stock_registry_moves_to_the_builtin_registry_and_ba
 
 async def test_layout_directories_both_ways(runtime: Any, build: Call, tool: Call, tmp_path: Path) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
-    knarr_path, skopeo_path = tmp_path / "ours", tmp_path / "theirs"
+    knarr_path = tmp_path / "ours"
+    skopeo_path = tmp_path / "theirs"
     result = await runtime.ctl("save", "--format", "oci-dir", "-o", knarr_path, "x")
     assert result.code == 0, result.err
     assert sorted(p.name for p in knarr_path.iterdir()) == ["blobs", "index.json", "oci-layout"]
@@ -80,7 +81,8 @@ async def test_an_index_passes_through_intact(
     await build("x", DOCKERFILE, FILES)
     assert (await runtime.ctl("push", "x", f"{registry}/x:v1")).code == 0
     raw = await tool("skopeo", "inspect", "--raw", "--tls-verify=false", f"docker://{registry}/x:v1")
-    digest, size = f"sha256:{hashlib.sha256(raw.raw).hexdigest()}", len(raw.raw)
+    digest = f"sha256:{hashlib.sha256(raw.raw).hexdigest()}"
+    size = len(raw.raw)
     kind = "application/vnd.oci.image"
     entries = [
         {

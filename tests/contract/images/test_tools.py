@@ -80,7 +80,8 @@ async def test_whiteouts_of_umoci_hide_files(
 ) -> None:
     await build("x", DOCKERFILE, FILES)
     await push(runtime, "x", f"{registry}/x:v1")
-    layout, bundle = f"{tmp_path}/oci:x", f"{tmp_path}/bundle"
+    layout = f"{tmp_path}/oci:x"
+    bundle = f"{tmp_path}/bundle"
     await tool("skopeo", "copy", "--src-tls-verify=false", f"docker://{registry}/x:v1", f"oci:{layout}")
     await tool("umoci", "unpack", "--image", layout, bundle)
     (Path(bundle) / "rootfs/gone").unlink()
@@ -96,7 +97,8 @@ async def test_whiteouts_of_umoci_hide_files(
 async def test_archives_both_ways(runtime: Any, build: Call, tool: Call, tmp_path: Path, kind: str) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
     form = pb.SaveRequest.DOCKER_ARCHIVE if kind == "docker-archive" else pb.SaveRequest.OCI_ARCHIVE
-    knarr_path, skopeo_path = tmp_path / "ours.tar", tmp_path / "theirs.tar"
+    knarr_path = tmp_path / "ours.tar"
+    skopeo_path = tmp_path / "theirs.tar"
     data = b"".join([c.data async for c in runtime.images.Save(pb.SaveRequest(images=["x"], format=form))])
     knarr_path.write_bytes(data)
     await tool("skopeo", "copy", f"{kind}:{knarr_path}", f"{kind}:{skopeo_path}:y/z:v1")

@@ -127,7 +127,9 @@ class Plane:
     def __init__(
         self, client: Client, services: dict[str, Service], runtime: RuntimeProcess, kubelet_flags: list[str]
     ) -> None:
-        self.client, self.services, self.runtime = client, services, runtime
+        self.client = client
+        self.services = services
+        self.runtime = runtime
         self._kubelet_flags = kubelet_flags
         self.server = ""
         """The URL of the API server."""
@@ -204,9 +206,12 @@ async def shared_plane(runtime: RuntimeProcess, has_tokens: bool) -> AsyncIterat
     """Store, API server, scheduler, controllers and a kubelet on ``runtime``."""
     workdir = runtime.socket.parent
     data = tempfile.TemporaryDirectory(prefix="kt-", dir="/tmp")  # a test may fill the node's disk
-    client_port, peer_port, api_port = free_port(), free_port(), free_port()
+    client_port = free_port()
+    peer_port = free_port()
+    api_port = free_port()
     store = spawn(store_command(Path(data.name), client_port, peer_port), workdir / "store.log")
-    server, rest = f"127.0.0.1:{api_port}", f"127.0.0.1:{free_port()}"
+    server = f"127.0.0.1:{api_port}"
+    rest = f"127.0.0.1:{free_port()}"
     options = Options((f"http://127.0.0.1:{client_port}",), listen=server, rest_listen=rest)
     where = ("--server", server)
     controller_flags = ["--listen", "127.0.0.1:0"]

@@ -95,11 +95,13 @@ async def test_logs_are_rotated_and_read_as_one(plane: Any, manifest: Manifest, 
     await plane.restart_kubelet("--eviction-hard=", f"--pod-logs-dir={logs}", *flags)
     gates = tmp_path / "gates"
     gates.mkdir()
-    mounts, volumes = [{"name": "gates", "mountPath": "/gates"}], [{"name": "gates", "hostPath": {"path": str(gates)}}]
+    mounts = [{"name": "gates", "mountPath": "/gates"}]
+    volumes = [{"name": "gates", "hostPath": {"path": str(gates)}}]
     await plane.client.create(manifest("talker", ["sh", "-c", TALKER], {"volumeMounts": mounts}, volumes=volumes))
     uid = (await plane.until(lambda: plane.running("talker"))).metadata.uid
     files = logs / f"default_talker_{uid}/main"
-    received, rotations = "", set()
+    received = ""
+    rotations = set()
     request = stream_pb2.LogRequest(target=stream_pb2.ContainerRef(namespace="default", pod="talker"), follow=True)
     async with asyncio.timeout(60), aclosing(_chunks(plane, request)) as chunks:
         async for data in chunks:

@@ -115,7 +115,8 @@ async def test_a_static_pod_runs_as_long_as_its_manifest_exists(
 ) -> None:
     image = manifest("any", []).spec.containers[0].image
     caplog.set_level("INFO", "knarr.control.kubelet.staticpods")
-    file, name = tmp_path / "steady.yaml", "steady-test-node"
+    file = tmp_path / "steady.yaml"
+    name = "steady-test-node"
     file.write_text(STATIC.format(image=image, word="one"))
     (tmp_path / "broken.yaml").write_text("kind: Pod\napiVersion: v1\nmetadata: {name: broken}\nspec: {}\n")
     await plane.restart_kubelet(*CALM, f"--pod-manifest-path={tmp_path}")

@@ -33,7 +33,9 @@ def has_tokens():
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def comparison(shared_plane):
-    plane, directory, port = shared_plane, shared_plane.runtime.socket.parent, free_port()
+    plane = shared_plane
+    directory = shared_plane.runtime.socket.parent
+    port = free_port()
     resolv_conf = directory / "resolv.conf"
     resolv_conf.write_text("nameserver 192.0.2.53\nsearch host.test\noptions timeout:1\n")
     images = reference.write_images(directory)

@@ -83,8 +83,10 @@ def test_the_rest_reports_that_it_needs_linux(command: str) -> None:
 
 
 def test_a_copy_from_a_pod_stays_in_its_directory(tmp_path: Path) -> None:
-    link, archive = tarfile.TarInfo("link"), io.BytesIO()
-    link.type, link.linkname = tarfile.SYMTYPE, ".."
+    link = tarfile.TarInfo("link")
+    archive = io.BytesIO()
+    link.type = tarfile.SYMTYPE
+    link.linkname = ".."
     with tarfile.open(fileobj=archive, mode="w") as tar:
         for entry in (link, tarfile.TarInfo("link/a"), tarfile.TarInfo("../a")):
             tar.addfile(entry)

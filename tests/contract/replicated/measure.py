@@ -35,7 +35,8 @@ async def node(module, port, ports, phase):
         print("acknowledged %d, missing after the restart %d" % (len(names), len(missing)), flush=True)
         return
     with open("acknowledged", "a") as file:
-        deadline, count = time.monotonic() + SECONDS, 0
+        deadline = time.monotonic() + SECONDS
+        count = 0
         while time.monotonic() < deadline:
             await raftos.Replicated(name="one%d" % count).set(count)
             file.write("one%d\n" % count)

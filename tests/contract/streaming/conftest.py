@@ -38,7 +38,9 @@ class ProcessSession:
         self.pidfd = compat.pidfd_open(self.process.pid)
 
     def _on_pipes(self, argv: list[str], stdin: bool) -> subprocess.Popen[bytes]:
-        ins, outs, errs = os.pipe(), os.pipe(), os.pipe()
+        ins = os.pipe()
+        outs = os.pipe()
+        errs = os.pipe()
         process = subprocess.Popen(argv, stdin=ins[0] if stdin else subprocess.DEVNULL, stdout=outs[1], stderr=errs[1])
         self.stdin: int | None = ins[1] if stdin else None
         self.stdout: int | None = outs[0]

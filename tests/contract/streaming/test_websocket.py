@@ -13,7 +13,8 @@ import pytest
 
 from knarr.cri_runtime.service.streaming import StreamingServer, StreamRefused
 
-V5, V4 = "v5.channel.k8s.io", "v4.channel.k8s.io"
+V5 = "v5.channel.k8s.io"
+V4 = "v4.channel.k8s.io"
 
 
 async def drain(ws: aiohttp.ClientWebSocketResponse) -> dict[int, bytes]:

@@ -73,7 +73,9 @@ async def world(base: Path, base_images: Path) -> AsyncIterator[RuntimeState]:
     shutil.copytree(base_images, base / "root/images", symlinks=True)
     zygote = Zygote()
     zygote.start()
-    records, store, network = Records(base / "root"), ImageStore(base / "root/images"), NoNetwork()
+    records = Records(base / "root")
+    store = ImageStore(base / "root/images")
+    network = NoNetwork()
     world = RuntimeState(base / "root", base / "state", records, detect(), store, network, zygote)  # type: ignore[arg-type]
     try:
         yield world
@@ -104,12 +106,11 @@ async def build(world: RuntimeState, base: Path) -> Build:
     ) -> Image:
         with tarfile.open(base / "context.tar", "w") as tar:
             for name, content in (files or {}).items():
-                info, data = (
-                    tarfile.TarInfo(name.rstrip("/")),
-                    content if isinstance(content, bytes) else content.encode(),
-                )
+                info = tarfile.TarInfo(name.rstrip("/"))
+                data = content if isinstance(content, bytes) else content.encode()
                 info.type, info.mode = (tarfile.DIRTYPE, 0o755) if name.endswith("/") else (tarfile.REGTYPE, 0o644)
-                info.size, info.mtime = len(data), 1_700_000_000
+                info.size = len(data)
+                info.mtime = 1_700_000_000
                 tar.addfile(info, io.BytesIO(data))
 
         def report(step: str, status: str, line: str, /, **more: object) -> None:

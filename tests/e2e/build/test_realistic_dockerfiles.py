@@ -18,7 +18,10 @@ def owned_directory(name: str, mode: int, uid: int) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         entry = tarfile.TarInfo(name)
-        entry.type, entry.mode, entry.uid, entry.gid = tarfile.DIRTYPE, mode, uid, uid
+        entry.type = tarfile.DIRTYPE
+        entry.mode = mode
+        entry.uid = uid
+        entry.gid = uid
         tar.addfile(entry)
     return buffer.getvalue()
 

@@ -43,7 +43,8 @@ def fetch(machine: Machine, address: str) -> str:
 
 def wait_until_healthy(*hosts: Machine) -> None:
     """Wait until every host sees all nodes at their addresses and reaches their pods. The first is a control plane."""
-    first, addresses = hosts[0], {f"{machine.name}={machine.address}" for machine in hosts}
+    first = hosts[0]
+    addresses = {f"{machine.name}={machine.address}" for machine in hosts}
     for machine in hosts:
         until(
             lambda machine=machine: (

@@ -45,7 +45,9 @@ class Site:
     """The two hosts, and their clock."""
 
     def __init__(self, clock: Path, plane: Machine, worker: Machine) -> None:
-        self.clock, self.plane, self.worker = clock, plane, worker
+        self.clock = clock
+        self.plane = plane
+        self.worker = worker
         self.days = START
 
     def set_clock(self, days: int) -> None:
@@ -64,7 +66,8 @@ class Site:
             files = (f"{ca}.crt", f"{name}.crt", f"{name}.key")
             return ",".join(str(self.plane.state_dir / directory / file) for file in files)
 
-        admin, store = login("pki", "ca", "admin"), login("pki", "store-ca", "store-client")
+        admin = login("pki", "ca", "admin")
+        store = login("pki", "store-ca", "store-client")
         servers = [f"{self.plane.address},{port},{admin}" for port in (6443, 7443, 10250)]
         servers += [f"127.0.0.1,{port},{store}" for port in (2379, 2380)]
         servers += [f"127.0.0.1,2376,{login('docker-pki', 'ca', 'client')}", f"{self.worker.address},10250,{admin}"]

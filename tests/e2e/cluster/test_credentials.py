@@ -162,7 +162,8 @@ def test_a_changed_proxy_is_reported_without_its_password(cluster: Any, monkeypa
 
 
 def test_the_credentials_of_commands(cluster: Any, server: Any, tmp_path: Path) -> None:
-    host, outputs = server.address, []
+    host = server.address
+    outputs = []
     plugin = {"command": "sh", "args": ["-c", f"""echo '{{"token": "{MARKER}"}}'; false"""]}
     for entry, user in (
         ({}, {"token": f"{MARKER}-first\nsecond"}),

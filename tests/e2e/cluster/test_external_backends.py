@@ -52,7 +52,8 @@ class Etcd:
     """Three members, each with a directory, on loopback."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.pki = directory, directory / "pki"
+        self.directory = directory
+        self.pki = directory / "pki"
         ensure_pki(self.pki, Settings("etcd", "127.0.0.1"))
         self.peers = {name: f"https://127.0.0.1:{free_port()}" for name in ("m1", "m2", "m3")}
         self.clients = {name: f"https://127.0.0.1:{free_port()}" for name in self.peers}
@@ -76,7 +77,8 @@ class Etcd:
         files = {"cert": "apiserver.crt", "key": "apiserver.key", "trusted-ca": "ca.crt"}
         tls = [f"--{peer}{name}-file={self.pki / file}" for peer in ("", "peer-") for name, file in files.items()]
         for name in names:
-            client, peer = self.clients[name], self.peers[name]
+            client = self.clients[name]
+            peer = self.peers[name]
             listen = [f"--listen-client-urls={client}", f"--listen-peer-urls={peer}", f"--initial-cluster={cluster}"]
             flags = [f"--advertise-client-urls={client}", f"--initial-advertise-peer-urls={peer}", "--client-cert-auth"]
             with (self.directory / f"{name}.log").open("ab") as log:
@@ -134,7 +136,8 @@ class Containerd:
     """A containerd without a pod network, running one pod that belongs to another client."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.socket = directory, directory / "c.sock"
+        self.directory = directory
+        self.socket = directory / "c.sock"
         (directory / "cni").mkdir(parents=True)
         (directory / "config.toml").write_text(tools.CONFIG.format(dir=directory, pause=tools.PAUSE_IMAGE))
         self.start()
@@ -191,7 +194,8 @@ def remove_chains() -> None:
 def containerd() -> Iterator[Containerd]:
     if missing := tools.missing():
         pytest.skip(f"containerd cannot run here, for want of {missing}")
-    directory, cgroups = Path(tempfile.mkdtemp(prefix="cd-", dir="/tmp")), tools.cgroups_named("k8s.io")
+    directory = Path(tempfile.mkdtemp(prefix="cd-", dir="/tmp"))
+    cgroups = tools.cgroups_named("k8s.io")
     had_chains = iptables("-S", "CNI-FORWARD")
     instance = Containerd(directory)
     try:
@@ -286,7 +290,8 @@ def test_a_cluster_cannot_take_over_the_objects_of_another(grown: OnEngines, etc
 
 
 def test_a_backup_is_restored_to_another_prefix_or_store(grown: OnEngines, etcd: Etcd, tmp_path: Path) -> None:
-    file, other = tmp_path / "backup.tar", tmp_path / "b"
+    file = tmp_path / "backup.tar"
+    other = tmp_path / "b"
     grown.ctl("backup", "create", str(file))
     restore = ("backup", "restore", str(file))
     assert "has objects of" in refused(grown, *restore, *etcd.flags, state_dir=other)

@@ -91,10 +91,8 @@ def test_the_wait_is_shown_and_ends_at_the_second_ctrl_c(cluster: Any, tmp_path:
     start_slow_pod(cluster, tmp_path)
     cluster.ctl(*stoppable.run_words(tmp_path, "slow", "--stop-timeout=-1", "--stop-signal=SIGCONT"))
     assert "must not be negative" in cluster.run("down", "--timeout=-1s").stderr
-    argv, environment = (
-        [sys.executable, "-P", "-m", "knarr.ctl", "down", "--timeout=1h"],
-        environment_for(cluster.state_dir),
-    )
+    argv = [sys.executable, "-P", "-m", "knarr.ctl", "down", "--timeout=1h"]
+    environment = environment_for(cluster.state_dir)
     with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as down:
         try:
             assert any("s for container slow, pod default/slow; press Ctrl-C twice" in line for line in down.stdout)
@@ -137,7 +135,8 @@ def test_up_after_a_killed_down_starts_everything_again(cluster: Any, tmp_path: 
         mark.unlink()
     if last_line != "waiting up to":
         (tmp_path / "go").touch()
-    argv, environment = [sys.executable, "-P", "-m", "knarr.ctl", "down"], environment_for(cluster.state_dir)
+    argv = [sys.executable, "-P", "-m", "knarr.ctl", "down"]
+    environment = environment_for(cluster.state_dir)
     with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as down:
         assert any(last_line in line for line in down.stdout)
         down.kill()

@@ -292,7 +292,8 @@ def test_ctl_prints_what_kubectl_prints(populated: Any, kubectl: Callable[..., A
     closest = None
     for _ in range(ATTEMPTS):
         started = time.monotonic()
-        actual, expected = populated.run(*line.split()), kubectl(*line.split())
+        actual = populated.run(*line.split())
+        expected = kubectl(*line.split())
         actual.stdout = re.sub(r"(?m)^URL: .*\n", "", actual.stdout)  # only ctl's descriptions have it
         if actual.stderr == expected.stderr and is_same_but_later(
             actual.stdout, expected.stdout, time.monotonic() - started
@@ -332,7 +333,8 @@ def mask_ages(text: str) -> str:
 def test_events_are_the_same_in_the_order_of_their_seconds(populated: Any, kubectl: Callable[..., Any]) -> None:
     """kubectl's sort is unstable, so events within the same second have no particular order."""
     for _ in range(ATTEMPTS):
-        actual, expected = populated.ctl("events").splitlines(), kubectl("events").stdout.splitlines()
+        actual = populated.ctl("events").splitlines()
+        expected = kubectl("events").stdout.splitlines()
         if actual[0] == expected[0] and sorted(map(mask_ages, actual)) == sorted(map(mask_ages, expected)):
             break
     assert actual[0] == expected[0]
@@ -346,7 +348,8 @@ def test_a_new_user_works_with_kubectl(populated: Any, kubectl: Callable[..., An
 
 def test_exec_exits_as_with_kubectl(populated: Any, kubectl: Callable[..., Any]) -> None:
     args = ("exec", "rc/web", "--", "python3", "-c", "print('x'); raise SystemExit(3)")
-    actual, expected = populated.run(*args), kubectl(*args)
+    actual = populated.run(*args)
+    expected = kubectl(*args)
     assert (actual.stdout, actual.stderr, actual.returncode) == (expected.stdout, expected.stderr, expected.returncode)
     assert actual.stdout == "x\n"
 
@@ -393,7 +396,8 @@ async def send_and_leave(cluster: Any, transport: str, pod: str, command: list[s
 def test_exec_delivers_the_input_of_a_disconnected_client(populated: Any, transport: str) -> None:
     """The commands write more than a pipe holds, and only then read their input."""
     pod = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()[0].removeprefix("pod/")
-    sizes, directory = [1, 300_000, 1_500_000], f"/dev/shm/{transport}"
+    sizes = [1, 300_000, 1_500_000]
+    directory = f"/dev/shm/{transport}"
     script = f"""import os, sys, time
 while not os.path.exists("{directory}"): time.sleep(0.05)
 for _ in range(30): print("x" * 10_000, flush=True); time.sleep(0.005)
@@ -446,7 +450,8 @@ def test_a_manifest_is_changed_without_the_server(
 ) -> None:
     (tmp_path / "m.yaml").write_text(DEPLOYMENT)
     args = [*line.split(), "--local", "-f", str(tmp_path / "m.yaml")]
-    actual, expected = populated.run(*args), kubectl(*args)
+    actual = populated.run(*args)
+    expected = kubectl(*args)
     assert (actual.stdout, actual.stderr, actual.returncode) == (expected.stdout, expected.stderr, expected.returncode)
 
 
@@ -469,7 +474,8 @@ MAPS = "".join(
 def test_apply_prunes_objects_that_are_no_longer_in_the_files(
     populated: Any, kubectl: Callable[..., Any], tmp_path: Path
 ) -> None:
-    both, one = tmp_path / "both.yaml", tmp_path / "one.yaml"
+    both = tmp_path / "both.yaml"
+    one = tmp_path / "one.yaml"
     both.write_text(MAPS)
     one.write_text(MAPS.partition("---")[0])
     flags = ["--prune", "--prune-allowlist=core/v1/ConfigMap"]
@@ -510,7 +516,8 @@ def test_a_manifest_selects_the_object(populated: Any, kubectl: Callable[..., An
     (tmp_path / "below" / "m.yaml").write_text(manifest)
     args = [*line.split(), "-R", "-f", str(tmp_path)]
     for _ in range(2):  # the first may change something
-        actual, expected = populated.run(*args), kubectl(*args)
+        actual = populated.run(*args)
+        expected = kubectl(*args)
     output = actual.stdout.replace(" (no change)", "")  # kubectl's patch compares with the content of the file
     assert (mask_ages(output), actual.stderr) == (mask_ages(expected.stdout), expected.stderr)
     assert actual.returncode == expected.returncode == 0

@@ -131,7 +131,8 @@ def test_a_host_joins_and_its_pods_are_reachable_from_everywhere(
 
 def test_each_host_serves_a_route_with_https(machines: list[Machine]) -> None:
     a, b = machines
-    pem, manifests = a.state_dir / "shop.pem", a.state_dir / "gateway.json"
+    pem = a.state_dir / "shop.pem"
+    manifests = a.state_dir / "gateway.json"
     pem.write_text(certificate("shop.test"))
     objects = [
         gateway_api.tls_secret("shop", pem=pem.read_text()),

@@ -75,7 +75,8 @@ def test_a_cluster_is_upgraded_and_rolled_back(host, with_engine):
     old("container", "run", "-d", "--name=web", "--network=back", *WEB)
     pod = old("get", "pods", "-o", "name").strip()
     identity = ("get", pod, "-o", "jsonpath={.status.containerStatuses[0].containerID}")
-    before, address = old(*identity), old("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
+    before = old(*identity)
+    address = old("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
 
     output = host.ctl("upgrade")
     assert "ReadWriteOncePod is enforced" in output and "own CA" not in output
@@ -130,7 +131,8 @@ def test_a_host_with_only_containers_is_upgraded_and_rolled_back(host, before_en
 
 
 def test_up_after_an_install_reports_what_changed(host, before_engine):
-    old, manifest = partial(ctl_of, before_engine, host), host.state_dir / "manifest.json"
+    old = partial(ctl_of, before_engine, host)
+    manifest = host.state_dir / "manifest.json"
     old("up")
     manifest.write_text(json.dumps(LOGINS))
     old("apply", "-f", str(manifest))

@@ -51,7 +51,9 @@ async def code(endpoint: str, tls: TLS, method: str) -> grpc.StatusCode:
 
 
 def test_the_store_rejects_certificates_of_the_cluster_ca(cluster: Any, viewer: TLS) -> None:
-    own, store, peers = cluster.layout.tls(STORE_CLIENT), address(cluster, "store"), address(cluster, "store-peer")
+    own = cluster.layout.tls(STORE_CLIENT)
+    store = address(cluster, "store")
+    peers = address(cluster, "store-peer")
     read = ("/v3/kv/range", '{"key": "YQ=="}')
     assert status(store, own, *read) == 200
     assert {asyncio.run(code(endpoint, own, HEALTH)) for endpoint in (store, peers)} == {grpc.StatusCode.OK}
@@ -69,7 +71,8 @@ def test_the_store_rejects_certificates_of_the_cluster_ca(cluster: Any, viewer: 
 
 
 def test_the_kubelet_denies_viewers_and_nodes(cluster: Any, viewer: TLS) -> None:
-    kubelet, stats = address(cluster, "kubelet"), "/knarr.node.v1.Node/Stats"
+    kubelet = address(cluster, "kubelet")
+    stats = "/knarr.node.v1.Node/Stats"
     assert asyncio.run(code(kubelet, cluster.layout.admin_tls(), stats)) is grpc.StatusCode.OK
     for tls in (viewer, cluster.layout.tls("proxy"), cluster.layout.tls("kubelet")):
         assert asyncio.run(code(kubelet, tls, stats)) is grpc.StatusCode.PERMISSION_DENIED
@@ -111,7 +114,8 @@ def copy_credentials(tls: TLS, directory: Path) -> TLS:
 def test_a_revoked_certificate_is_rejected_and_the_user_can_get_another(
     cluster: Any, viewer: TLS, tmp_path: Path
 ) -> None:
-    lost, pods = copy_credentials(viewer, tmp_path), "/api/v1/namespaces/default/pods"
+    lost = copy_credentials(viewer, tmp_path)
+    pods = "/api/v1/namespaces/default/pods"
     assert status(address(cluster, "rest"), lost, pods) == 200
     cluster.ctl("certificate", "revoke", "viewer")
     cluster.ctl("config", "add-user", "viewer")
@@ -121,11 +125,10 @@ def test_a_revoked_certificate_is_rejected_and_the_user_can_get_another(
 
 
 def test_new_keys_invalidate_the_admin_certificate_and_all_tokens(cluster: Any, tmp_path: Path) -> None:
-    layout, token = cluster.layout, cluster.ctl("create", "token", "default").strip()
-    leaked, leaked_store = (
-        copy_credentials(layout.admin_tls(), tmp_path),
-        copy_credentials(layout.tls(STORE_CLIENT), tmp_path),
-    )
+    layout = cluster.layout
+    token = cluster.ctl("create", "token", "default").strip()
+    leaked = copy_credentials(layout.admin_tls(), tmp_path)
+    leaked_store = copy_credentials(layout.tls(STORE_CLIENT), tmp_path)
     cluster.ctl("create", "configmap", "kept")
     cluster.ctl("create", "secret", "generic", "bootstrap-token-abcdef", "-n", "kube-system", "--type", TOKEN_TYPE)
     assert "needs no other control plane" in cluster.run("recover").stderr

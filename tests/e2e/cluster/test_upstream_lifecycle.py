@@ -24,7 +24,8 @@ NEEDS = ("kube-apiserver", "busybox", "curl", "etcd", "openssl")
 pytestmark = [pytest.mark.needs(*NEEDS), pytest.mark.timeout(400)]
 
 NODE = ("--as=system:node:a", "--as-group=system:nodes")
-PROXY, ADDONS = ("--as=system:kube-proxy",), ("--as=knarr:addons",)
+PROXY = ("--as=system:kube-proxy",)
+ADDONS = ("--as=knarr:addons",)
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +72,8 @@ def manifest(directory: Path, obj: dict) -> str:
     ],
 )
 def test_a_refused_flag_leaves_nothing_behind(hosts, programs, flag, cause) -> None:
-    host, layout = hosts[0], layout_of(hosts[0])
+    host = hosts[0]
+    layout = layout_of(hosts[0])
     assert cause in host.refused("up", programs, flag)
     assert "Healthy" not in host.run("ctl", "status", check=False).stdout
     assert not any(path.exists() for path in (layout.run, layout.data_version, layout.state_dir / "store"))
@@ -187,7 +189,8 @@ def test_the_last_release_refuses_the_state_the_backup_and_the_join(plane, hosts
         assert result.returncode, result.stdout
         return result.stderr
 
-    release, backup = releases.unpack(releases.WITH_SNAPSHOTS, tmp_path), str(tmp_path / "backup.tar")
+    release = releases.unpack(releases.WITH_SNAPSHOTS, tmp_path)
+    backup = str(tmp_path / "backup.tar")
     plane.ctl("backup", "create", backup)
     assert "up.json" in refusal(plane, "up")
     assert "newer than this one" in refusal(hosts[1], "backup", "restore", backup)
@@ -195,7 +198,8 @@ def test_the_last_release_refuses_the_state_the_backup_and_the_join(plane, hosts
 
 
 def test_a_backup_is_restored_to_etcd_with_the_saved_choice(plane, tmp_path) -> None:
-    backup, url = str(tmp_path / "backup.tar"), "http://127.0.0.1:2379"
+    backup = str(tmp_path / "backup.tar")
+    url = "http://127.0.0.1:2379"
     uid = plane.ctl("get", "service", "web", "-o", "jsonpath={.metadata.uid}")
     plane.ctl("backup", "create", backup)
     plane.ctl("down", "--purge")

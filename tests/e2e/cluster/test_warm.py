@@ -137,7 +137,8 @@ def test_files_and_terminals_of_the_client_are_read_by_the_client(cluster):
 
 @pytest.mark.parametrize("number", [0, 1, 2])
 def test_a_closed_stream_does_not_change_the_result(cluster, number):
-    words, prefix = ("scale", "deployment/web", "--replicas=0", "--cache-dir=x"), in_shell(f'exec "$@" {number}>&-')
+    words = ("scale", "deployment/web", "--replicas=0", "--cache-dir=x")
+    prefix = in_shell(f'exec "$@" {number}>&-')
     ours, expected = (run(cluster, *words, prefix=prefix, env=env) for env in ({}, {"KNARR_WARM": "no"}))
     assert ours == expected and ours[1] == 0
 

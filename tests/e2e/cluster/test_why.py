@@ -58,7 +58,8 @@ def registry_of(cluster: Any) -> str:
 @pytest.fixture(scope="module")
 def fill(cluster: Any, private: str, tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]:
     """Create all broken objects. Return a function that fills in the placeholders in the advice of ``ctl why``."""
-    scratch, registry = tmp_path_factory.mktemp("scratch"), registry_of(cluster)
+    scratch = tmp_path_factory.mktemp("scratch")
+    registry = registry_of(cluster)
     (scratch / "program").write_bytes(OTHER_ARCHITECTURE)
     (scratch / "Dockerfile").write_text("FROM scratch\nCOPY --chmod=755 program /program\n")
     cluster.ctl("image", "build", "-t", "arm:v1", str(scratch))
@@ -87,7 +88,9 @@ def poll_explanations(
     cluster: Any, things: list[Broken], matches: Callable[[Broken, Any], Any]
 ) -> tuple[dict[str, Any], str]:
     """Poll until all explanations match. Return those that match by their arguments, and the text of the others."""
-    matched, unmatched, deadline = {}, {}, time.monotonic() + DEADLINE_S
+    matched = {}
+    unmatched = {}
+    deadline = time.monotonic() + DEADLINE_S
     while len(matched) < len(things) and time.monotonic() < deadline:
         time.sleep(2)
         unmatched.clear()
@@ -109,10 +112,12 @@ def test_the_first_line_is_the_cause_and_the_first_step_helps(
         )
 
     explained, unexplained = poll_explanations(cluster, THINGS, names_cause)
-    overview, quiet = cluster.ctl("why"), cluster.ctl("why", "-n", "kube-public")
+    overview = cluster.ctl("why")
+    quiet = cluster.ctl("why", "-n", "kube-public")
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir), KUBECONFIG_VARIABLE: "no"}
     environment["PATH"] += f":{Path(sys.executable).parent}"
-    useless, changed = [], []
+    useless = []
+    changed = []
     for thing in (case for case in THINGS if case.words in explained):
         step = fill(explained[thing.words]["next"][0]["command"])
         result = subprocess.run(

@@ -57,7 +57,8 @@ def describe_tree(root: Path) -> dict[str, tuple[Any, ...]]:
     for directory, subdirectories, files in os.walk(root):
         for name in [*subdirectories, *files]:
             path = Path(directory) / name
-            st, inside = path.lstat(), str(path.relative_to(root))
+            st = path.lstat()
+            inside = str(path.relative_to(root))
             if inside.startswith(IGNORED_PATHS):
                 continue
             content = str(path.readlink()) if path.is_symlink() else path.read_bytes() if path.is_file() else ""

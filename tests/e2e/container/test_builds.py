@@ -65,7 +65,8 @@ def test_ctrl_c_leaves_the_store_as_it_was(node: Any, tmp_path: Path, moment: st
 
 
 def test_two_builds_of_one_tag_at_once(node: Any, tmp_path: Path) -> None:
-    processes, ids = [], []
+    processes = []
+    ids = []
     for number in range(2):
         text = f'FROM busybox\nCOPY a /a\nRUN busybox sleep 0.2; echo {number} >/n\nCMD ["busybox", "cat", "/n"]\n'
         context = write(tmp_path / str(number), text, a="same")

@@ -30,7 +30,8 @@ def compose(node: Any, directory: Path, services: dict[str, Any], *words: str) -
 def test_every_command_that_pulls_asks_the_credential_helper(
     node: Any, guarded_registry: str, configure: Configure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    helper, image = tmp_path / "docker-credential-test", f"{guarded_registry}/private"
+    helper = tmp_path / "docker-credential-test"
+    image = f"{guarded_registry}/private"
     helper.write_text(
         f'#!/bin/sh\n[ "$(cat)" = {guarded_registry} ] && echo \'{{"Username":"bob","Secret":"secret"}}\''
     )
@@ -82,7 +83,8 @@ def test_lists_have_the_configured_formats(node: Any, configure: Configure) -> N
 
 def test_a_damaged_file_does_not_prevent_a_list_but_a_prune(node: Any, configure: Configure, tmp_path: Path) -> None:
     (tmp_path / "config.json").write_text("{")
-    listed, pruned = node.run("container", "ps"), node.run("container", "prune", "-f")
+    listed = node.run("container", "ps")
+    pruned = node.run("container", "prune", "-f")
     assert (listed.returncode, pruned.returncode) == (0, 1) and "config.json" in listed.stderr
 
 

@@ -28,7 +28,8 @@ def test_addresses_and_names_on_several_networks(node: Any) -> None:
     node.container("network", "rm", "front")
     node.container("network", "create", "--subnet", subnet, "front")
     assert node.container("network", "inspect", "-f", "{{(index .IPAM.Config 0).Subnet}}", "front").strip() == subnet
-    address, mac = subnet.rpartition(".")[0] + ".77", "02:42:00:00:00:77"
+    address = subnet.rpartition(".")[0] + ".77"
+    mac = "02:42:00:00:00:77"
     args = ("--network", "front", "--network", "name=back,alias=behind", "--ip", address, "--mac-address", mac)
     node.container("run", "-d", "--name", "web", *args, "--network-alias", "www", *SLEEP)
     assert mac in node.container("exec", "web", "busybox", "ip", "link")

@@ -159,7 +159,8 @@ class ProxyProcess:
     """``python -m knarr.proxy`` in a namespace: with ``--services FILE`` unless the flags name a ``--server``."""
 
     def __init__(self, ns: Namespace, directory: Path, *flags: str) -> None:
-        self.ns, self.directory = ns, directory
+        self.ns = ns
+        self.directory = directory
         self.file = directory / "services.yaml"
         self.window = f"unix://{directory}/proxy.sock"
         source = () if "--server" in flags else ("--services", str(self.file))

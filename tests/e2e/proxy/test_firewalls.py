@@ -14,7 +14,9 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.needs("iptables-legacy", "nft", "ip"),
 ]
-VIP, NODE, NEIGHBOR = "10.96.0.10", "192.168.77.1", "192.168.77.2"
+VIP = "10.96.0.10"
+NODE = "192.168.77.1"
+NEIGHBOR = "192.168.77.2"
 
 
 @pytest.fixture

@@ -112,7 +112,8 @@ async def test_a_pod_with_affinity_keeps_its_address_and_its_backend(
     pods = {address: node(address) for address in (f"10.244.0.{number}" for number in range(2, 7))}
     for address, pod in pods.items():
         await serving(pod, address)
-    sticky, backends = service(sessionAffinity="ClientIP"), [*pods][:2]
+    sticky = service(sessionAffinity="ClientIP")
+    backends = [*pods][:2]
     proxy = await start_proxy(sticky, slices(*backends), flags=FLAGS)
 
     async def chosen() -> dict[str, str]:
@@ -130,7 +131,8 @@ async def test_a_pod_with_affinity_keeps_its_address_and_its_backend(
         async def is_written() -> bool:
             return chains() not in ([], old)
 
-        old, config = chains(), {"clientIP": {"timeoutSeconds": timeout_s}}
+        old = chains()
+        config = {"clientIP": {"timeoutSeconds": timeout_s}}
         rewrite(proxy, service(sessionAffinity="ClientIP", sessionAffinityConfig=config), slices(*addresses))
         await until_async(is_written)
 

@@ -29,7 +29,8 @@ class Machine:
     def __init__(self, ns: Any, homes: dict[str, str]) -> None:
         self.ns = ns
         self.addresses = LanAddresses(RANGE, AnyIPRoutes([]), is_local)
-        self._node_hosts, self._stop = homes, threading.Event()
+        self._node_hosts = homes
+        self._stop = threading.Event()
         self._thread = threading.Thread(target=uvloop.run, args=(self._run(),))
         ns.call(self._thread.start)
 

@@ -128,7 +128,8 @@ def test_policies_apply_within_the_pods_bridge_and_within_no_other(ns: Any) -> N
     for name, pod in pods.items():
         ns.connect_to(pod, name, f"{ADDRESSES[name]}/16")
         ns.run("ip", "link", "set", name, "master", "pods")
-    packet_filter, isolation = PacketFilter("knarr_policy_test"), isolation_for(deny("server", "Ingress"))
+    packet_filter = PacketFilter("knarr_policy_test")
+    isolation = isolation_for(deny("server", "Ingress"))
     ns.call(packet_filter.keep, isolation, [])
     with pods["server"].listen(ADDRESSES["server"], 7):
         pods["client"].call(socket.create_connection, (ADDRESSES["server"], 7), 10).close()

@@ -57,7 +57,8 @@ async def test_programs_on_all_addresses_get_no_connection_of_a_service(ns, pods
 
 
 async def test_a_udp_client_keeps_its_port_while_a_service_gets_its_first_pod(ns, start_proxy, service, slices):
-    dns, endpoints = service(ports=[{"port": 53, "protocol": "UDP"}]), slices("10.244.0.2", port=5353)
+    dns = service(ports=[{"port": 53, "protocol": "UDP"}])
+    endpoints = slices("10.244.0.2", port=5353)
     endpoints["ports"][0]["protocol"] = "UDP"
     with ns.datagram_socket("0.0.0.0", 53) as host, ns.datagram_socket("10.244.0.2", 5353) as pod:
         proxy = await start_proxy(dns)

@@ -152,7 +152,8 @@ async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(ns, 
 
 async def test_dns_pods_replace_the_built_in_dns_while_they_exist(ns, pods, start_proxy, apiserver, client, tmp_path):
     await pods("10.244.0.2", named("pod"))
-    service, slice_ = web_service(), web_slice()
+    service = web_service()
+    slice_ = web_slice()
     service.spec.ports[0].port = 53
     service = await client.create(service)
     vip = service.spec.clusterIP
@@ -311,7 +312,8 @@ async def test_load_balancers_listen_on_the_free_ports_of_localhost(ns, pods, st
     await pods("10.244.0.2", named("web"))
     await pods("127.0.0.1", named("a program"), 81)
     spec = {"type": "LoadBalancer", "ports": [{"name": f"p{port}", "port": port} for port in (80, 81)]}
-    web, unready = web_service(), Service(metadata={"name": "unready", "namespace": "default"}, spec=spec)
+    web = web_service()
+    unready = Service(metadata={"name": "unready", "namespace": "default"}, spec=spec)
     web.spec.type = "LoadBalancer"
     for service, address in ((web, "10.98.0.9"), (unready, "10.98.0.10")):
         created = await client.create(service)
@@ -334,7 +336,8 @@ async def test_load_balancers_listen_on_the_free_ports_of_localhost(ns, pods, st
 
 async def test_a_node_port_in_use_becomes_an_event_that_names_the_holder(ns, start_proxy, apiserver, client):
     service = web_service()
-    service.spec.type, service.spec.ports[0].nodePort = "NodePort", 30080
+    service.spec.type = "NodePort"
+    service.spec.ports[0].nodePort = 30080
     await client.create(service)
     await client.create(web_slice("10.244.0.2"))
 
@@ -369,7 +372,8 @@ async def test_pods_of_an_unreachable_host_are_not_backends(ns, start_proxy, api
     await add_nodes(client, "here", "there")
     await client.create(web_service())
     pods = web_slice("10.1.1.2", "10.1.2.2")
-    pods.endpoints[0].nodeName, pods.endpoints[1].nodeName = "here", "there"
+    pods.endpoints[0].nodeName = "here"
+    pods.endpoints[1].nodeName = "there"
     await client.create(pods)
     ns.run("sh", "-ec", "ip link add eth0 up type veth peer name far; ip link set far up")
     ns.run("ip", "address", "add", "192.0.2.1/24", "dev", "eth0")

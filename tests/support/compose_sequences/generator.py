@@ -53,7 +53,8 @@ class _Author:
     """Edits a Compose file, and chooses commands for it."""
 
     def __init__(self, source: random.Random) -> None:
-        self.random, self.services = source, {}
+        self.random = source
+        self.services = {}
         self.file = {
             "services": self.services,
             "networks": {"default": {}, "back": {}},
@@ -113,7 +114,8 @@ class _Author:
         return f"remove {name}"
 
     def _edit_setting(self, name: str) -> str:
-        service, number = self.services[name], str(self.random.randrange(3))
+        service = self.services[name]
+        number = str(self.random.randrange(3))
         settings = [("environment", {"MODE": number}), ("labels", {"tier": number}), ("scale", int(number))]
         settings += [("healthcheck", UNHEALTHY if self._chance(0.2) else HEALTHY)]
         if service["command"] == SERVE and "network_mode" not in service:

@@ -34,7 +34,10 @@ class Runner:
     """The project in ``directory``, which is named after it."""
 
     def __init__(self, api: docker.APIClient, program: Program, directory: Path) -> None:
-        self._api, self._program, self._directory, self._name = api, program, directory, directory.name
+        self._api = api
+        self._program = program
+        self._directory = directory
+        self._name = directory.name
         self._filters = {"label": f"{LABEL}.project={self._name}"}
         self._images = [*IMAGES]
         self._before: dict[str, dict] = {}
@@ -70,7 +73,8 @@ class Runner:
             until(lambda: self._api.inspect_container(container)["State"]["Pid"] != pid)
 
     def _disconnect(self, service: str) -> None:
-        container, network = self._running().get(f"{service}-1"), f"{self._name}_default"
+        container = self._running().get(f"{service}-1")
+        network = f"{self._name}_default"
         if container and network in container["NetworkSettings"]["Networks"]:
             self._api.disconnect_container_from_network(container["Id"], network)
 
@@ -150,7 +154,8 @@ class Runner:
             shutil.rmtree(self._directory / source, ignore_errors=True)
         with suppress(docker.errors.NotFound):
             self._api.remove_image(f"{self._name}-api")
-        self.containers, self.output = {}, ""
+        self.containers = {}
+        self.output = ""
 
     def close(self) -> None:
         """Remove all that belongs to the project."""

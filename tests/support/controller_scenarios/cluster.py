@@ -12,7 +12,8 @@ from knarr.control.api.kinds import by_name
 from support.envtest import ControlPlane
 
 Json = dict[str, Any]
-HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
+HOST = "kubernetes.io/hostname"
+ZONE = "topology.kubernetes.io/zone"
 NODES = {"east-1": "east", "east-2": "east", "west-1": "west"}
 LINGERS = {"lingers": "true"}
 """The annotation of a pod that keeps running after it was deleted."""
@@ -102,7 +103,8 @@ class Cluster:
         """
         states: Counter[str] = Counter()
         for pod in self.items("pods"):
-            metadata, image = pod["metadata"], pod["spec"]["containers"][0]["image"]
+            metadata = pod["metadata"]
+            image = pod["spec"]["containers"][0]["image"]
             is_deleted = "deletionTimestamp" in metadata
             is_started = any(status["image"] == image for status in pod["status"].get("containerStatuses", ()))
             states[("terminating_" if is_deleted else "" if is_started else "pending_") + image] += 1
@@ -119,8 +121,10 @@ class Cluster:
     def _report(self, pod: Json, exit_code: int | None) -> None:
         if pod["status"]["phase"] in ("Succeeded", "Failed"):
             return
-        uid, image = pod["metadata"]["uid"], pod["spec"]["containers"][0]["image"]
-        phase, state = "Running", {"running": {}}
+        uid = pod["metadata"]["uid"]
+        image = pod["spec"]["containers"][0]["image"]
+        phase = "Running"
+        state = {"running": {}}
         if exit_code is not None:
             phase = "Failed" if exit_code else "Succeeded"
             state = {"terminated": {"exitCode": exit_code, "finishedAt": _now()}}

@@ -53,8 +53,11 @@ class Step:
         ours: dict[str, int] | None = None,
         **pods: int,
     ) -> None:
-        self.name, self.condition, self.placed = name, condition, placed
-        self.pods, self.our_pods = Counter(pods), Counter(ours or pods)
+        self.name = name
+        self.condition = condition
+        self.placed = placed
+        self.pods = Counter(pods)
+        self.our_pods = Counter(ours or pods)
 
 
 Scenario = Callable[[Cluster], Iterator[Step]]
@@ -77,7 +80,9 @@ def play(scenario: Scenario, ours: Cluster, theirs: Cluster) -> list[str]:
 
 
 def _settle(scenario: str, ours: Cluster, theirs: Cluster, our_step: Step, step: Step) -> list[str]:
-    previous, found, problems = None, [], []
+    previous = None
+    found = []
+    problems = []
 
     def is_settled() -> bool:
         nonlocal previous, found, problems
@@ -87,7 +92,8 @@ def _settle(scenario: str, ours: Cluster, theirs: Cluster, our_step: Step, step:
         current = _snapshot(ours, step.placed), _snapshot(theirs, step.placed)
         found = [f"{scenario}, {step.name}: {line}" for line in _differences(*current)]
         problems = unexpected("controllers", found, is_complete=False, version=theirs.version)
-        is_stable, previous = current == previous, current
+        is_stable = current == previous
+        previous = current
         return is_stable and not problems
 
     try:
@@ -154,7 +160,8 @@ def _normalize(value: Any) -> Any:
 
 def _order(obj: Json) -> str:
     """Pairs the objects of the two sides whose names differ only in a random suffix."""
-    metadata, spec = obj["metadata"], obj.get("spec", {})
+    metadata = obj["metadata"]
+    spec = obj.get("spec", {})
     marks = ["deletionTimestamp" in metadata, "ownerReferences" in metadata, metadata.get("annotations")]
     marks.append([value for key, value in metadata.get("labels", {}).items() if key != ZONE])
     return repr([spec.get("containers"), spec.get("nodeName"), obj.get("ports"), marks])

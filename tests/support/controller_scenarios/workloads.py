@@ -13,7 +13,9 @@ from support.controller_scenarios.manifests import (
     workload,
 )
 
-DEPLOYMENT, STATEFULSET, DAEMONSET = "deployments/shop", "statefulsets/db", "daemonsets/agent"
+DEPLOYMENT = "deployments/shop"
+STATEFULSET = "statefulsets/db"
+DAEMONSET = "daemonsets/agent"
 
 
 def deployment_alternates_between_templates(cluster: Cluster) -> Iterator[Step]:

@@ -2,8 +2,10 @@
 
 from dataclasses import dataclass, field
 
-IMAGE, SECOND_IMAGE = "localhost/twin:1", "localhost/twin:2"
-NAMED_USER_IMAGE, NUMBERED_USER_IMAGE = "localhost/twin:app", "localhost/twin:1001"
+IMAGE = "localhost/twin:1"
+SECOND_IMAGE = "localhost/twin:2"
+NAMED_USER_IMAGE = "localhost/twin:app"
+NUMBERED_USER_IMAGE = "localhost/twin:1001"
 ABSENT_IMAGE = "localhost/twin:absent"
 SIDE, HOST = "@side@", "@host@"
 """Placeholders in a case, for the kubelet's short name and for a directory of the host that only this pod uses."""

@@ -24,7 +24,12 @@ from support.pod_twin import outcome
 from support.pod_twin.cases import HOST, SIDE, Step
 from support.waiting import until_async
 
-POLL_S, QUIET_S, NO_EFFECT_S, DIFFERENT_S, LATE_S, STEP_S = 1.0, 3.0, 6.0, 20.0, 130.0, 200.0
+POLL_S = 1.0
+QUIET_S = 3.0
+NO_EFFECT_S = 6.0
+DIFFERENT_S = 20.0
+LATE_S = 130.0
+STEP_S = 200.0
 RESOURCES = {"ConfigMap": "configmaps", "Secret": "secrets", "PersistentVolumeClaim": "persistentvolumeclaims"}
 FINALIZER = "example.com/keep"
 """It keeps a deleted pod in the API, so that its final status can be compared."""
@@ -43,17 +48,22 @@ class Comparison:
     """``sides``: knarr's kubelet and Kubernetes'. ``restart`` restarts both. ``directory`` is for host paths."""
 
     def __init__(self, session: aiohttp.ClientSession, server: str, sides, restart, directory: Path):
-        self._session, self._server, self._sides = session, server, sides
-        self._restart, self._directory = restart, directory
+        self._session = session
+        self._server = server
+        self._sides = sides
+        self._restart = restart
+        self._directory = directory
         self._rounds = 0
-        self._pods, self._events = {}, {}
+        self._pods = {}
+        self._events = {}
         self._polled = asyncio.Condition()
 
     async def run(self, cases, at_once, attempts):
         """The differences of each case that has any, by name. Every other batch includes a restart of the kubelets."""
         found = {}
         for number, first in enumerate(range(0, len(cases), at_once)):
-            batch, restarts = cases[first : first + at_once], number % 2 == 0
+            batch = cases[first : first + at_once]
+            restarts = number % 2 == 0
             for attempt in range(1, attempts + 1):
                 failed = await self._batch(batch, restarts)
                 batch = [case for case in batch if case.name in failed]
@@ -144,7 +154,8 @@ class Comparison:
             ours, reference = current = await self._observe(case, has_logs=not is_deleted)
             now = time.monotonic()
             if current != last:
-                last, changed = current, now
+                last = current
+                changed = now
             has_reacted = before is None or _has_changed(before[1], reference)
             if is_deleted:
                 has_reacted = reference["phase"] in ("Succeeded", "Failed")

@@ -48,8 +48,10 @@ class _Generator:
     """Makes one case. Its objects have the case's name as a prefix."""
 
     def __init__(self, name):
-        self.name, self.random = name, Random(name)
-        self.volumes, self.containers = [], []
+        self.name = name
+        self.random = Random(name)
+        self.volumes = []
+        self.containers = []
         self.objects = [self.config_map(name, "1"), self.secret(name, "1")]
         self.needs_late_objects = False
         self.is_alone = True
@@ -143,7 +145,8 @@ class _Generator:
         elif kind == "hostPath":
             source = self.host_path(index)
         else:
-            kind, source = "persistentVolumeClaim", self.claim(index)
+            kind = "persistentVolumeClaim"
+            source = self.claim(index)
         return {"name": f"v{index}", kind: source}
 
     def selection(self, prefix):

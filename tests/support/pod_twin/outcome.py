@@ -90,7 +90,8 @@ def _describe(event):
 
 def _of_container(entry, is_looping):
     """A container in a crash loop has the same outcome throughout the loop, unless it runs."""
-    state, last = _of_state(entry["state"]), _of_state(entry.get("lastState", {}))
+    state = _of_state(entry["state"])
+    last = _of_state(entry.get("lastState", {}))
     restarts = min(entry["restartCount"], 1) if is_looping else entry["restartCount"]
     if is_looping and state[0] == "terminated":
         state, last = ["crash loop"], state
@@ -132,7 +133,8 @@ def differences(ours, reference):
     """A line for each difference between two outcomes."""
     lines = []
     for key in sorted(ours.keys() | reference.keys()):
-        own, expected = ours.get(key), reference.get(key)
+        own = ours.get(key)
+        expected = reference.get(key)
         if own == expected or _is_unknown(key, reference):
             continue
         if key.endswith("log") and own is not None and expected is not None:

@@ -58,7 +58,9 @@ class ReferenceKubelet:
     """The process of Kubernetes' kubelet."""
 
     def __init__(self, command, log, url):
-        self._command, self._log, self.url = command, log, url
+        self._command = command
+        self._log = log
+        self.url = url
 
     def start(self):
         self._process = kubelet_runtimes.spawn(self._command, self._log)

@@ -50,7 +50,9 @@ def image_archive(busybox: bytes) -> bytes:
                 tar.addfile(member, source.extractfile(member) if member.isfile() else None)
         for name, (mode, owner) in {"etc": (0o755, 0), **IMAGE_DIRECTORIES}.items():
             member = tarfile.TarInfo(name)
-            member.type, member.mode, member.uid = tarfile.DIRTYPE, mode, owner
+            member.type = tarfile.DIRTYPE
+            member.mode = mode
+            member.uid = owner
             tar.addfile(member)
         for name, text in IMAGE_FILES.items():
             member = tarfile.TarInfo(name)
@@ -63,7 +65,10 @@ class Runner:
     """An engine at ``host``, in the namespaces of ``host_pid``. Its containers may use ``files`` and ``cgroup``."""
 
     def __init__(self, host: str, host_pid: int, files: Path, cgroup: str) -> None:
-        self._host, self._host_pid, self._files, self._cgroup = host, host_pid, files, cgroup
+        self._host = host
+        self._host_pid = host_pid
+        self._files = files
+        self._cgroup = cgroup
         self._api = docker.APIClient(host, timeout=90 * TIMEOUT_FACTOR)
         self._api.trust_env = False  # looking for proxies is most of the cost of a request
         self._others: dict[str, dict] = {}

@@ -42,7 +42,8 @@ class Store:
     """A store process on its own data directory, restartable."""
 
     def __init__(self, kind: str, data: Path) -> None:
-        self.kind, self.data = kind, data
+        self.kind = kind
+        self.data = data
         self.reservations = reserve_port(), reserve_port()
         self.client, self.peer = (sock.getsockname()[1] for sock in self.reservations)
         self.url = f"http://127.0.0.1:{self.client}"
@@ -97,8 +98,12 @@ class Server:
         signing_key: Path | None = None,
         **options: Any,
     ) -> None:
-        self.signing_key, self.options = signing_key, options
-        self.store_url, self.tls, self.kubelet_tls, self.rest_listen = store_url, tls, kubelet_tls, rest_listen
+        self.signing_key = signing_key
+        self.options = options
+        self.store_url = store_url
+        self.tls = tls
+        self.kubelet_tls = kubelet_tls
+        self.rest_listen = rest_listen
         self.address = f"127.0.0.1:{free_port()}"
         self._task: asyncio.Task[None] | None = None
 
@@ -221,7 +226,8 @@ class Authority:
             .sign(self._key, hashes.SHA256())
         )
         stem = self._directory / user.replace(":", "-")
-        cert, private = stem.with_suffix(".crt"), stem.with_suffix(".key")
+        cert = stem.with_suffix(".crt")
+        private = stem.with_suffix(".key")
         cert.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
         private.write_bytes(
             key.private_bytes(

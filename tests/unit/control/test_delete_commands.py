@@ -25,7 +25,8 @@ def manifest(name, app="web", **fields):
 
 class Cluster:
     def __init__(self, client, directory):
-        self.client, self.directory = client, directory
+        self.client = client
+        self.directory = directory
 
     async def secrets(self):
         return {obj.metadata.name: obj for obj in (await self.client.list(Secret)).items}
@@ -37,7 +38,8 @@ class Cluster:
             annotations = {"kubectl.kubernetes.io/last-applied-configuration": json.dumps(manifest(name, app))}
             metadata = {"name": name, "namespace": namespace, "labels": {"app": app}, "annotations": annotations}
             await self.client.create(Secret(metadata=metadata))
-        before, file = await self.secrets(), self.directory / "objects.yaml"
+        before = await self.secrets()
+        file = self.directory / "objects.yaml"
         file.write_text("\n---\n".join(map(json.dumps, manifests)))
         words = [f"--state-dir={self.directory}", *line.split(), *(["-f", str(file)] if manifests else [])]
         try:
@@ -56,10 +58,8 @@ def store_kind():
 
 @pytest.fixture
 async def cluster(store, make_server, authority, tmp_path):
-    server, admin = (
-        make_server(store.url, authority.issue("kube-apiserver")),
-        authority.issue("admin", "system:masters"),
-    )
+    server = make_server(store.url, authority.issue("kube-apiserver"))
+    admin = authority.issue("admin", "system:masters")
     await server.start()
     (tmp_path / "config").write_text(json.dumps(render_config(server.address, admin.ca, admin.cert, admin.key)))
     async with Client(server.address, admin) as client:

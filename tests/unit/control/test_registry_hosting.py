@@ -9,7 +9,9 @@ from knarr.ctl.local.membership.registry_hosting import publish
 from knarr.ctl.local.state.settings import Settings
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
-NAME, NAMESPACE, KEY = "local-registry-hosting", "kube-public", "localRegistryHosting.v1"
+NAME = "local-registry-hosting"
+NAMESPACE = "kube-public"
+KEY = "localRegistryHosting.v1"
 
 
 async def test_the_config_map_follows_the_settings_unless_it_is_the_users_own(client: Client) -> None:

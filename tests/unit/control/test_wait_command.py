@@ -9,7 +9,8 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 async def test_a_wait_outlasts_changes_that_do_not_meet_its_goal(client):
     obj = await client.create(ConfigMap(metadata={"name": "a", "namespace": "default"}, data={"step": "1"}))
-    seen, listed = [], asyncio.Event()
+    seen = []
+    listed = asyncio.Event()
 
     def is_deleted(current):
         seen.append(current and current.data["step"])

@@ -19,7 +19,9 @@ from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import Settings, write_settings
 from knarr.ctl.supervisor.address_watcher import RETRY_S_MIN, AddressWatcher
 
-LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
+LOST = "203.0.113.5"
+NEXT = "203.0.113.6"
+OTHER = "198.51.100.15"
 CONTROL_PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:2380,b=https://{LOST}0:2380")
 """Uses the loopback interface, which every host has."""
 
@@ -100,7 +102,8 @@ def test_the_address_watcher_retries_until_the_change_is_applied(tmp_path: Path)
         runs.append(os.waitpid(pid, 0))
         then()
 
-    watcher, file = AddressWatcher(reap), tmp_path / "range"
+    watcher = AddressWatcher(reap)
+    file = tmp_path / "range"
     expected = {"address": "127.0.0.1", "file": file, "content": "x", "is_due": False, "argv": ["/bin/true"], "env": {}}
     watcher.expect(expected)
     watcher.check(0)
@@ -117,7 +120,8 @@ def test_the_address_watcher_retries_until_the_change_is_applied(tmp_path: Path)
 def test_a_long_wait_reports_the_component_and_its_last_log_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lines, reported = [], threading.Event()
+    lines = []
+    reported = threading.Event()
     monkeypatch.setattr(readiness, "REMINDER_S", 0.01)
     monkeypatch.setattr(
         readiness, "echo", lambda line, err: (lines.append(line), "no route" in line and reported.set())

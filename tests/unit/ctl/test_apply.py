@@ -78,7 +78,8 @@ def test_unknown_fields_are_recorded_but_not_sent() -> None:
 
 
 def test_without_overwrite_only_changes_of_other_writers_conflict() -> None:
-    live, manifest = create_live(manifest_of("Pod", "{hostname: a}")), manifest_of("Pod", "{hostname: b}")
+    live = create_live(manifest_of("Pod", "{hostname: a}"))
+    manifest = manifest_of("Pod", "{hostname: b}")
     assert create_patch(manifest, live, overwrite=False)[0]["spec"] == {"hostname": "b"}
     live.spec.hostname = "c"
     with pytest.raises(BadRequest, match=r"--overwrite is false: \.spec\.hostname$"):

@@ -100,7 +100,8 @@ def test_an_address_of_another_host_is_rejected(address: str) -> None:
 @pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.FIFOTYPE, tarfile.CHRTYPE, tarfile.DIRTYPE])
 @pytest.mark.parametrize("name", ["pki", "pki/ca.key", "store", "other"])
 def test_only_regular_files_are_unpacked(tmp_path: Path, kind: bytes, name: str) -> None:
-    scratch, outside = tmp_path / "scratch", tmp_path / "outside"
+    scratch = tmp_path / "scratch"
+    outside = tmp_path / "outside"
     scratch.mkdir()
     outside.mkdir()
     with tarfile.open(archive(tmp_path / "b", METADATA), "a") as target:
@@ -131,7 +132,8 @@ def test_a_bug_is_not_blamed_on_the_file(
 def stage_until_killed(layout: Layout, steps: int) -> bool:
     """Create a cluster in a child process that dies before its next change of a name. Returns whether it died."""
     if not (pid := os.fork()):
-        counter, events = itertools.count(), ("os.rename", "os.remove", "os.mkdir", "subprocess.Popen")
+        counter = itertools.count()
+        events = ("os.rename", "os.remove", "os.mkdir", "subprocess.Popen")
         sys.addaudithook(lambda event, _: event in events and next(counter) == steps and os._exit(9))
         code = 1
         try:
@@ -193,7 +195,8 @@ def ctl(state_dir: Path, *words: str, prelude: str = "") -> "subprocess.Complete
 @pytest.mark.root
 @pytest.mark.slow
 def test_a_killed_restore_is_repeated_and_has_volumes_of_its_own(backup_file: Path, tmp_path: Path) -> None:
-    new, restore = tmp_path / "new", ("backup", "restore", str(backup_file))
+    new = tmp_path / "new"
+    restore = ("backup", "restore", str(backup_file))
     kill = f"sys.addaudithook(lambda event, a: event == 'os.rename' and str(a[1]) == '{new}/up.json' and os._exit(9))"
     assert ctl(new, *restore, prelude=kill).returncode == 9
     assert (new / "store").exists()

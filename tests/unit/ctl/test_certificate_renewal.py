@@ -84,7 +84,8 @@ def test_a_ca_that_an_older_version_created_in_the_future_becomes_valid(
 async def test_a_server_that_keeps_its_old_certificate_is_reported(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     pki.ensure_pki(layout.pki, SETTINGS)
-    tls, static = layout.tls("apiserver"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls = layout.tls("apiserver")
+    static = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     static.load_cert_chain(tls.cert, tls.key)
     async with serving(tls.server_credentials()) as reloading, serving(static) as stale:
         component = replace(apiserver(LocalCluster(layout, SETTINGS)), address=reloading, listens=[stale])
@@ -95,7 +96,8 @@ async def test_a_server_that_keeps_its_old_certificate_is_reported(tmp_path: Pat
 
 
 async def test_a_worker_takes_the_extended_ca_and_completes_an_interrupted_rotation(tmp_path: Path) -> None:
-    plane, worker = Layout(tmp_path / "plane"), Layout(tmp_path / "worker")
+    plane = Layout(tmp_path / "plane")
+    worker = Layout(tmp_path / "worker")
     pki.ensure_pki(plane.pki, SETTINGS, in_days(-4000))
     worker.pki.mkdir(parents=True)
     worker.admin_tls().ca.write_bytes(plane.admin_tls().ca.read_bytes())

@@ -53,7 +53,8 @@ def test_the_proxys_routes_are_found_and_removed(routes: list[str], tmp_path: Pa
 def test_a_purge_removes_only_the_logs_of_its_own_pods(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     monkeypatch.setattr(cleanup, "POD_LOGS", str(tmp_path / "log/pods"))
-    layout, settings = Layout(tmp_path / "state"), replace(SETTINGS, nodes=2)
+    layout = Layout(tmp_path / "state")
+    settings = replace(SETTINGS, nodes=2)
     layout.state_dir.mkdir()
     write_settings(layout, settings)
     logs = [tmp_path / "log/pods" / f"default_web_{uid}" for uid in ("uid-1", "uid-2", "others")]

@@ -126,7 +126,8 @@ def test_a_real_shell_completes_commands_values_and_files(shell: str, tmp_path: 
 def _type(terminal: int, text: str, expected: str) -> str:
     """Type, and read until the terminal shows ``awaited``."""
     os.write(terminal, text.encode())
-    output, deadline = "", time.monotonic() + 30
+    output = ""
+    deadline = time.monotonic() + 30
     while expected not in output:
         ready, _, _ = select.select([terminal], [], [], deadline - time.monotonic())
         assert ready, f"not within 30 s: {expected!r} in {output!r}"

@@ -60,7 +60,8 @@ def test_kubernetes_data_is_recognized_without_the_settings(layout) -> None:
 
 
 def test_a_switch_to_kubernetes_is_refused_once_there_are_objects(tmp_path) -> None:
-    layout, requested = Layout(tmp_path), {"kubernetes_dir": release(tmp_path / "new", "1.34.0")}
+    layout = Layout(tmp_path)
+    requested = {"kubernetes_dir": release(tmp_path / "new", "1.34.0")}
     write_settings(layout, OWN)  # as after 'ctl image build'
     assert choose(layout, requested)["kubernetes_version"] == "1.34.0"
     (tmp_path / "store").mkdir()

@@ -164,7 +164,8 @@ class Old(rpc.MaintenanceServicer):
 def old_etcd() -> Iterator[str]:
     from concurrent.futures import ThreadPoolExecutor
 
-    server, port = grpc.server(ThreadPoolExecutor(2)), free_port()
+    server = grpc.server(ThreadPoolExecutor(2))
+    port = free_port()
     rpc.add_MaintenanceServicer_to_server(Old(), server)
     server.add_insecure_port(f"127.0.0.1:{port}")
     server.start()

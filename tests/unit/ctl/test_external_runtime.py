@@ -61,7 +61,8 @@ def test_a_node_keeps_its_runtime(tmp_path: Path) -> None:
 
 def test_commands_use_the_runtime_of_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CONTAINER_RUNTIME_ENDPOINT", raising=False)
-    layout, context = Layout(tmp_path), Context(state_dir=tmp_path)
+    layout = Layout(tmp_path)
+    context = Context(state_dir=tmp_path)
     layout.run.mkdir()
     assert (context.runtime_endpoint, context.neighbors()) == (layout.runtime_endpoint, [])
     layout.foreign_socket.symlink_to(SOCKET)

@@ -56,10 +56,12 @@ class Function:
     """A function's source, and the objects that its names refer to. ``arguments`` are those that its caller knows."""
 
     def __init__(self, function, arguments=None):
-        code, cells = function.__code__, function.__closure__ or ()
+        code = function.__code__
+        cells = function.__closure__ or ()
         closure = {name: cell.cell_contents for name, cell in zip(code.co_freevars, cells, strict=True)}
         self._names = ChainMap(arguments or {}, closure, function.__globals__)
-        self.module, self.node = tree_of(code.co_filename), definitions_in(code.co_filename)[code.co_firstlineno]
+        self.module = tree_of(code.co_filename)
+        self.node = definitions_in(code.co_filename)[code.co_firstlineno]
         parameters = self.node.args
         self.positional = [parameter.arg for parameter in (*parameters.posonlyargs, *parameters.args)]
         self.keywords = [parameter.arg for parameter in (*parameters.args, *parameters.kwonlyargs)]

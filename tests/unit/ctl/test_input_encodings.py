@@ -123,7 +123,8 @@ def test_a_yaml_error_is_reported_with_its_line(text: str, message: str) -> None
 
 
 def test_a_kubeconfig_may_have_a_bom_and_any_unicode_encoding(tmp_path: Path) -> None:
-    clusters, contexts = "[{name: é, cluster: {server: 'a:1'}}]", "[{name: c, context: {cluster: é}}]"
+    clusters = "[{name: é, cluster: {server: 'a:1'}}]"
+    contexts = "[{name: c, context: {cluster: é}}]"
     text = f"clusters: {clusters}\r\ncontexts: {contexts}\r\ncurrent-context: c\r\n"
     for encoding in ("utf-8-sig", "utf-16"):
         (tmp_path / "config").write_bytes(text.encode(encoding))

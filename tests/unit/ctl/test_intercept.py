@@ -120,7 +120,9 @@ def test_no_undeclared_port_is_opened_in_the_hosts_network() -> None:
 
 
 def test_each_socket_is_reached_by_the_clients_that_it_is_for() -> None:
-    web, alias, dns = Port(TCP, "127.0.0.1", 80), Port(TCP, "::1", 80), Port(UDP, "0.0.0.0", 53)
+    web = Port(TCP, "127.0.0.1", 80)
+    alias = Port(TCP, "::1", 80)
+    dns = Port(UDP, "0.0.0.0", 53)
     debugger = Port(TCP, "127.0.0.1", 5678)
     plan = plan_ports([alias, web, dns, debugger], lambda port: port.number < 100)
     assert plan == ({web}, {web, dns}, {debugger})

@@ -131,7 +131,8 @@ def test_the_kubelet_requests_a_serving_certificate_only_with_server_tls_bootstr
 @pytest.mark.parametrize("approves", [False, True])
 def test_a_host_with_a_new_address_signs_a_new_certificate(tmp_path: Path, approves: bool) -> None:
     published = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": f"{KUBELET}serverTLSBootstrap: {approves}\n"}})
-    layout, moved = Layout(tmp_path), replace(HOST, node_ip="192.0.2.200")
+    layout = Layout(tmp_path)
+    moved = replace(HOST, node_ip="192.0.2.200")
     layout.pki.mkdir()
     tls = layout.tls("kubelet-server")
     tls.cert.write_bytes(kubeadm.serving_certificate(HOST, nodecertificates.generate_key(), published))

@@ -170,7 +170,8 @@ def test_clusters_with_the_same_basename_get_unique_names_across_merged_files(
 def test_down_restores_only_a_context_that_up_replaced(
     home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    file, state = home / ".kube/config", tmp_path / "state"
+    file = home / ".kube/config"
+    state = tmp_path / "state"
     file.parent.mkdir(parents=True)
 
     def current_after_down(edit: Any) -> str:
@@ -188,7 +189,8 @@ def test_down_restores_only_a_context_that_up_replaced(
 
 
 def test_a_new_user_gets_a_context_with_an_unused_name(home: Path, tmp_path: Path) -> None:
-    file, layout = home / ".kube/config", Layout(tmp_path / "state")
+    file = home / ".kube/config"
+    layout = Layout(tmp_path / "state")
     file.parent.mkdir(parents=True)
     file.write_text(EXISTING)
     write_settings(layout, Settings("node", "127.0.0.1", rest=True))
@@ -247,7 +249,9 @@ def test_under_sudo_the_file_is_written_with_the_callers_permissions(
     os.chown(home, 65534, 65534)
 
     class Nobody:
-        pw_name, pw_gid, pw_dir = "nobody", 65534, str(home)
+        pw_name = "nobody"
+        pw_gid = 65534
+        pw_dir = str(home)
 
     monkeypatch.setattr("pwd.getpwuid", lambda uid: Nobody)
     monkeypatch.setenv("SUDO_UID", "65534")
@@ -414,7 +418,8 @@ def test_without_a_local_cluster_the_users_kubeconfig_is_used(files: Path) -> No
 
 
 def test_a_new_cluster_serves_the_http_api_and_an_older_one_stays_as_it_is(tmp_path: Path) -> None:
-    layout, settings = Layout(tmp_path), Settings("node", "127.0.0.1", port_offset=free_port() - 6443)
+    layout = Layout(tmp_path)
+    settings = Settings("node", "127.0.0.1", port_offset=free_port() - 6443)
     served, reason = decide(LocalCluster(layout, settings), None)
     assert (served.rest, served.tokens, reason) == (True, True, "")
     assert decide(LocalCluster(layout, settings), False) == (settings, "")

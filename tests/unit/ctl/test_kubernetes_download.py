@@ -32,7 +32,9 @@ class Mirror(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.address, self.requests, self.truncated = f"127.0.0.1:{self.server_port}", [], ""
+        self.address = f"127.0.0.1:{self.server_port}"
+        self.requests = []
+        self.truncated = ""
         self.files = {"/release/stable-1.33.txt": b"\xef\xbb\xbfv1.33.2\r\n"}
         self.publish("v1.33.2", program("v1.33.2"))
 

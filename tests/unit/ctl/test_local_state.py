@@ -98,7 +98,8 @@ def test_purge_refuses_a_directory_without_a_cluster(tmp_path: Path) -> None:
 
 
 def test_purge_removes_a_clusters_directory_also_when_nothing_was_started(tmp_path: Path) -> None:
-    used, unused = Layout(tmp_path / "used"), Layout(tmp_path / "unused")
+    used = Layout(tmp_path / "used")
+    unused = Layout(tmp_path / "unused")
     (used.state_dir / "store").mkdir(parents=True)
     write_settings(used, SETTINGS)
     unused.state_dir.mkdir()
@@ -229,7 +230,8 @@ def test_a_host_adopts_its_address_once_it_has_a_network(tmp_path: Path, monkeyp
 
 
 def test_the_first_free_network_is_taken() -> None:
-    exists, always = {"knarr0", "knarr1"}.__contains__, lambda bridge: True
+    exists = {"knarr0", "knarr1"}.__contains__
+    always = lambda bridge: True
     assert free_network(exists, always, lambda bridge: False) == 2
     assert free_network(exists, always, {"knarr2", "knarr3"}.__contains__) == 4  # clusters that are down keep theirs
     assert free_network(exists, always, lambda bridge: False, [IPv4Address("10.246.0.9")]) == 3  # used by the host
@@ -336,7 +338,8 @@ def test_components_start_after_their_dependencies() -> None:
 
 
 def test_nodes_share_no_name_address_device_or_directory() -> None:
-    layout, all_nodes = Layout(Path("/x")), nodes(replace(SETTINGS, nodes=3))
+    layout = Layout(Path("/x"))
+    all_nodes = nodes(replace(SETTINGS, nodes=3))
     assert [node.name for node in all_nodes] == ["node-1", "node-1-2", "node-1-3"]
     for name in ("name", "ip", "bridge", "pod_cidr", "kubelet", "runtime"):
         assert len({getattr(node, name) for node in all_nodes}) == 3, name

@@ -107,7 +107,8 @@ def test_init_containers_are_shown_until_they_complete(
 
 
 def test_a_sidecar_that_exits_last_does_not_change_the_status(make_pod: Callable[..., Any]) -> None:
-    done, sidecar = one_status(terminated(0, "Completed")), one_status(terminated(137, "Error"), name="a")
+    done = one_status(terminated(0, "Completed"))
+    sidecar = one_status(terminated(137, "Error"), name="a")
     initialized = "conditions: [{type: Initialized, status: 'True'}]"
     status = f"{{phase: Succeeded, initContainerStatuses: [{sidecar}], containerStatuses: [{done}], {initialized}}}"
     inits = ", initContainers: [{name: a, image: x, restartPolicy: Always}]"

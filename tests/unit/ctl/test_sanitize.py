@@ -12,7 +12,9 @@ from knarr.ctl.lib.printing.table import render
 from knarr.ctl.lib.sanitize import cell, printable
 from knarr.ctl.verbs.read.events import _table
 
-RED, TITLE, CLEAR = "\x1b[31m", "\x1b]0;mine\x07", "\x1b[2J\x9b2J"
+RED = "\x1b[31m"
+TITLE = "\x1b]0;mine\x07"
+CLEAR = "\x1b[2J\x9b2J"
 
 
 @pytest.mark.parametrize(

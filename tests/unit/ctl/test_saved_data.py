@@ -39,7 +39,8 @@ def build(directory: Path, year: int) -> Digest:
         path.write_bytes(data)
         return Descriptor(media_type, digest, len(data))
 
-    config, layer = store(OCI_CONFIG, {"created": f"{year}-01-01T00:00:00.123456789Z"}), store(OCI_LAYER, year)
+    config = store(OCI_CONFIG, {"created": f"{year}-01-01T00:00:00.123456789Z"})
+    layer = store(OCI_LAYER, year)
     manifest = store(OCI_MANIFEST, {"schemaVersion": 2, "config": config.to_json(), "layers": [layer.to_json()]})
     table = catalog.Table().with_image(config.digest, manifest, {NAME: manifest})
     catalog.save(directory / "cri/images/catalog.json", table)
@@ -63,7 +64,8 @@ def test_a_snapshot_hides_no_later_build(
 ) -> None:
     recorded = {NAME: build(tmp_path / "before", before)} if before else {}
     ids = {saved: build(tmp_path / "saved", saved), now: build(tmp_path / "user", now)}
-    nodes, warnings = [tmp_path / "first", tmp_path / "second"], []
+    nodes = [tmp_path / "first", tmp_path / "second"]
+    warnings = []
     assert add_user_images(tmp_path / "user", nodes, warnings.append) == {NAME: ids[now]}
     add_snapshot_images(tmp_path / "saved", recorded, nodes, warnings.append)
     assert [read_catalog(node).names[NAME].image_id for node in nodes] == [ids[expected]] * 2
@@ -111,7 +113,8 @@ def test_no_cluster_starts_from_a_damaged_snapshot(tmp_path: Path) -> None:
 
 
 def test_a_full_backup_replaces_only_another_and_has_no_damaged_image(tmp_path: Path) -> None:
-    layout, saved = Layout(tmp_path / "state"), tmp_path / "saved"
+    layout = Layout(tmp_path / "state")
+    saved = tmp_path / "saved"
     image_id = build(layout.state_dir, 2001)
     full.save_data(layout, saved)
     full.verify(saved, full.read_contents(saved))
@@ -235,7 +238,10 @@ def test_the_estimate_of_an_archive_counts_holes_and_each_linked_file_once(tmp_p
 
 
 def test_a_restore_names_the_anonymous_volumes(tmp_path: Path) -> None:
-    layout, old, anonymous, of_dev = Layout(tmp_path / "state"), "a" * 64, "b" * 64, "c" * 64
+    layout = Layout(tmp_path / "state")
+    old = "a" * 64
+    anonymous = "b" * 64
+    of_dev = "c" * 64
     labels = {old: None, anonymous: {anonymous_volumes.LABEL: ""}, of_dev: {"knarr.dev/mount": "db:/a"}, "named": {}}
     for name, own in labels.items():
         (layout.volumes / name / "_data").mkdir(parents=True)

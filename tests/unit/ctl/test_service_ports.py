@@ -9,7 +9,8 @@ from knarr.ctl.local.host.port_forwarder import service_ports
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
 from knarr.ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts, request, requested, withdraw
 
-WEB, DB = Port(socket.IPPROTO_TCP, "10.96.0.7", 80), Port(socket.IPPROTO_TCP, "10.96.0.8", 5432)
+WEB = Port(socket.IPPROTO_TCP, "10.96.0.7", 80)
+DB = Port(socket.IPPROTO_TCP, "10.96.0.8", 5432)
 
 
 def test_only_requested_ports_that_the_cluster_serves_are_opened(tmp_path: Path) -> None:

@@ -37,7 +37,8 @@ def adapt(plural: str, **fields: Any) -> Any:
 def test_addresses_stay_distinct_and_move_to_the_ranges_of_the_copy(seed: int) -> None:
     random = Random(seed)
     old, new = (network(random.randrange(NETWORKS)) for _ in range(2))
-    there, back = Adaptation(old, new, {}), Adaptation(new, old, {})
+    there = Adaptation(old, new, {})
+    back = Adaptation(new, old, {})
     for before, after in zip(map(ip_network, old.ranges), map(ip_network, new.ranges), strict=True):
         address = str(before[random.randrange(before.num_addresses)])
         assert ip_address(there.translate(address)) in after
@@ -69,7 +70,8 @@ def test_nothing_describes_the_processes_of_the_original() -> None:
 
 def test_the_images_of_a_snapshot_are_added_to_the_users(tmp_path: Path) -> None:
     for directory, names in (("user", ["base", "app"]), ("snapshot", ["app", "db"])):
-        store, table = tmp_path / directory / "cri/images", catalog.Table()
+        store = tmp_path / directory / "cri/images"
+        table = catalog.Table()
         (store / "blobs/sha256").mkdir(parents=True)
         for name in names:
             digest = Digest("sha256:" + f"{directory}-{name}".encode().hex().ljust(64, "0"))

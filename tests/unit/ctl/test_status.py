@@ -8,7 +8,9 @@ from knarr.ctl.local.membership.overview import Member, advice, machines, rows
 from knarr.protos.k8s import core_v1_pb2 as core
 
 NO_HEARTBEAT = "Kubelet stopped posting node status."
-A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+A = "192.0.2.1"
+B = "192.0.2.2"
+C = "192.0.2.3"
 FULL = Member(3, 0, 4, 9, errors=["etcdserver: no leader", "the store's disk is full or read-only: writes wait"])
 
 

@@ -26,7 +26,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
 from knarr.ctl.verbs.common.raw import print_raw
 
-GRPC, URL = "127.0.0.1:1", "https://127.0.0.1:2"
+GRPC = "127.0.0.1:1"
+URL = "https://127.0.0.1:2"
 
 
 def config(server: str = URL, namespace: str = "default", is_marked: bool = True, ca: str = "ca.crt") -> str:

@@ -158,7 +158,8 @@ def test_a_path_that_the_working_directory_lacks_is_in_the_project(
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
     monkeypatch.chdir(tmp_path / "tests")
-    namespace, calls = Namespace(SimpleNamespace(containers=True, kubernetes_version="", project_dir=tmp_path), "a"), []
+    namespace = Namespace(SimpleNamespace(containers=True, kubernetes_version="", project_dir=tmp_path), "a")
+    calls = []
     monkeypatch.setattr(
         namespace, "ctl", lambda *words, stdin=None: calls.append(words) or '{"kind":"A","metadata":{}}'
     )

@@ -32,7 +32,8 @@ class Machine:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.ca = root / "ca"
-        self.pem, self.other_pem = ensure_ca(root / "ca").pem, ensure_ca(root / "other").pem
+        self.pem = ensure_ca(root / "ca").pem
+        self.other_pem = ensure_ca(root / "other").pem
         (root / "bin/hooks").mkdir(parents=True)
         self.install("sudo", 'exec "$@"')
         for name in ("update-ca-certificates", "update-ca-trust"):

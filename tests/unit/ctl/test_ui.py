@@ -24,14 +24,16 @@ def node(name: str, ready: bool = True) -> core.Node:
 
 def pod(name: str, on: str = "", waits_for: str = "", message: str = "", cpu: str = "0") -> core.Pod:
     obj = core.Pod(metadata={"name": name, "uid": name, "labels": {"run": name.partition("-")[0]}})
-    obj.spec.nodeName, obj.status.phase = on, "Running"
+    obj.spec.nodeName = on
+    obj.status.phase = "Running"
     obj.spec.containers.add(name="main").resources.requests["cpu"].string = cpu
     obj.status.conditions.add(type="Ready", status="False" if waits_for or not on else "True")
     if not on:
         obj.status.conditions.add(type="PodScheduled", status="False", message=message)
     if waits_for:
         state = obj.status.containerStatuses.add(name="main").state
-        state.waiting.reason, state.waiting.message = waits_for, message
+        state.waiting.reason = waits_for
+        state.waiting.message = message
     return obj
 
 

@@ -84,7 +84,8 @@ def cluster_after(*past):
 
 
 async def test_a_change_during_the_confirmation_is_not_the_one_that_is_undone():
-    created, changed = write("create", a="1"), write("update", metadata={"resourceVersion": "1"}, a="2")
+    created = write("create", a="1")
+    changed = write("update", metadata={"resourceVersion": "1"}, a="2")
     bobs = write("update", "bob", metadata={"resourceVersion": "2"}, a="2", b="new")
     client = cluster_after(created, changed, bobs)
     await _execute(client, REF, plan_for([created, changed]))

@@ -186,7 +186,8 @@ def test_a_server_that_resets_at_a_half_close_is_reachable(monkeypatch: pytest.M
 
 def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
-    listeners, redirects = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)], {}
+    listeners = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)]
+    redirects = {}
     monkeypatch.setattr("knarr.ctl.local.host.ports.servers", lambda protocol: listeners)
     monkeypatch.setattr(reach, "find_node_port_conflict", lambda port: "")
     monkeypatch.setattr("knarr.ctl.local.host.ports._redirected_ports", lambda: redirects)
@@ -200,7 +201,8 @@ def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.M
 
 
 def test_unreachable_addresses_are_checked_in_parallel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    all_waiting, checked = threading.Barrier(3, timeout=60), []
+    all_waiting = threading.Barrier(3, timeout=60)
+    checked = []
 
     def connect(place: Socket, is_quick: bool) -> Unreachable | None:
         checked.append(place)
@@ -270,7 +272,8 @@ class Subject:
     """Goes through ``states``, each a list of targets or the reason why there are none."""
 
     def __init__(self, *states: Any, backends: str = "") -> None:
-        self._states, self._backends = list(states), backends
+        self._states = list(states)
+        self._backends = backends
 
     async def targets(self) -> list[Target]:
         state = self._states.pop(0) if self._states[1:] else self._states[0]
@@ -300,7 +303,8 @@ def test_a_fallback_that_appears_late_is_not_used_at_once(
     clock.sleep = lambda seconds: setattr(clock, "now", clock.now + seconds)
     monkeypatch.setattr(lookup, "time", clock)
     opened, closed = (Socket("127.0.0.1", port) for port in ports)
-    fallback, first = [Target("http", (closed, opened), path="/fallback")], [Target("http", (opened,), path="/first")]
+    fallback = [Target("http", (closed, opened), path="/fallback")]
+    first = [Target("http", (opened,), path="/first")]
     waiting = ["has no status"] * 20
     assert Subject(*waiting, fallback, first).urls(60) == [f"http://{opened}/first"]
     clock.now = 0.0

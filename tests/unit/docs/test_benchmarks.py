@@ -75,7 +75,8 @@ def test_the_readme_shows_the_figures_of_the_page() -> None:
 
 
 def test_the_readme_agrees_with_the_page() -> None:
-    readme, figures = (ROOT / "README.md").read_text(), (ROOT / "docs/reference/benchmarks.md").read_text()
+    readme = (ROOT / "README.md").read_text()
+    figures = (ROOT / "docs/reference/benchmarks.md").read_text()
     assert readme == page.with_headlines(readme, figures)
 
 

@@ -20,7 +20,10 @@ def archive(*entries: tuple[str, bytes, str]) -> io.BytesIO:
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, kind, target in entries:
             entry = tarfile.TarInfo(name)
-            entry.type, entry.linkname, entry.mode, entry.mtime = kind, target, 0o4755, 1000
+            entry.type = kind
+            entry.linkname = target
+            entry.mode = 0o4755
+            entry.mtime = 1000
             data = name.encode() if kind == REGTYPE else b""
             entry.size = len(data)
             tar.addfile(entry, io.BytesIO(data))

@@ -69,7 +69,8 @@ Ask = Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]]
 @pytest.fixture
 async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     """Runs a coroutine function with the service's stub, without a loop."""
-    server, endpoint = new_server(), f"unix://{tmp_path}/socket"
+    server = new_server()
+    endpoint = f"unix://{tmp_path}/socket"
     images_pb2_grpc.add_ImagesServicer_to_server(Images(), server)  # type: ignore[no-untyped-call]
     server.add_insecure_port(endpoint)
     await server.start()

@@ -129,7 +129,8 @@ async def test_the_channel_reconnects_after_a_server_restart() -> None:
     port = serve(server, free_port())
     await server.start()
     async with Channel(f"127.0.0.1:{port}") as channel:
-        one, both = channel.unary_unary("/test/One", bytes, bytes), channel.stream_stream("/test/Both", bytes, bytes)
+        one = channel.unary_unary("/test/One", bytes, bytes)
+        both = channel.stream_stream("/test/Both", bytes, bytes)
         assert await one(b"a") == b"a"
         open_call = both()
         await open_call.write(b"a")
@@ -155,7 +156,8 @@ async def test_the_channel_reconnects_after_a_server_restart() -> None:
 
 
 async def test_a_waiting_call_uses_the_connection_that_another_has_opened_meanwhile() -> None:
-    server, port = Server(1 << 20, 60, 20), free_port()
+    server = Server(1 << 20, 60, 20)
+    port = free_port()
     async with Channel(f"127.0.0.1:{port}") as channel:
         one = channel.unary_unary("/test/One", bytes, bytes)
         waiting = asyncio.create_task(one(b"a", timeout=60, wait_for_ready=True))

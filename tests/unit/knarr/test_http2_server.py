@@ -223,7 +223,8 @@ async def test_a_reset_cancels_a_call_without_a_response(server: Server, method:
 
 @pytest.mark.parametrize("method", ["Echo", "Prompt"])
 async def test_every_call_is_counted_once_however_it_ends(server: Server, method: str) -> None:
-    client, path = await Client.open(server), f"/test/{method}"
+    client = await Client.open(server)
+    path = f"/test/{method}"
     client.send(call(1, method, b"fine"), call(3, method, b"large"), call(5, method, b"refuse"))
     client.send(call(7, method, b"break"), call(9, method, b"wait", (b"grpc-timeout", b"10m")))
     client.send(call(11, method, b"wait"), frames.reset(11, ErrorCode.CANCEL), call(13, method, b"wait"))
@@ -406,7 +407,8 @@ async def test_graceful_stop_finishes_open_calls_and_refuses_new_ones(server: Se
 
 
 def test_header_blocks_are_cached_only_while_the_dynamic_table_is_unchanged() -> None:
-    reader, encoder = HeadReader(), hpack.Encoder()
+    reader = HeadReader()
+    encoder = hpack.Encoder()
 
     def encoded(path: str) -> bytes:
         return encoder.encode([(":method", "POST"), (":scheme", "http"), (":path", path), ("user-agent", "x")])

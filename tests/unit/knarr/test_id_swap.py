@@ -16,6 +16,7 @@ def test_each_id_is_mapped_once_and_no_range_spans_two_of_the_parent(kept: int) 
         assert count and any(ids.issuperset(range(outside, outside + count)) for ids in PARENT_RANGES)
         pairs += [(inside + offset, outside + offset) for offset in range(count)]
     expected = list(range(8))
-    expected[0], expected[kept] = kept, 0
+    expected[0] = kept
+    expected[kept] = 0
     assert sorted(pairs) == list(enumerate(expected))
     assert [IdSwap(kept)(uid, uid) for uid in range(8)] == list(zip(expected, range(8), strict=True))

@@ -10,7 +10,8 @@ from knarr.processes.inotify import ENTRIES, DirectoryWatcher
 
 def test_a_missing_directory_is_polled_and_an_existing_one_is_not(tmp_path: Path) -> None:
     async def run() -> None:
-        now, directory = asyncio.get_running_loop().time, tmp_path / "plugins"
+        now = asyncio.get_running_loop().time
+        directory = tmp_path / "plugins"
         with DirectoryWatcher(ENTRIES, poll_s=1) as watcher:
             watcher.watch(directory)
             await watcher.changed()

@@ -63,7 +63,9 @@ def _plain_value(field: FieldDescriptor, value: Any) -> Any:
 def assert_same_fields(ours: Any, theirs: Any, message: Descriptor) -> None:
     """Assert that every field has the same value in both messages."""
     for field in message.fields:
-        left, right, inner = getattr(ours, field.name), getattr(theirs, field.name), field.message_type
+        left = getattr(ours, field.name)
+        right = getattr(theirs, field.name)
+        inner = field.message_type
         if inner is not None and inner.GetOptions().map_entry:
             assert left.keys() == set(right)
             inner = inner.fields_by_name["value"].message_type

@@ -90,7 +90,8 @@ def test_processes_that_start_together_get_one_private_ca(tmp_path: Path) -> Non
 
 
 def test_a_damaged_ca_is_reported_and_not_replaced(tmp_path: Path) -> None:
-    pem, other = ensure_ca(tmp_path / "ca").pem, ensure_ca(tmp_path / "other")
+    pem = ensure_ca(tmp_path / "ca").pem
+    other = ensure_ca(tmp_path / "other")
     formats = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     for content in (b"", other.key.private_bytes(*formats)):
         (tmp_path / "ca/ca.key").write_bytes(content)

@@ -70,7 +70,8 @@ def test_a_container_gets_the_mounts_below_its_volume_and_none_becomes_writable(
 
 
 def test_nothing_is_created_in_a_read_only_mount(files, tmp_path):
-    volumes, pod = Volumes(files.kubelet / "pods", files), core.Pod(metadata={"uid": "u"})
+    volumes = Volumes(files.kubelet / "pods", files)
+    pod = core.Pod(metadata={"uid": "u"})
     with pytest.raises(ConfigError, match="read-only mount"):
         volumes.mount(pod, core.Volume(volumeSource={"hostPath": {"path": "/src/new"}}), Sources())
     with pytest.raises(ConfigError, match="Read-only"):

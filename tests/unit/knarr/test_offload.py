@@ -94,7 +94,8 @@ async def test_a_function_that_swallows_the_interruption_runs_again(work, raises
 
 
 async def test_the_tests_notice_a_function_that_cannot_run_again() -> None:
-    metadata, found = ObjectMeta(), []
+    metadata = ObjectMeta()
+    found = []
     with offload_rule.enforced() as violations:
         await offload.edit(metadata, lambda copy: copy.finalizers.append("a"))
         assert violations == [] and metadata.finalizers == ["a"]

@@ -14,7 +14,8 @@ CHILD = "import sys; open('/proc/self/comm', 'wb', 0).write(b'a) Z 1\\r\\xff kB'
 
 
 def test_a_process_may_have_any_name_and_arguments() -> None:
-    command, variables = [sys.executable, "-c", CHILD, "", os.fsdecode(b"\xff b")], {"A": "b=c\nd"}
+    command = [sys.executable, "-c", CHILD, "", os.fsdecode(b"\xff b")]
+    variables = {"A": "b=c\nd"}
     with subprocess.Popen(command, env=os.environ | variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         child.stdout.readline()
         stat = procfs.Stat(child.pid)

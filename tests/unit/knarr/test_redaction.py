@@ -12,7 +12,8 @@ from knarr.processes.process import PACKAGE_LOGGERS, configure_logging
 @pytest.fixture(autouse=True)
 def logging_as_before() -> object:
     root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
+    handlers = root.handlers[:]
+    level = root.level
     loggers = [logging.getLogger(name) for name in PACKAGE_LOGGERS]
     yield
     root.handlers[:] = handlers

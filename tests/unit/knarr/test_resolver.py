@@ -46,7 +46,8 @@ def test_the_last_search_or_domain_line_wins() -> None:
 
 
 def test_unusual_encodings_and_missing_files_are_tolerated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    node, upstream = tmp_path / "resolv.conf", tmp_path / "behind"
+    node = tmp_path / "resolv.conf"
+    upstream = tmp_path / "behind"
     monkeypatch.setattr(resolver, "UPSTREAM_FILES", (tmp_path / "none", upstream))
     node.write_bytes(b"\xef\xbb\xbfnameserver 127.0.0.53\r\n# caf\xe9\r\n")
     upstream.write_bytes(b"nameserver\t192.0.2.7\r\n")
@@ -64,7 +65,8 @@ def test_unusual_encodings_and_missing_files_are_tolerated(tmp_path: Path, monke
     ],
 )
 def test_the_root_domain_reaches_no_container(tmp_path: Path, lines: str, expected: list[str]) -> None:
-    stub, uplink = f"nameserver 127.0.0.53\n{lines}", f"nameserver 192.0.2.53\n{lines}"
+    stub = f"nameserver 127.0.0.53\n{lines}"
+    uplink = f"nameserver 192.0.2.53\n{lines}"
     (tmp_path / "stub").write_text(stub)
     assert searches(stub) == expected
     texts = [for_pods(stub, [uplink]).text, for_pods(uplink, []).text, for_pods(stub, []).text]

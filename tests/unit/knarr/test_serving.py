@@ -63,7 +63,8 @@ LONG_BACKOFF = [("grpc.initial_reconnect_backoff_ms", 600_000), ("grpc.max_recon
 
 
 async def test_without_backoff_a_call_reaches_a_server_that_has_just_started(tmp_path: Path) -> None:
-    address, request = f"unix://{tmp_path}/s", health_pb2.HealthCheckRequest()
+    address = f"unix://{tmp_path}/s"
+    request = health_pb2.HealthCheckRequest()
     async with (
         open_channel(address, options=LONG_BACKOFF) as with_backoff,
         open_channel(address, options=LONG_BACKOFF, backoff=False) as without_backoff,
@@ -80,7 +81,8 @@ async def test_without_backoff_a_call_reaches_a_server_that_has_just_started(tmp
 
 
 async def test_a_call_survives_the_replacement_of_its_channel(tmp_path: Path) -> None:
-    address, request = f"unix://{tmp_path}/s", health_pb2.HealthCheckRequest()
+    address = f"unix://{tmp_path}/s"
+    request = health_pb2.HealthCheckRequest()
     async with open_channel(address, backoff=False) as channel:
         check = health_pb2_grpc.HealthStub(channel).Check
         waiting = check(request, wait_for_ready=True)
@@ -137,9 +139,11 @@ async def test_a_stopping_server_does_not_wait_for_an_idle_tls_client(tmp_path: 
     """An idle grpcio client does not respond to close_notify."""
     recipe = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a.test -keyout a.key -out a.crt"
     await asyncio.to_thread(subprocess.run, recipe.split(), cwd=tmp_path, check=True, capture_output=True)
-    context, client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_cert_chain(tmp_path / "a.crt", tmp_path / "a.key")
-    client_context.check_hostname, client_context.verify_mode = False, ssl.CERT_NONE
+    client_context.check_hostname = False
+    client_context.verify_mode = ssl.CERT_NONE
     server = new_server()
     port = server.add_secure_port("127.0.0.1:0", context)
     await server.start()

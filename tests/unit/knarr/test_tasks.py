@@ -96,7 +96,8 @@ def test_code_outside_the_block_of_a_group_uses_start_task() -> None:
 
 @pytest.mark.parametrize("fails", [False, True])
 async def test_a_canceled_task_waits_for_its_thread(fails: bool) -> None:
-    started, may_return = threading.Event(), threading.Event()
+    started = threading.Event()
+    may_return = threading.Event()
 
     def work() -> None:
         started.set()

@@ -54,7 +54,8 @@ def test_measuring_does_not_follow_a_moved_directory_out_of_the_tree(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the move, ".." leads to a different parent."""
-    top, outside = tmp_path / "top", tmp_path / "outside"
+    top = tmp_path / "top"
+    outside = tmp_path / "outside"
     for name in ("a", "b"):
         (top / "1" / "2" / name / "last").mkdir(parents=True)
     for name in ("a", "b"):
@@ -96,7 +97,8 @@ def test_removing_a_missing_tree_succeeds(tmp_path: Path) -> None:
 def test_unrelated_trees_are_kept_apart_on_an_ext4_without_a_journal(
     tmp_path: Path, features: str, apart: bool
 ) -> None:
-    disk, mount_point = tmp_path / "disk", tmp_path / "place"
+    disk = tmp_path / "disk"
+    mount_point = tmp_path / "place"
     mount_point.mkdir()
     with disk.open("wb") as file:
         file.truncate(16 << 20)
@@ -122,7 +124,8 @@ def test_a_top_directory_is_plain_on_a_file_system_without_the_hint() -> None:
 
 @pytest.mark.root
 def test_a_file_system_that_is_mounted_in_a_tree_is_not_removed(tmp_path: Path) -> None:
-    source, top = tmp_path / "kept", tmp_path / "top"
+    source = tmp_path / "kept"
+    top = tmp_path / "top"
     (source / "deep").mkdir(parents=True)
     (source / "deep" / "file").write_text("x")
     for mount_point in (top / "here", top / "a" / "there"):

@@ -87,7 +87,8 @@ def is_accepted(chain: Chain, client: ssl.SSLContext, directory: Path, send: Cal
 @pytest.mark.parametrize("client", CLIENTS)
 def test_each_client_has_the_rules_of_go(client: str, tmp_path: Path) -> None:
     for number, (trait, expected) in enumerate(VERDICTS.items()):
-        chain, ca = Chain("", trait), tmp_path / f"{number}.crt"
+        chain = Chain("", trait)
+        ca = tmp_path / f"{number}.crt"
         ca.write_bytes(chain.bundle)
         context = CLIENTS[client](ca, Chain("client").write(tmp_path / "client.pem"))
         assert is_accepted(chain, context, tmp_path) is expected, trait
@@ -95,7 +96,8 @@ def test_each_client_has_the_rules_of_go(client: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("send", [send_blocking, send_without_handshake, send_async])
 def test_nothing_is_sent_to_a_rejected_server(send: Callable, tmp_path: Path) -> None:
-    trusted, impostor = Chain("", "named as its CA"), Chain("", "named as its CA")
+    trusted = Chain("", "named as its CA")
+    impostor = Chain("", "named as its CA")
     client = default_context(cadata=trusted.bundle.decode())
     assert is_accepted(trusted, client, tmp_path, send)
     assert not is_accepted(impostor, client, tmp_path, send)
@@ -103,7 +105,8 @@ def test_nothing_is_sent_to_a_rejected_server(send: Callable, tmp_path: Path) ->
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
 def test_the_systems_cas_apply_only_without_others(variable: str, tmp_path: Path, monkeypatch) -> None:
-    chain, file = Chain(""), tmp_path / "system" / "ca.crt"
+    chain = Chain("")
+    file = tmp_path / "system" / "ca.crt"
     assert not is_accepted(chain, default_context(), tmp_path)
     file.parent.mkdir()
     file.write_bytes(chain.bundle)
@@ -131,7 +134,8 @@ def test_the_systems_cas_are_the_distributions_and_only_without_those_pythons_ow
 
 def test_a_client_that_was_accepted_once_needs_its_chain_again(tmp_path: Path) -> None:
     """The server caches contexts that trust a client's own certificate."""
-    chain, ca = Chain(""), tmp_path / "ca.crt"
+    chain = Chain("")
+    ca = tmp_path / "ca.crt"
     ca.write_bytes(chain.bundle)
     pair = chain.write(tmp_path / "server.pem")
     server = TLS(pair, pair, ca, go_rules=True).server_credentials()
@@ -154,7 +158,8 @@ def test_a_client_that_was_accepted_once_needs_its_chain_again(tmp_path: Path) -
 
 def test_a_damaged_certificate_is_rejected_without_another_error() -> None:
     chain = Chain("", "ca: permits DNS:svc", "with email and URI", "required policy is mapped", "RSA-PSS")
-    roots, chooser = [*read_bundle(chain.bundle)], random.Random(1)
+    roots = [*read_bundle(chain.bundle)]
+    chooser = random.Random(1)
     verify(chain.presented, roots, datetime.now(UTC), SERVER_AUTH, HOST)
     for index, certificate in enumerate(chain.presented):
         for position in range(len(certificate)):

@@ -38,7 +38,8 @@ class Facts:
 
 
 def read_table(path: Path) -> tuple[set[str], Facts]:
-    facts, packages = Facts(), set()
+    facts = Facts()
+    packages = set()
     for line in path.read_text().splitlines():
         if line.startswith("# packages:"):
             packages = {name.strip() for name in line.removeprefix("# packages:").split(",")}
@@ -103,7 +104,8 @@ def _field(f: FIELD, message: descriptor_pb2.DescriptorProto, maps: dict) -> tup
     type_ = _type(f)
     if f.type_name in maps:
         key, value = maps[f.type_name].field
-        label, type_ = "map", f"map<{_type(key)},{_type(value)}>"
+        label = "map"
+        type_ = f"map<{_type(key)},{_type(value)}>"
     in_oneof = f.HasField("oneof_index") and not f.proto3_optional
     oneof = message.oneof_decl[f.oneof_index].name if in_oneof else "-"
     json_name = f.json_name or re.sub(r"_(\w)", lambda m: m[1].upper(), f.name)
@@ -130,7 +132,8 @@ def differences(table: Facts, local: Facts) -> Iterator[str]:
                 if kind == "fields" and (owner, name, *fact[:3]) in table.retired:
                     continue
                 if upstream := RENAMED.get(f"{owner}.{name}"):
-                    name, fact = upstream, (*fact[:-1], upstream)
+                    name = upstream
+                    fact = (*fact[:-1], upstream)
                 if known[owner].get(name) != fact:
                     yield f"{owner}.{name}: ours {fact}, the table's {known[owner].get(name)}"
 

@@ -152,7 +152,8 @@ class BalancerModel(RuleBasedStateMachine):
 
     @rule(policy=st.sampled_from(list(Policy)), affinity_s=st.sampled_from([0, 10]))
     def configure(self, policy, affinity_s):
-        self.balancer.policy, self.balancer.affinity_s = policy, affinity_s
+        self.balancer.policy = policy
+        self.balancer.affinity_s = affinity_s
 
     @rule(numbers=st.sets(st.integers(1, 5)))
     def replace(self, numbers):

@@ -28,7 +28,8 @@ async def test_a_listener_accepts_connections_once_its_status_is_reported():
 
 async def test_another_process_starts_when_the_data_plane_is_busy(monkeypatch):
     """New connections are divided, each is counted once, and session affinity holds."""
-    reports, merge = [], worker_pool.merge_reports
+    reports = []
+    merge = worker_pool.merge_reports
     monkeypatch.setattr(worker_pool, "BUSY", 0.0)  # a process that accepts a connection is busy for a second
     monkeypatch.setattr(worker_pool.CpuMonitor, "idle", lambda _: 1.0)
     monkeypatch.setattr(worker_pool, "merge_reports", lambda batch: reports.append(deepcopy(batch)) or merge(batch))

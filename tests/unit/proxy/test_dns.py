@@ -267,7 +267,8 @@ async def test_a_silent_or_malformed_client_does_not_block_others(servers: int) 
 
 
 async def test_the_address_is_released_before_dns_pods_take_over() -> None:
-    handover, log = Handover(), list[str]()
+    handover = Handover()
+    log = list[str]()
 
     async def serve() -> None:
         log.append("up")

@@ -68,7 +68,8 @@ def test_the_balancer_has_no_rule_for_plain_listeners_that_the_kernel_lacks() ->
     A rule that changes this needs a field of ``Listener`` or a ``Policy``, or it never applies to pods.
     """
     backends = [Backend(f"10.244.{at % 2}.{at + 2}", 8080 + at, f"a/web-{at}", f"node-{at % 2}") for at in range(5)]
-    rng, picks = Random(1), []
+    rng = Random(1)
+    picks = []
     balancer = Balancer(lambda: float(len(picks)), rng)
     balancer.update(backends)
     for _ in range(500):

@@ -79,7 +79,8 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as box:
 
 
 def test_local_clients_use_all_pods_and_external_clients_only_local_pods() -> None:
-    web, slices = text_format.Parse(WEB, Service()), [text_format.Parse(SLICE, EndpointSlice())]
+    web = text_format.Parse(WEB, Service())
+    slices = [text_format.Parse(SLICE, EndpointSlice())]
     inside = plan_listeners(web, slices, node="a", outside=False)
     assert {len(listener.backends) for listener in inside} == {3}
     outside = plan_outside(web, slices, None, {"a"})
@@ -198,8 +199,11 @@ def test_pods_of_another_runtime_are_masqueraded_when_they_leave_the_cluster(
 
 def test_load_balancers_count_ready_pods_only() -> None:
     """This holds although terminating pods still serve while there are no others."""
-    web, pods = text_format.Parse(WEB, Service()), text_format.Parse(SLICE, EndpointSlice())
+    web = text_format.Parse(WEB, Service())
+    pods = text_format.Parse(SLICE, EndpointSlice())
     assert count_ready(web, [pods], None, {"a"}) == 2
     for endpoint in pods.endpoints:
-        endpoint.conditions.ready, endpoint.conditions.serving, endpoint.conditions.terminating = False, True, True
+        endpoint.conditions.ready = False
+        endpoint.conditions.serving = True
+        endpoint.conditions.terminating = True
     assert count_ready(web, [pods], None, {"a"}) == 0

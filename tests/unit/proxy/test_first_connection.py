@@ -39,7 +39,8 @@ class Client:
 
 async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch: Any) -> None:
     monkeypatch.setattr(first_connection, "PAUSE_S", 0)
-    client, slices = Client(), [slice_of("old", "web", "shop")]
+    client = Client()
+    slices = [slice_of("old", "web", "shop")]
     reporter = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]
     reporter.note("10.0.0.1")  # before it is known which pods are old
     reporter.begin([slice_of("old")])

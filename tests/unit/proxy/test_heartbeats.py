@@ -10,7 +10,9 @@ from support.waiting import run_ready_tasks
 from knarr.concurrency.tasks import cancel_and_wait
 from knarr.proxy.hosts.heartbeats import HEAD, SILENCE_S, FailureDetector, Heartbeats, View, decode, encode
 
-A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+A = "192.0.2.1"
+B = "192.0.2.2"
+C = "192.0.2.3"
 LATER = SILENCE_S + 1
 
 

@@ -70,7 +70,8 @@ def sizes(table: str) -> list[int]:
 
 @pytest.mark.root
 def test_the_table_follows_every_change(machine: None) -> None:
-    rng, table = random.Random(7), KernelTable("knarr_pods_test", True)
+    rng = random.Random(7)
+    table = KernelTable("knarr_pods_test", True)
     table.place(["10.244.0.0/24"])
     desired: dict[str, list[Listener]] = {}
     for step in range(60):

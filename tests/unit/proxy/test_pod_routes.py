@@ -54,7 +54,8 @@ class Host:
     """A host: a network namespace with the address of a pod."""
 
     def __init__(self, process: "subprocess.Popen[bytes]", address: str, pod_cidr: str) -> None:
-        self.process, self.machine = process, Machine(address, pod_cidr)
+        self.process = process
+        self.machine = Machine(address, pod_cidr)
         self.key: Path | None = None
         self.pod = pod_cidr.replace(".0/24", ".7")
 

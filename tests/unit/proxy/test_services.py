@@ -185,7 +185,8 @@ def test_local_traffic_policies_use_only_endpoints_on_the_node():
         "ports { port: 8080 }"
     )
     ports = 'type: "NodePort" clusterIP: "10.96.0.1" ports { port: 80 nodePort: 30080 } '
-    everywhere, local = ["10.244.0.2:8080", "10.244.1.2:8080"], ["10.244.1.2:8080"]
+    everywhere = ["10.244.0.2:8080", "10.244.1.2:8080"]
+    local = ["10.244.1.2:8080"]
     for policy, expected in (
         ("", [everywhere, everywhere]),
         ('externalTrafficPolicy: "Local"', [everywhere, local]),

@@ -74,7 +74,8 @@ def accept(stack, server):
 
 def test_a_backend_that_times_out_is_replaced_by_another(stack, monkeypatch):
     monkeypatch.setattr(tcp, "CONNECT_TIMEOUT_S", 2)  # it also applies to the good backend, on a busy host
-    silent, good = backend(stack, backlog=0), backend(stack)
+    silent = backend(stack, backlog=0)
+    good = backend(stack)
     connect(stack, silent.getsockname())  # its backlog is full: the kernel drops further SYNs
     running = Running(stack)
     address = running.listen(silent, good)
@@ -146,7 +147,8 @@ def test_without_pipes_bulk_is_copied(stack, monkeypatch):
     running = Running(stack)
     address = running.listen(server)
     running.start()
-    client, pod = connect(stack, address), None
+    client = connect(stack, address)
+    pod = None
     data = random.Random(2).randbytes(8 << 20)
     sender = threading.Thread(target=lambda: (client.sendall(data), client.shutdown(socket.SHUT_WR)))
     sender.start()

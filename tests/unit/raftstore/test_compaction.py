@@ -14,7 +14,8 @@ from knarr.raftstore.member import open_member
 
 async def test_other_requests_are_served_during_a_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The compaction finishes only after the other request does: if it blocked the loop, both would deadlock."""
-    started, responded = asyncio.Event(), False
+    started = asyncio.Event()
+    responded = False
     async with open_member(Config(tmp_path)) as member:
         store = member.store
         compact_some = store.compact_some

@@ -27,7 +27,9 @@ class Silent(rpc.RaftServicer):
 async def test_a_member_that_disconnects_during_a_request_does_not_stop_the_check(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    silent, server, compared = Silent(), grpc.aio.server(), asyncio.Event()
+    silent = Silent()
+    server = grpc.aio.server()
+    compared = asyncio.Event()
     rpc.add_RaftServicer_to_server(silent, server)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()

@@ -90,7 +90,8 @@ def test_every_other_command_needs_root(state):
 
 
 def test_a_denied_command_changes_nothing(state):
-    request, revision = pb.DeleteRangeRequest(key=b"z"), state.store.revision
+    request = pb.DeleteRangeRequest(key=b"z")
+    revision = state.store.revision
     outcome, events = state.apply(2, 1, Kind.DELETE_RANGE, request, Identity("both", state.auth.revision))
     assert isinstance(outcome, EtcdError) and not events and state.store.revision == revision
 

@@ -78,7 +78,8 @@ def test_a_sliced_read_equals_a_single_read(store: Store) -> None:
 
 def test_a_concurrent_write_is_not_visible(store: Store) -> None:
     request = pb.RangeRequest(key=b"\0", range_end=b"\0")
-    expected, before = read_range(store, request), store.revision
+    expected = read_range(store, request)
+    before = store.revision
     slices = read_slices(store, request)
     for at in range(20):
         next(slices)
@@ -93,7 +94,8 @@ def test_a_concurrent_write_is_not_visible(store: Store) -> None:
 def test_a_concurrent_compaction_restarts_the_read_or_refuses_an_old_revision(store: Store) -> None:
     everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
     old = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=store.revision)
-    now, then = read_slices(store, everything), read_slices(store, old)
+    now = read_slices(store, everything)
+    then = read_slices(store, old)
     for _ in range(5):
         next(now), next(then)
     for at in range(2):
@@ -142,7 +144,9 @@ async def test_other_requests_are_served_between_the_slices_of_a_long_range(
     member: Member, monkeypatch: pytest.MonkeyPatch, front_end: str, read: Any
 ) -> None:
     """The range finishes only after the other client has its response: if it blocked the loop, both would deadlock."""
-    started, responded, slices = asyncio.Event(), asyncio.Event(), 0
+    started = asyncio.Event()
+    responded = asyncio.Event()
+    slices = 0
 
     def patient(store: Store, request: pb.RangeRequest) -> Generator[None, None, Any]:
         nonlocal slices

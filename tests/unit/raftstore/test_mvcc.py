@@ -39,7 +39,8 @@ def test_database_keys_sort_as_revisions_do() -> None:
 
 def test_sorted_keys_are_a_sorted_set() -> None:
     rng = random.Random(1)
-    keys, model = SortedKeys(), set()
+    keys = SortedKeys()
+    model = set()
     for _ in range(20_000):
         key = b"%d" % rng.randrange(8_000)
         if key in model:

@@ -29,7 +29,8 @@ async def test_a_member_that_connects_is_dialed_back_without_backoff(
 ) -> None:
     """It may have been waiting to campaign since it started, and needs responses to win."""
     monkeypatch.setattr(peers.random, "random", lambda: 1e6)  # the backoff for an absent peer lasts hours
-    paused, called = asyncio.Event(), asyncio.Event()
+    paused = asyncio.Event()
+    called = asyncio.Event()
     monkeypatch.setattr(Link, "_note_lost", lambda link: paused.set())
     port = free_port()
     url = f"http://127.0.0.1:{port}"
@@ -98,7 +99,8 @@ async def test_a_snapshot_replaces_one_that_is_in_flight(
     receiver: Any, connect: Callable[..., Link], tmp_path: Path
 ) -> None:
     """A leader that lost its leadership and was elected again sends a second snapshot."""
-    arriving, arrivals = asyncio.Event(), []
+    arriving = asyncio.Event()
+    arrivals = []
 
     async def copy(file: IO[bytes]) -> None:
         file.write((b"b" if arriving.is_set() else b"a") * BYTES)
@@ -125,7 +127,8 @@ async def test_a_snapshot_that_was_corrupted_in_transit_is_refused(tmp_path: Pat
         for part in parts:
             yield part
 
-    data, other = pb.SnapshotRequest(data=b"data"), pb.SnapshotRequest(digest=bytes(32))
+    data = pb.SnapshotRequest(data=b"data")
+    other = pb.SnapshotRequest(digest=bytes(32))
     await _receive(sent(data), tmp_path / "from an older member", 4)
     with pytest.raises(OSError, match="checksum"):
         await _receive(sent(data, other), tmp_path / "damaged", 4)

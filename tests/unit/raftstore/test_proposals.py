@@ -22,7 +22,9 @@ class Core:
     """A fake core that records proposals, and accepts batches of at most ``most``."""
 
     def __init__(self) -> None:
-        self.leader, self.transferee, self.term = 1, 0, 1
+        self.leader = 1
+        self.transferee = 0
+        self.term = 1
         self.most = 100
         self.batches: list[list[bytes]] = []
 
@@ -64,7 +66,8 @@ def test_a_proposal_waits_for_a_leader(core: Core, proposals: Proposals) -> None
     outcome = enter(proposals)
     proposals.offer()
     proposals.on_term_started(2)
-    core.leader, core.term = 1, 2
+    core.leader = 1
+    core.term = 2
     proposals.offer()
     proposals.on_term_started(2)
     assert len(core.batches) == 1 and not outcome

@@ -14,7 +14,9 @@ def no_leader(context: int) -> int | None:
 
 
 async def test_reads_of_one_iteration_share_a_read_index_request_and_wait_for_its_index() -> None:
-    reads, futures, contexts = Reads(10, 5), [Future(), Future()], []
+    reads = Reads(10, 5)
+    futures = [Future(), Future()]
+    contexts = []
     for future in futures:
         reads.add(future, 100)
     reads.request_read_index(contexts.append, 0)
@@ -27,7 +29,8 @@ async def test_reads_of_one_iteration_share_a_read_index_request_and_wait_for_it
 
 
 async def test_reads_wait_for_a_leader_until_they_time_out() -> None:
-    reads, future = Reads(10, 5), Future()
+    reads = Reads(10, 5)
+    future = Future()
     reads.add(future, 3)
     reads.request_read_index(no_leader, 0)
     reads.tick(2)
@@ -38,7 +41,9 @@ async def test_reads_wait_for_a_leader_until_they_time_out() -> None:
 
 
 async def test_a_read_index_request_without_a_response_is_retried_with_a_new_context() -> None:
-    reads, future, contexts = Reads(10, 5), Future(), []
+    reads = Reads(10, 5)
+    future = Future()
+    contexts = []
     reads.add(future, 100)
     reads.request_read_index(contexts.append, 0)
     reads.tick(4)

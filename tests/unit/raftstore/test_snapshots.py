@@ -68,7 +68,9 @@ async def test_a_cancelled_copy_returns_its_file_only_after_the_writer_has_stopp
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the descriptor could belong to another file by then, such as the log."""
-    loop, started, resume = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+    loop = asyncio.get_running_loop()
+    started = asyncio.Event()
+    resume = threading.Event()
 
     def write(backend: Any, fd: int) -> None:
         loop.call_soon_threadsafe(started.set)

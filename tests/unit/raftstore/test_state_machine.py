@@ -153,7 +153,8 @@ def test_a_command_round_trips() -> None:
 
 def test_alarm_requests_without_a_valid_type_or_action_are_ignored(tmp_path: Path) -> None:
     state_machine = StateMachine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
-    none, space = pb.AlarmRequest(action=1, memberID=1), pb.AlarmRequest(action=1, memberID=1, alarm=pb.NOSPACE)
+    none = pb.AlarmRequest(action=1, memberID=1)
+    space = pb.AlarmRequest(action=1, memberID=1, alarm=pb.NOSPACE)
     unknown = pb.AlarmRequest(action=9, memberID=1, alarm=pb.NOSPACE)  # type: ignore[arg-type]
     outcomes = [
         state_machine.apply(at, 1, Kind.ALARM, request)[0]

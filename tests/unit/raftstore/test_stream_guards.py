@@ -13,7 +13,8 @@ from knarr.raftstore.server.stream_guards import while_leader_known
 
 def test_a_stream_survives_an_election_but_not_three_timeouts() -> None:
     async def run() -> None:
-        loop, config = asyncio.get_running_loop(), SimpleNamespace(election_timeout_ms=1000)
+        loop = asyncio.get_running_loop()
+        config = SimpleNamespace(election_timeout_ms=1000)
         member: Any = SimpleNamespace(node=SimpleNamespace(leader=1), leaderless=asyncio.Event(), config=config)
 
         def elect(leader: int) -> None:

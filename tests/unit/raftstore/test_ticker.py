@@ -16,7 +16,8 @@ from knarr.raftstore.ticker import Ticker
 def test_late_ticks_are_made_up_for_within_bounds(
     monkeypatch: pytest.MonkeyPatch, late_max: int, passed_s: float, ticks: int
 ) -> None:
-    now, counted = [100.0], [0]
+    now = [100.0]
+    counted = [0]
     monkeypatch.setattr(ticker, "_now", lambda: now[0])
     counting = Ticker(0.1, lambda: counted.__setitem__(0, counted[0] + 1), late_max)
     now[0] += passed_s
@@ -30,7 +31,9 @@ def test_late_ticks_are_made_up_for_within_bounds(
 
 def test_an_idle_ticker_stops_and_does_not_count_that_time(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
-        now, ticks, is_idle = asyncio.get_running_loop().time, [], True
+        now = asyncio.get_running_loop().time
+        ticks = []
+        is_idle = True
         monkeypatch.setattr(ticker, "_now", now)
         counting = Ticker(0.1, lambda: ticks.append(round(now(), 3)), 10, lambda: is_idle)
         task = asyncio.create_task(counting.run())

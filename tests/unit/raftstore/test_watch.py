@@ -73,7 +73,8 @@ def watcher(sink: SlowSink, start: int, **request: object) -> Watcher:
 
 
 def test_a_synced_watcher_receives_only_its_keys(store: Store, hub: WatchHub) -> None:
-    one, many = SlowSink(), SlowSink()
+    one = SlowSink()
+    many = SlowSink()
     hub.add(watcher(one, 2))
     hub.add(watcher(many, 2, range_end=b"c"))
     put(store, hub, b"a")
@@ -109,7 +110,8 @@ def test_a_future_start_revision_is_waited_for(store: Store, hub: WatchHub) -> N
 
 
 def test_deletions_carry_key_and_revision_and_the_previous_pair_on_request(store: Store, hub: WatchHub) -> None:
-    plain, full = SlowSink(), SlowSink()
+    plain = SlowSink()
+    full = SlowSink()
     hub.add(watcher(plain, 2))
     hub.add(watcher(full, 2, prev_kv=True))
     put(store, hub, b"a")
@@ -150,7 +152,8 @@ def test_a_watch_from_a_compacted_revision_is_cancelled(store: Store, hub: Watch
 @pytest.mark.parametrize("seed", range(30))
 def test_a_slow_watcher_misses_and_repeats_nothing(seed: int, store: Store, hub: WatchHub) -> None:
     rng = random.Random(seed)
-    sink, quick = SlowSink(room=1), SlowSink()
+    sink = SlowSink(room=1)
+    quick = SlowSink()
     hub.add(watcher(sink, 2, range_end=b"c"))
     hub.add(watcher(quick, 2, range_end=b"c"))
     for _ in range(200):

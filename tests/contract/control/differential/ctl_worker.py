@@ -14,7 +14,8 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import report
 from knarr.ctl.main import run
 
-requests, responses = sys.stdin, os.fdopen(os.dup(1), "w")
+requests = sys.stdin
+responses = os.fdopen(os.dup(1), "w")
 os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # some commands write to the descriptor itself
 for line in requests:
     sys.stdin = io.TextIOWrapper(io.BytesIO(b"y\nFROM_STDIN=a=b\n"))

@@ -112,10 +112,13 @@ class Cluster:
     def __init__(self, url: str, pem: Path, workdir: Path, kubectl: str, worker: "subprocess.Popen[str]") -> None:
         tls = ssl.create_default_context(cafile=pem)
         tls.load_cert_chain(pem)
-        self._address, self._tls = url.removeprefix("https://"), tls
+        self._address = url.removeprefix("https://")
+        self._tls = tls
         self._kubectl = [kubectl, f"--server={url}", f"--certificate-authority={pem}"]
         self._kubectl += [f"--client-certificate={pem}", f"--client-key={pem}"]
-        self._workdir, self._worker, self._numbers = workdir, worker, itertools.count()
+        self._workdir = workdir
+        self._worker = worker
+        self._numbers = itertools.count()
         self.log: list[str] = []
         self.fast_commands = 0
 
@@ -124,7 +127,8 @@ class Cluster:
 
     def run(self, client: str, commands: Sequence[str]) -> Outcome:
         """Run a scenario with ``client``: kubectl, fast or full."""
-        namespace, script = f"scenario{next(self._numbers):05}", " ; ".join(commands)
+        namespace = f"scenario{next(self._numbers):05}"
+        script = " ; ".join(commands)
         with closing(self.connect()) as connection:
             request(connection, "POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
             for obj in yaml_documents((FILES / "objects.yaml").read_text().replace("NS", namespace)):
@@ -159,7 +163,8 @@ class Cluster:
                 timeout=60,
                 check=False,
             )
-            code, stderr = result.returncode, result.stderr
+            code = result.returncode
+            stderr = result.stderr
         else:
             assert self._worker.stdin and self._worker.stdout
             flags = [f"--state-dir={self._workdir}", *([FULL_PATH] if client == "full" else [])]
@@ -174,7 +179,8 @@ class Cluster:
     def compare(self, commands: Sequence[str], reason: str = "") -> None:
         """Assert that all clients agree, or with a ``reason`` that ctl's two paths agree and kubectl does not."""
         self.log.clear()
-        expected, full = self.run("kubectl", commands), self.run("full", commands)
+        expected = self.run("kubectl", commands)
+        full = self.run("full", commands)
         if any(command.startswith(("apply", "delete")) for command in commands):
             assert self.run("fast", commands) == full, "\n".join(self.log)
         if reason:
@@ -204,7 +210,8 @@ def revisions_of(owner: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 def differences(expected: Any, actual: Any, path: str = "") -> Iterator[str]:
     if isinstance(expected, list) and isinstance(actual, list):
-        expected, actual = dict(enumerate(expected)), dict(enumerate(actual))
+        expected = dict(enumerate(expected))
+        actual = dict(enumerate(actual))
     if isinstance(expected, dict) and isinstance(actual, dict):
         for key in expected | actual:
             yield from differences(expected.get(key, "absent"), actual.get(key, "absent"), f"{path}/{key}")
@@ -270,15 +277,18 @@ def kubectl_path(kubectl_path: str) -> str:
 @pytest.fixture(scope="module")
 def certificate(workdir: Path) -> Path:
     """The fast path needs TLS. One self-signed certificate serves as CA, server and administrator."""
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
-    name, day = x509.Name.from_rfc4514_string("CN=admin,O=system:masters"), datetime.timedelta(days=1)
+    key = ec.generate_private_key(ec.SECP256R1())
+    now = datetime.datetime.now(datetime.UTC)
+    name = x509.Name.from_rfc4514_string("CN=admin,O=system:masters")
+    day = datetime.timedelta(days=1)
     signed = (
         x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), critical=False)
         .sign(key, hashes.SHA256())
     )
-    pem, path = serialization.Encoding.PEM, workdir / "admin.pem"
+    pem = serialization.Encoding.PEM
+    path = workdir / "admin.pem"
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     path.write_bytes(signed.public_bytes(pem) + private)
     return path
@@ -399,7 +409,8 @@ OTHER_WRITERS = (
 
 @pytest.mark.parametrize("seed", range(SEEDS or 1))
 def test_sequences_of_generated_manifests(cluster: Cluster, seed: int, tmp_path: Path) -> None:
-    rng, commands = random.Random(seed), []
+    rng = random.Random(seed)
+    commands = []
     for step in range(3):
         *built_in, custom = map(json.dumps, generate_manifests(rng))
         (tmp_path / f"{step}.json").write_text("\n".join(built_in))

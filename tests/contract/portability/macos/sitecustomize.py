@@ -40,5 +40,6 @@ for module in (os, select, signal, socket, _socket, time):
     for attribute in dir(module):
         if attribute.startswith(LINUX_PREFIXES):
             delattr(module, attribute)
-selectors.DefaultSelector, sys.platform = selectors.PollSelector, "darwin"
+selectors.DefaultSelector = selectors.PollSelector
+sys.platform = "darwin"
 sys.addaudithook(refuse_linux_features)

@@ -198,7 +198,8 @@ def test_an_expensive_expression_is_stopped(text: str) -> None:
 
 
 def test_expressions_share_a_budget() -> None:
-    budget, variables = Budget(), {"text": "a" * 4_000_000}
+    budget = Budget()
+    variables = {"text": "a" * 4_000_000}
     for _ in range(24):
         evaluate("text.contains('b')", variables, budget)
     with pytest.raises(CostLimitExceeded, match="running out of cost budget"):

@@ -13,7 +13,8 @@ from knarr.control.api.custom.status import RULES_CONDITION, report_unevaluated_
 from knarr.control.api.defaults import set_defaults
 from knarr.control.api.validation import validate, validate_update
 
-INTEGER, STRING = {"type": "integer"}, {"type": "string"}
+INTEGER = {"type": "integer"}
+STRING = {"type": "string"}
 SPEC = "spec.validation.openAPIV3Schema.properties[spec]"
 
 
@@ -93,7 +94,8 @@ def test_a_rule_rejects_values_that_violate_it(rule: str, good: Any, bad: Any) -
 
 
 def test_a_rule_can_set_the_message_reason_and_field() -> None:
-    rule, bad = "self.min < self.max", {"min": 2, "max": 1}
+    rule = "self.min < self.max"
+    bad = {"min": 2, "max": 1}
     assert violations(with_rule(SAMPLE, rule, message="too big"), bad) == ["spec: Invalid value: too big"]
     options = {"messageExpression": "'min is ' + string(self.min)", "reason": "FieldValueForbidden"}
     assert violations(with_rule(SAMPLE, rule, **options, fieldPath=".labels['a.b']"), bad) == [

@@ -53,9 +53,11 @@ def fill_special(message: Any, special: str, rng: random.Random) -> Any:
         message.string = rng.choice(["100m", "1", "2Gi", "1500m", "12e6", "0"])
     elif special == "intorstring":
         if rng.random() < 0.5:
-            message.type, message.intVal = 0, number
+            message.type = 0
+            message.intVal = number
         else:
-            message.type, message.strVal = 1, "http"
+            message.type = 1
+            message.strVal = "http"
     elif special == "fieldsv1":
         message.Raw = b'{"f:a":{}}'
     elif special == "either":

@@ -30,7 +30,8 @@ def mutate(message: Any, rng: random.Random, depth: int = 5) -> None:
     if layout.special or not depth:
         return
     for field in layout.ordered:
-        value, roll = getattr(message, field.name), rng.random()
+        value = getattr(message, field.name)
+        roll = rng.random()
         if roll < 0.1:
             message.ClearField(field.name)
         elif roll > 0.5 and field.name not in ("spec", "status"):
@@ -50,9 +51,11 @@ def mutate(message: Any, rng: random.Random, depth: int = 5) -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_messages_compare_like_their_json(seed: int) -> None:
-    rng, compared = random.Random(seed), 0
+    rng = random.Random(seed)
+    compared = 0
     for kind in (kind for kind in kinds.stored() if not kind.custom):
-        type_, old = structure.of_kind(kind), kind.message()
+        type_ = structure.of_kind(kind)
+        old = kind.message()
         for _ in range(3):
             new = copy_of(old)
             mutate(new, rng)
@@ -61,5 +64,6 @@ def test_messages_compare_like_their_json(seed: int) -> None:
             except structure.ItemKeyError:  # JSON omits an empty key
                 continue
             assert compare(type_, old, new) == expected, kind.kind
-            old, compared = new, compared + bool(expected.changed)
+            old = new
+            compared = compared + bool(expected.changed)
     assert compared > 50

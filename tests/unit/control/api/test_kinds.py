@@ -44,7 +44,8 @@ def test_a_kind_defines_all_required_hooks(kind: Kind) -> None:
 
 @pytest.mark.parametrize("kind", kinds.KINDS, ids=by_resource)
 def test_an_empty_object_can_be_printed(kind: Kind) -> None:
-    obj, printer = kind.message(), printer_of(kind)
+    obj = kind.message()
+    printer = printer_of(kind)
     assert len(printer.cells(obj, time.time())) == len(printer.names)
     describer = inspect.signature(load(kind.description)).parameters
     assert list(describer)[-1] == "now_s"

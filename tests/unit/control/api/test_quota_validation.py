@@ -138,7 +138,9 @@ def test_the_scopes_of_a_quota_are_immutable() -> None:
 
 
 def test_a_quota_that_predates_validation_can_be_updated() -> None:
-    old, new, worse = quota({"cpu": "-1"}), quota({"cpu": "-1"}), quota({"cpu": "-2"})
+    old = quota({"cpu": "-1"})
+    new = quota({"cpu": "-1"})
+    worse = quota({"cpu": "-2"})
     new.metadata.labels["a"] = "b"
     for obj in (old, new, worse):
         obj.metadata.resourceVersion = "1"

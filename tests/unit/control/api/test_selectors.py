@@ -114,8 +114,11 @@ def test_a_node_selector_matches_if_all_conditions_of_any_term_match() -> None:
 
 
 def test_field_selectors_accept_only_the_fields_of_the_kind() -> None:
-    pods, pod = by_name("pods"), Pod()
-    pod.metadata.name, pod.spec.nodeName, pod.status.phase = "web", "n1", "Running"
+    pods = by_name("pods")
+    pod = Pod()
+    pod.metadata.name = "web"
+    pod.spec.nodeName = "n1"
+    pod.status.phase = "Running"
     for text, matches in (
         ("spec.nodeName=n1", True),
         ("spec.nodeName==n1,status.phase!=Running", False),

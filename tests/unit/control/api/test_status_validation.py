@@ -88,7 +88,8 @@ def test_finished_jobs_and_containers_cannot_leave_their_terminal_state() -> Non
     assert status_errors("batch/v1.Job", {"succeeded": 0}, done) == [
         ("succeeded", "Invalid value: 0: cannot decrease the succeeded counter")
     ]
-    terminated, running = containers(terminated={"exitCode": 1}), containers(running={})
+    terminated = containers(terminated={"exitCode": 1})
+    running = containers(running={})
     spec = {"containers": [{"name": "c"}]}
     message = "Forbidden: may not be transitioned to non-terminated state"
     assert status_errors("v1.Pod", running, terminated, restartPolicy="Never", **spec) == [

@@ -43,7 +43,8 @@ SHARED_WITH_WHY = [ROOT / "control/api/networking" / name for name in ("preceden
 
 def walk(*roots: Any) -> dict[str, tuple[fields.Field, tuple[Any, ...]]]:
     """Every field that needs an entry in the tables, with its gaps."""
-    result, pending = {}, list(roots)
+    result = {}
+    pending = list(roots)
     while pending:
         for name, field, gaps, inner in classify_fields(pending.pop()):
             if name not in result and inner is not None:

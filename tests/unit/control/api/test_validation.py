@@ -120,14 +120,14 @@ def autoscaler(**spec: Any) -> Any:
     return obj("HorizontalPodAutoscaler", "autoscaling/v2", spec={"scaleTargetRef": target, "maxReplicas": 3, **spec})
 
 
-NETWORKING, RBAC = "networking.k8s.io/v1", "rbac.authorization.k8s.io/v1"
+NETWORKING = "networking.k8s.io/v1"
+RBAC = "rbac.authorization.k8s.io/v1"
 WEB = {"service": {"name": "web", "port": {"number": 80}}}
-ENV, VOLUME, TERM = (
-    "spec.containers[0].env[0].valueFrom",
-    "spec.volumes[0]",
-    "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0]",
-)
-PEER, PATH = "spec.ingress[0].from[0]", "spec.rules[0].http.paths[0]"
+ENV = "spec.containers[0].env[0].valueFrom"
+VOLUME = "spec.volumes[0]"
+TERM = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0]"
+PEER = "spec.ingress[0].from[0]"
+PATH = "spec.rules[0].http.paths[0]"
 
 
 def validation_errors(subject: Any) -> list[tuple[str, str]]:
@@ -546,11 +546,14 @@ def test_updates_may_not_change_immutable_fields() -> None:
     assert not validate_update(with_spec(stateful, replicas=5, minReadySeconds=3), stateful)
     assert "other than 'replicas'" in validate_update(with_spec(stateful, serviceName="x"), stateful)[0].message
     revision = obj("ControllerRevision", "apps/v1", data={"spec": {}}, revision=1)
-    renumbered, rewritten = meta.copy_of(revision), meta.copy_of(revision)
-    renumbered.revision, rewritten.data.raw = 2, b"{}"
+    renumbered = meta.copy_of(revision)
+    rewritten = meta.copy_of(revision)
+    renumbered.revision = 2
+    rewritten.data.raw = b"{}"
     assert not validate_update(renumbered, revision)
     assert [c.field for c in validate_update(rewritten, revision)] == ["data"]
-    bound, of_class = binding("User"), ingress_class()
+    bound = binding("User")
+    of_class = ingress_class()
     rebound = meta.copy_of(bound)
     rebound.roleRef.name = "admin"
     assert "cannot change roleRef" in validate_update(rebound, bound)[0].message

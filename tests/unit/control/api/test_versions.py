@@ -40,8 +40,10 @@ def test_versions_have_a_stored_kind() -> None:
 
 
 def test_an_event_keeps_all_its_fields() -> None:
-    pod, node = {"kind": "Pod", "name": "web", "namespace": "default"}, {"kind": "Node", "name": "n1"}
-    time, micro = "2026-01-01T00:00:00Z", "2026-01-01T00:00:00.000001Z"
+    pod = {"kind": "Pod", "name": "web", "namespace": "default"}
+    node = {"kind": "Node", "name": "n1"}
+    time = "2026-01-01T00:00:00Z"
+    micro = "2026-01-01T00:00:00.000001Z"
     event = {
         "apiVersion": "events.k8s.io/v1",
         "kind": "Event",
@@ -72,7 +74,8 @@ def test_an_event_keeps_all_its_fields() -> None:
 
 
 def test_a_v1_autoscaler_keeps_v2_fields_in_annotations() -> None:
-    value, selector = {"type": "Value", "value": "5"}, {"matchLabels": {"a": "b"}}
+    value = {"type": "Value", "value": "5"}
+    selector = {"matchLabels": {"a": "b"}}
     average = {"type": "AverageValue", "averageValue": "1k"}
     metrics = [
         metric("ContainerResource", {"type": "Utilization", "averageUtilization": 70}, name="cpu", container="c"),

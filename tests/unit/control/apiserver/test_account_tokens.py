@@ -100,7 +100,8 @@ async def test_only_the_default_token_of_a_pod_is_valid_for_a_year(admin: Client
         """Seconds until the token expires, until its ``warnafter``, and until the expiry in the response."""
         status = (await admin.create_token("default", "robot", TokenRequest(spec=spec))).status
         claims = json.loads(base64.urlsafe_b64decode(status.token.split(".")[1] + "=="))
-        warn_after, now = claims["kubernetes.io"].get("warnafter"), claims["iat"]
+        warn_after = claims["kubernetes.io"].get("warnafter")
+        now = claims["iat"]
         return claims["exp"] - now, warn_after and warn_after - now, status.expirationTimestamp.seconds - now
 
     assert await lifetimes(expirationSeconds=3607, boundObjectRef=bound) == (365 * 86400, 3607, 3607)
@@ -113,7 +114,8 @@ async def test_only_a_worker_without_heartbeats_authenticates_with_an_expired_ce
     signing: Any, admin: Client, authority: Any
 ) -> None:
     def token(user: str = "system:node:w", usage: Any = ExtendedKeyUsageOID.CLIENT_AUTH, **other: Any) -> str:
-        key, expiry = nodecertificates.generate_key(), datetime.now(UTC) - timedelta(days=9)
+        key = nodecertificates.generate_key()
+        expiry = datetime.now(UTC) - timedelta(days=9)
         certificate = (
             x509.CertificateBuilder().issuer_name(authority._certificate.subject)
             .subject_name(x509.Name.from_rfc4514_string(f"CN={user},O=system:nodes"))
@@ -126,7 +128,8 @@ async def test_only_a_worker_without_heartbeats_authenticates_with_an_expired_ce
 
     async def status(token: str) -> int:
         await admin.list(core.Node)  # wait for the caches to sync
-        headers, context = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
+        headers = {"Authorization": f"Bearer {token}"}
+        context = ssl.create_default_context(cafile=authority.ca)
         async with http.get("/api/v1/nodes/w", headers=headers, ssl=context) as response:
             return response.status
 
@@ -187,7 +190,8 @@ async def test_third_parties_can_verify_tokens(signing: Any, admin: Client, auth
         await review("")
 
     async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
-        headers, context = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
+        headers = {"Authorization": f"Bearer {token}"}
+        context = ssl.create_default_context(cafile=authority.ca)
         async with http.get("/.well-known/openid-configuration", headers=headers, ssl=context) as response:
             document = await response.json()
         async with http.get(urlsplit(document["jwks_uri"]).path, headers=headers, ssl=context) as response:

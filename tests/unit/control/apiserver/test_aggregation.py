@@ -177,7 +177,8 @@ async def cluster(
 
 
 async def test_an_aggregated_group_is_discovered_and_proxied(cluster: Cluster) -> None:
-    client, http = cluster.client, cluster.http
+    client = cluster.client
+    http = cluster.http
     condition = (await client.get(APIService, NAME)).status.conditions[0]
     assert (condition.type, condition.status) == ("Available", "True"), condition.message
     async with http.get(f"{GROUP}/namespaces/default/flunders/a", headers={"X-Remote-User": "somebody"}) as response:
@@ -204,7 +205,8 @@ async def test_an_aggregated_group_is_discovered_and_proxied(cluster: Cluster) -
 async def test_a_new_api_service_is_in_discovery_as_soon_as_it_responds(
     cluster: Cluster, other: ExtensionServer
 ) -> None:
-    client, http = cluster.client, cluster.http
+    client = cluster.client
+    http = cluster.http
     service = await client.get(APIService, NAME)
     await client.delete(APIService, NAME)
     service.ClearField("status")
@@ -250,7 +252,8 @@ def test_identity_headers_carry_all_user_attributes() -> None:
 async def test_unrelated_changes_do_not_trigger_availability_checks(
     cluster: Cluster, other: ExtensionServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rounds, is_due = [], aggregation.Aggregator._is_due
+    rounds = []
+    is_due = aggregation.Aggregator._is_due
 
     def note_round(aggregator: aggregation.Aggregator, service: APIService) -> bool:
         rounds.append(is_due(aggregator, service))

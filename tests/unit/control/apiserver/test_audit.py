@@ -94,7 +94,8 @@ async def test_each_request_is_logged_according_to_the_policy(client: Client, tm
 
 
 async def test_a_rule_can_keep_the_managed_fields_that_its_policy_omits(client: Client, tmp_path: Path) -> None:
-    metadata, spec = {"name": "a", "namespace": "default"}, {"containers": [{"name": "c", "image": "i"}]}
+    metadata = {"name": "a", "namespace": "default"}
+    spec = {"containers": [{"name": "c", "image": "i"}]}
     await client.create(core.ConfigMap(metadata=metadata, data={"k": "v"}))
     await client.create(core.PodTemplate(metadata=metadata, template={"spec": spec}))
     lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]

@@ -96,7 +96,8 @@ def test_old_changes_are_evicted_down_to_a_minimum(monkeypatch: pytest.MonkeyPat
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.booleans()), max_size=20), st.integers(2, 8))
 def test_lists_at_past_revisions_match_the_history(steps: list[tuple[str, bool]], size: int) -> None:
-    cache, revision = Cache(size=size), 1
+    cache = Cache(size=size)
+    revision = 1
     current: dict[str, int] = {}
     history = {revision: current}
     cache.reset([], revision)

@@ -16,7 +16,8 @@ KEY = "/registry/things/default/a"
 @pytest.mark.parametrize("cls", [Pod, Event])
 def test_a_watch_resumes_from_serialized_versions(cls: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("knarr.control.apiserver.store.cache.SHRINK_AFTER_S", 0)
-    cache, versions = Cache(), [cls(metadata={"name": "a", "resourceVersion": version}) for version in "123"]
+    cache = Cache()
+    versions = [cls(metadata={"name": "a", "resourceVersion": version}) for version in "123"]
     for revision, obj in enumerate(versions, 1):
         cache.put(Stored(KEY, obj, revision))
         cache.advance(revision)
@@ -32,7 +33,8 @@ def test_a_watch_resumes_from_serialized_versions(cls: Any, monkeypatch: pytest.
 
 
 def test_the_history_of_one_rollout_per_second_levels_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    cache, changes_per_rollout = Cache(), 10
+    cache = Cache()
+    changes_per_rollout = 10
     kept = []
     for second in range(150):
         monkeypatch.setattr("knarr.control.apiserver.store.cache.Change", partial(Change, at=second))
@@ -49,7 +51,8 @@ def test_a_tally_forgets_an_object_that_was_converted_and_deleted() -> None:
     def names(obj: Any) -> list[tuple[str, int]]:
         return [(obj.metadata.name, 1)]
 
-    cache, obj = Cache(), Pod(metadata={"name": "stored"})
+    cache = Cache()
+    obj = Pod(metadata={"name": "stored"})
     cache.reset([Stored(KEY, obj, 1), Stored(f"{KEY}2", Pod(metadata={"name": "other"}), 1)], 1)
     assert {*cache.tally(names)} == {"stored", "other"}
     cache.exchange(KEY, obj, Pod(metadata={"name": "converted"}))

@@ -35,7 +35,8 @@ class Converter:
     """Converts between v1 with ``hostPort`` and v2 with ``host`` and ``port``. ``broken`` overrides response fields."""
 
     def __init__(self, ca: bytes) -> None:
-        self.port, self.ca = 0, base64.b64encode(ca).decode()
+        self.port = 0
+        self.ca = base64.b64encode(ca).decode()
         self.asked: list[dict[str, Any]] = []
         self.broken: dict[str, Any] = {}
 
@@ -102,7 +103,8 @@ async def converter(authority: Any) -> AsyncIterator[Converter]:
     tls = authority.issue("hook", host="hook.default.svc")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(tls.cert, tls.key)
-    instance, app = Converter(authority.ca.read_bytes()), web.Application()
+    instance = Converter(authority.ca.read_bytes())
+    app = web.Application()
     app.router.add_post("/convert", instance.serve)
     runner = web.AppRunner(app, shutdown_timeout=0)
     await runner.setup()
@@ -126,7 +128,8 @@ async def test_objects_are_read_and_written_in_each_version(client: Client, conv
     await client.learn()
     created = await client.create(proxy("a", hostPort="one:1"))
     assert not converter.asked
-    v1, v2 = type(created), by_name("proxies.v2.stable.example.com").message
+    v1 = type(created)
+    v2 = by_name("proxies.v2.stable.example.com").message
     assert fields(await client.get(v2, "a", "default")) == {"host": "one", "port": "1"}
 
     written = await client.create(proxy("b", "v2", host="two", port="2"))

@@ -155,7 +155,9 @@ async def test_a_write_does_not_begin_with_an_object_of_an_earlier_schema(
 ) -> None:
     await define(client, definition())
     cls = type(await client.create(crontab()))
-    key, read_range, rereads = "/registry/stable.example.com/crontabs/default/a", Feed._range, []
+    key = "/registry/stable.example.com/crontabs/default/a"
+    read_range = Feed._range
+    rereads = []
 
     async def record(feed: Feed, prefix: bytes, revision: int) -> Any:
         rereads.append((feed, feed.stored(by_name("ct"), key)))
@@ -259,7 +261,8 @@ async def test_role_aggregation_grants_access_to_custom_kinds(server: Any, clien
     cls = type(await client.create(crontab()))
     binding = rbac.RoleBinding(metadata={"name": "ann", "namespace": "default"})
     binding.subjects.add(kind="User", name="ann")
-    binding.roleRef.kind, binding.roleRef.name = "ClusterRole", "edit"
+    binding.roleRef.kind = "ClusterRole"
+    binding.roleRef.name = "edit"
     await client.create(binding)
     async with Client(server.address, act_as=("ann", ())) as ann:
         with pytest.raises(errors.Forbidden, match=r"crontabs\.stable\.example\.com is forbidden"):

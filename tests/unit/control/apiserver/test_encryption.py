@@ -16,7 +16,9 @@ from knarr.ctl.local.state.encryption import write_encryption
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore.client import Client as Etcd
 
-SECRETS, MAPS, DEPLOYMENTS = by_name("secrets"), by_name("configmaps"), by_name("deployments")
+SECRETS = by_name("secrets")
+MAPS = by_name("configmaps")
+DEPLOYMENTS = by_name("deployments")
 KEY = "/registry/secrets/default/login"
 
 

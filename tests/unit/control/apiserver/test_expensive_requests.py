@@ -26,9 +26,13 @@ BLOCKED_S_MAX = 0.05
 REFERENCE_S = 0.007
 """The CPU time of the work in ``slowness`` on the kind of CPU for which ``BLOCKED_S_MAX`` holds."""
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-CORE, THINGS = "/api/v1/namespaces/default", "/apis/g.example/v1/namespaces/default/things"
-MAPS, PODS = f"{CORE}/configmaps", f"{CORE}/pods"
-YAML, JSON_PATCH, STRATEGIC = "yaml", "json-patch+json", "strategic-merge-patch+json"
+CORE = "/api/v1/namespaces/default"
+THINGS = "/apis/g.example/v1/namespaces/default/things"
+MAPS = f"{CORE}/configmaps"
+PODS = f"{CORE}/pods"
+YAML = "yaml"
+JSON_PATCH = "json-patch+json"
+STRATEGIC = "strategic-merge-patch+json"
 
 
 @pytest.fixture
@@ -172,10 +176,13 @@ async def check_case(http: aiohttp.ClientSession, case: Case, stores: bool = Fal
         async with http.request(case.method, url, data=data, headers=headers) as response:
             return response.status, await response.text()
 
-    task, blocked_s, last_s = asyncio.create_task(send()), 0.0, time.thread_time()
+    task = asyncio.create_task(send())
+    blocked_s = 0.0
+    last_s = time.thread_time()
     while not task.done():
         await asyncio.sleep(0.0001)
-        blocked_s, last_s = max(blocked_s, time.thread_time() - last_s), time.thread_time()
+        blocked_s = max(blocked_s, time.thread_time() - last_s)
+        last_s = time.thread_time()
     code, text = task.result()
     assert code == case.code and case.text in text, (case.text, code, text[:300])
     return blocked_s / min(slowness() for _ in range(3))
@@ -198,9 +205,12 @@ async def test_no_request_holds_the_loop_for_long(http: aiohttp.ClientSession) -
 
 async def test_a_schema_of_500_levels_is_served(served: Any, http: aiohttp.ClientSession) -> None:
     schema: dict[str, Any] = {"type": "string"}
-    good, bad = "text", 1
+    good = "text"
+    bad = 1
     for _ in range(500):
-        schema, good, bad = of(a=schema), {"a": good}, {"a": bad}
+        schema = of(a=schema)
+        good = {"a": good}
+        bad = {"a": bad}
     crd = definition("thing", schema)
     await check_case(http, Case(201, "uid", "POST", DEFINITIONS, crd), stores=True)
     await check_case(http, thing(201, '"text"', **good), stores=True)
@@ -221,9 +231,11 @@ async def test_incomplete_headers_time_out_but_an_idle_connection_does_not(
             await reader.readuntil(b"\r\n\r\nok")
         return reader, writer
 
-    idle, used = await connect(asks=True), await connect(asks=True)
+    idle = await connect(asks=True)
+    used = await connect(asks=True)
     monkeypatch.setattr(connections, "HEAD_S", 0.2)
-    silent, new = await connect(asks=False), await connect(asks=False)
+    silent = await connect(asks=False)
+    new = await connect(asks=False)
     for _, writer in (new, used):
         writer.write(b"GET /livez HTTP/1.1\r\nHost: ")
     for reader, writer in (silent, new, used):

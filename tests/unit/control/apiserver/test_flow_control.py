@@ -84,7 +84,8 @@ async def test_a_request_is_rejected_when_it_would_wait_too_long(monkeypatch: py
 
 
 async def test_idle_seats_are_lent() -> None:
-    busy, idle = Level("busy", seats=1, borrowable=2, queues=1, length_max=9), Level("idle", seats=4, lendable=3)
+    busy = Level("busy", seats=1, borrowable=2, queues=1, length_max=9)
+    idle = Level("idle", seats=4, lendable=3)
     busy.others = idle.others = (busy, idle)
     assert [busy.enter() for _ in range(4)] == [True, True, True, False]
     assert [idle.enter() for _ in range(5)] == [True, True, True, True, False]  # it gets its own share at once

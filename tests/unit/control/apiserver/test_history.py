@@ -176,7 +176,8 @@ class FakeClock:
     """A fake clock, with a wall-clock time and a monotonic time."""
 
     def __init__(self) -> None:
-        self.shown, self.passed = 1e9, 0.0
+        self.shown = 1e9
+        self.passed = 0.0
 
     def go(self, seconds: float, jump: float = 0.0) -> None:
         self.shown, self.passed = self.shown + seconds + jump, self.passed + seconds

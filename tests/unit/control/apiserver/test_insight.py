@@ -46,9 +46,12 @@ WEB = pb.ObjectRef(kind="pod", namespace="default", name="web")
 
 async def test_a_pod_is_probed_only_for_a_user_who_may_connect_to_it(server: Any, client: Client) -> None:
     _, pod, binding, _ = from_yaml_documents(OBJECTS)
-    pod.metadata.labels["app"], pod.spec.nodeName = "web", "n1"
-    pod, _ = await client.create(pod), await client.create(binding)
-    pod.status.phase, pod.status.podIP = "Running", "10.0.0.1"
+    pod.metadata.labels["app"] = "web"
+    pod.spec.nodeName = "n1"
+    pod = await client.create(pod)
+    _ = await client.create(binding)
+    pod.status.phase = "Running"
+    pod.status.podIP = "10.0.0.1"
     pod.status.conditions.add(type="Ready", status="True")
     await client.update_status(pod)
     spec = {"selector": {"app": "web"}, "ports": [{"port": 80}]}

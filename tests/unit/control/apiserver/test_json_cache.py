@@ -21,13 +21,16 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
 
 def pod(version: str, uid: str = "u", **labels: str) -> Any:
     obj = Pod()
-    obj.metadata.name, obj.metadata.uid, obj.metadata.resourceVersion = "web", uid, version
+    obj.metadata.name = "web"
+    obj.metadata.uid = uid
+    obj.metadata.resourceVersion = version
     obj.metadata.labels.update(labels)
     return obj
 
 
 def test_cached_json_matches_the_object() -> None:
-    cache, web = JsonCache(), pod("7", app="wéb")
+    cache = JsonCache()
+    web = pod("7", app="wéb")
     assert json.loads(cache.encode_object(web)) == to_json(web)
     listed = {name: value for name, value in to_json(web).items() if name not in ("apiVersion", "kind")}
     assert json.loads(cache.of(web)) == listed
@@ -41,8 +44,10 @@ def test_each_version_is_encoded_once() -> None:
 
 
 def test_kinds_share_no_entries_and_objects_without_uid_or_version_are_not_cached() -> None:
-    cache, node = JsonCache(), Node()
-    node.metadata.uid, node.metadata.resourceVersion = "u", "7"
+    cache = JsonCache()
+    node = Node()
+    node.metadata.uid = "u"
+    node.metadata.resourceVersion = "7"
     assert cache.of(node) != cache.of(pod("7"))
     assert cache.of(pod("7", uid="")) != cache.of(pod("7", uid="", a="b"))
     assert cache.of(pod("", a="b")) != cache.of(pod(""))
@@ -60,7 +65,8 @@ def test_the_cache_size_is_bounded() -> None:
 
 
 async def test_a_synthetic_deleted_event_does_not_poison_the_cache() -> None:
-    before, now = pod("7", app="web"), pod("8", app="other")
+    before = pod("7", app="web")
+    now = pod("8", app="other")
     key = "/registry/pods/default/web"
     event = Event("DELETED", 8, Change(key, 8, now and Stored(key, now, 8), Stored(key, before, 7)))
     metadata = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
@@ -71,7 +77,8 @@ async def test_a_synthetic_deleted_event_does_not_poison_the_cache() -> None:
 @pytest.mark.parametrize("form", [Form(), Form(transform="Table"), Form(encoding=PROTOBUF)])
 async def test_encoding_a_long_list_yields_to_other_tasks(form: Form, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("knarr.concurrency.offload.LOOP_CPU_S", 1e-5)
-    kind, ticks = by_name("configmaps"), 0
+    kind = by_name("configmaps")
+    ticks = 0
     items = [ConfigMap(metadata={"name": f"c{number}", "uid": str(number)}) for number in range(5 * STEP)]
 
     async def count_ticks() -> None:

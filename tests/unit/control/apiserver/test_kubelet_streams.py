@@ -57,7 +57,8 @@ class LongLog(node_pb2_grpc.NodeServicer):
 
 @BOTH_CLIENTS
 async def test_a_slow_reader_makes_the_kubelet_wait(host: str) -> None:
-    server, log = grpc.aio.server(), LongLog()
+    server = grpc.aio.server()
+    log = LongLog()
     node_pb2_grpc.add_NodeServicer_to_server(log, server)
     kubelet = GrpcKubelet(f"{host}:{server.add_insecure_port('127.0.0.1:0')}", None)
     await server.start()

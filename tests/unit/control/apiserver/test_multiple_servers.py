@@ -27,8 +27,12 @@ from knarr.raftstore.client import Client as Etcd
 
 pytestmark = pytest.mark.slow
 
-SERVICES, PODS, NODES = by_name("services"), by_name("pods"), by_name("nodes")
-ADDRESSES, EVENTS, RANGES = by_name("ipaddresses"), by_name("events"), by_name("servicecidrs")
+SERVICES = by_name("services")
+PODS = by_name("pods")
+NODES = by_name("nodes")
+ADDRESSES = by_name("ipaddresses")
+EVENTS = by_name("events")
+RANGES = by_name("servicecidrs")
 
 
 @pytest.fixture
@@ -69,8 +73,10 @@ async def test_services_never_share_an_address_or_a_port(servers: list[Registry]
     async def work(number: int) -> Counter[str]:
         outcomes: Counter[str] = Counter()
         for _ in range(12):
-            server, name = rng.choice(servers), f"s{rng.randrange(8)}"
-            port, ip = 30000 + rng.randrange(4), f"10.96.0.{rng.randrange(20, 24)}"
+            server = rng.choice(servers)
+            name = f"s{rng.randrange(8)}"
+            port = 30000 + rng.randrange(4)
+            ip = f"10.96.0.{rng.randrange(20, 24)}"
             spec = rng.choice([{}, {"clusterIP": ip}, {"ports": [{"port": 80, "nodePort": port}]}])
             action = rng.choice(["create", "create", "external", "delete"])
             try:
@@ -191,8 +197,10 @@ async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[R
         storage = Storage(etcd)
         for name in ("old", "twin"):
             created = await servers[0].create(service(name, type="ClusterIP", clusterIP="None"))
-            created.spec.clusterIP, created.spec.clusterIPs[:] = "10.96.0.9", ["10.96.0.9"]
-            created.spec.type, created.spec.ports[0].nodePort = "NodePort", 30009
+            created.spec.clusterIP = "10.96.0.9"
+            created.spec.clusterIPs[:] = ["10.96.0.9"]
+            created.spec.type = "NodePort"
+            created.spec.ports[0].nodePort = 30009
             key = key_of(SERVICES, "default", name)
             await storage.replace(SERVICES, key, created, int(created.metadata.resourceVersion))
         leaked = {"labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}, "name": "10.96.0.8"}
@@ -256,7 +264,8 @@ async def test_endpoints_from_an_earlier_release_get_the_skip_mirror_label(store
 async def test_creating_a_service_does_not_scan_the_others(
     servers: list[Registry], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server, inspected = servers[0], []
+    server = servers[0]
+    inspected = []
     for number in range(20):
         await server.create(service(f"s{number}"))
     monkeypatch.setattr(allocation, "claims_of", lambda svc: inspected.append(svc) or claims_of(svc))

@@ -20,7 +20,9 @@ def store_kind() -> str:
 async def test_a_slow_namespace_deletion_does_not_block_another(
     store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, release, empty = asyncio.Event(), asyncio.Event(), namespace_deletion._empty
+    started = asyncio.Event()
+    release = asyncio.Event()
+    empty = namespace_deletion._empty
 
     async def blocking_empty(registry: Any, namespace: Namespace) -> None:
         if namespace.metadata.name == "a":
@@ -46,7 +48,8 @@ async def test_a_slow_namespace_deletion_does_not_block_another(
 async def test_a_new_namespace_with_the_name_of_a_deleted_one_keeps_its_objects(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rounds, empty = [], namespace_deletion._empty
+    rounds = []
+    empty = namespace_deletion._empty
 
     async def empty_and_recreate(registry: Any, namespace: Namespace) -> None:
         await empty(registry, namespace)

@@ -89,8 +89,10 @@ def assert_invalid(path: str, response: tuple[int, Any]) -> None:
 @pytest.mark.parametrize("file", sorted(CASES_DIR.glob("*.yaml")), ids=lambda path: path.stem)
 async def test_object_lifecycle_over_http(http: aiohttp.ClientSession, file: Path) -> None:
     for case in yaml.safe_load_all(file.read_text()):
-        manifest, change = case["object"], case.get("change", {"metadata": {"annotations": {"changed": "yes"}}})
-        kind, name = by_kind(manifest["apiVersion"], manifest["kind"]), manifest["metadata"]["name"]
+        manifest = case["object"]
+        change = case.get("change", {"metadata": {"annotations": {"changed": "yes"}}})
+        kind = by_kind(manifest["apiVersion"], manifest["kind"])
+        name = manifest["metadata"]["name"]
         collection = path_of(kind, "default")
         object_path = f"{collection}/{name}"
 
@@ -138,7 +140,8 @@ async def test_every_cluster_has_the_mandatory_flows(http: aiohttp.ClientSession
 
 
 async def test_both_event_apis_serve_the_same_objects(http: aiohttp.ClientSession) -> None:
-    events, core = "/apis/events.k8s.io/v1/namespaces/default/events", "/api/v1/namespaces/default/events"
+    events = "/apis/events.k8s.io/v1/namespaces/default/events"
+    core = "/api/v1/namespaces/default/events"
     manifest = next(yaml.safe_load_all(CASES_DIR.joinpath("events.yaml").read_text()))["object"]
     async with http.get(f"{events}?watch=true&fieldSelector=regarding.name%3Dweb&timeoutSeconds=30") as response:
         created = (await call(http, "POST", events, manifest))[1]

@@ -10,9 +10,11 @@ from knarr.protos.k8s.core_v1_pb2 import Node
 
 
 def test_a_node_is_found_if_and_only_if_its_range_overlaps() -> None:
-    random, cache = Random(1), Cache(size=8)
+    random = Random(1)
+    cache = Cache(size=8)
     cache.reset([], 1)
-    ranges, assigned = PodRanges(cache), dict[str, str]()
+    ranges = PodRanges(cache)
+    assigned = dict[str, str]()
     for revision in range(2, 2000):
         name = f"n{random.randrange(9)}"
         cidr = str(
@@ -27,7 +29,8 @@ def test_a_node_is_found_if_and_only_if_its_range_overlaps() -> None:
             cache.remove(NODES.registry_prefix + name, revision)
             del assigned[name]
         elif not overlapping:
-            meta, assigned[name] = {"name": name, "resourceVersion": str(revision)}, cidr
+            meta = {"name": name, "resourceVersion": str(revision)}
+            assigned[name] = cidr
             cache.put(Stored(NODES.registry_prefix + name, Node(metadata=meta, spec={"podCIDRs": [cidr]}), revision))
         cache.advance(revision)
     assert ranges.owner("fd00::/64", exclude="") == ranges.owner("", exclude="") == ""

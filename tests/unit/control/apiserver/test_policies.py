@@ -97,7 +97,8 @@ async def test_an_evaluation_error_follows_the_failure_policy(client: Client) ->
 
 
 async def test_a_mutating_policy_changes_objects(client: Client) -> None:
-    labels, spec = 'Object.metadata{labels: {"team": "a"}}', "Object.spec{replicas: object.spec.replicas + 1}"
+    labels = 'Object.metadata{labels: {"team": "a"}}'
+    spec = "Object.spec{replicas: object.spec.replicas + 1}"
     applied = f"Object{{metadata: {labels}, spec: {spec}}}"
     patched = '[JSONPatch{op: "add", path: "/metadata/annotations", value: {"by": "policy"}}]'
     await put(
@@ -237,7 +238,8 @@ async def test_an_expensive_expression_moves_to_a_thread_and_is_stopped(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await enforce(client, RULE, "lists.range(9999).all(a, lists.range(9999).all(b, a + b >= 0))")
-    threads, tick = [], budget.Budget._tick
+    threads = []
+    tick = budget.Budget._tick
     monkeypatch.setattr(budget.Budget, "_tick", lambda self: threads.append(threading.current_thread()) or tick(self))
     with pytest.raises(errors.Invalid, match="actual cost limit exceeded"):
         await client.create(deployment("a"))

@@ -260,7 +260,8 @@ async def test_exec_over_websocket_uses_the_kubernetes_channel_protocol(cluster:
 
 async def test_port_forward_over_websocket_carries_spdy_streams(cluster: Client, free_port: int) -> None:
     """Two connections at once, as kubectl opens them."""
-    path, codec = "/api/v1/namespaces/default/pods/{}/portforward", Spdy()
+    path = "/api/v1/namespaces/default/pods/{}/portforward"
+    codec = Spdy()
 
     def connection(number: int) -> bytes:
         headers = {"port": "80", "requestid": str(number)}

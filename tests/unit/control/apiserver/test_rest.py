@@ -160,7 +160,8 @@ async def test_duplicate_fields_follow_the_field_validation_option(http: aiohttp
     assert status == 201 and warnings[1] == r'299 - "duplicate field \"immutable\""'
     assert (await send(http, "POST", f"{MAPS}?fieldValidation=Ignore", text, "application/json"))[::2] == (201, [])
     assert (await call(http, "GET", f"{MAPS}/web"))[1]["immutable"] is True, "the last one counts"
-    patch, merge = '{"metadata": {"labels": {"a": "1", "a": "2"}}}', "application/merge-patch+json"
+    patch = '{"metadata": {"labels": {"a": "1", "a": "2"}}}'
+    merge = "application/merge-patch+json"
     status, message, _ = await send(http, "PATCH", f"{MAPS}/web?fieldValidation=Strict", patch, merge)
     assert status == 400 and 'duplicate field "metadata.labels.a"' in message
     status, _, warnings = await send(http, "PATCH", f"{MAPS}/web", patch, merge)
@@ -190,10 +191,8 @@ async def test_an_applied_manifest_is_checked_strictly(http: aiohttp.ClientSessi
     body = {"group": "example.com", "scope": "Cluster", "names": names, "versions": [version]}
     definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
     assert (await call(http, "POST", definitions, {"metadata": {"name": "tabs.example.com"}, "spec": body}))[0] == 201
-    path, yaml = (
-        "/apis/example.com/v1/tabs/mine?fieldManager=test&fieldValidation=Strict",
-        "application/apply-patch+yaml",
-    )
+    path = "/apis/example.com/v1/tabs/mine?fieldManager=test&fieldValidation=Strict"
+    yaml = "application/apply-patch+yaml"
     status, message, _ = await send(http, "PATCH", path, APPLIED, yaml)
     assert status == 400 and 'line 9: key "foo" already set in map' in message
     text = APPLIED.replace(
@@ -233,7 +232,9 @@ async def test_warnings_are_sent_in_response_headers(http: aiohttp.ClientSession
 def test_zero_values_from_go_clients_are_treated_as_unset() -> None:
     pod = core.Pod(metadata={"name": "web"}, spec={"containers": [{"name": "c", "image": "i"}]})
     written: core.Pod = meta.copy_of(pod)
-    written.metadata.generateName, written.spec.containers[0].tty, written.spec.nodeName = "", False, ""
+    written.metadata.generateName = ""
+    written.spec.containers[0].tty = False
+    written.spec.nodeName = ""
     assert written != pod
     read = bodies.decode_object(by_name("pods"), core.Pod, to_envelope(written), negotiation.PROTOBUF, "")
     assert read.obj == pod
@@ -267,7 +268,8 @@ async def test_delete_options_are_accepted_with_any_group_version(deployed: aioh
     for api_version in ("apps/v1", "v1", "meta.k8s.io/v1", "stable.example.com/v1", ""):
         for encoding in (negotiation.PROTOBUF, negotiation.JSON, negotiation.YAML):
             for path in (f"{DEPLOYMENTS}/web", DEPLOYMENTS):
-                body, headers = options_body(api_version, encoding), {"Content-Type": encoding}
+                body = options_body(api_version, encoding)
+                headers = {"Content-Type": encoding}
                 async with deployed.delete(path, data=body, headers=headers) as response:
                     assert response.status == 200, await response.text()
     assert (await call(deployed, "GET", f"{DEPLOYMENTS}/web"))[0] == 200, "it was a dry run"
@@ -514,9 +516,11 @@ async def test_scale_patches_succeed_despite_concurrent_writes(deployed: aiohttp
     merge = "application/merge-patch+json"
 
     async def write(number: int) -> int:
-        path, body = f"{DEPLOYMENTS}/web", {"metadata": {"annotations": {"n": str(number)}}}
+        path = f"{DEPLOYMENTS}/web"
+        body = {"metadata": {"annotations": {"n": str(number)}}}
         if number % 2:
-            path, body = f"{path}/scale", {"spec": {"replicas": number}}
+            path = f"{path}/scale"
+            body = {"spec": {"replicas": number}}
         return int((await call(deployed, "PATCH", path, body, Content_Type=merge))[0])
 
     assert set(await asyncio.gather(*map(write, range(12)))) == {200}

@@ -13,7 +13,8 @@ from knarr.protos.k8s.core_v1_pb2 import Service
 
 def service(type_: str = "ClusterIP", ip: str = "", node_port: int = 0) -> Service:
     obj = Service()
-    obj.spec.type, obj.spec.clusterIP = type_, ip
+    obj.spec.type = type_
+    obj.spec.clusterIP = ip
     obj.spec.ports.add(port=80, protocol="TCP", nodePort=node_port)
     return obj
 
@@ -72,7 +73,8 @@ def test_a_load_balancer_with_local_traffic_policy_gets_a_health_check_node_port
     assert port and port != local.spec.ports[0].nodePort
     taken = claims_of(local)
     conflicting = service("LoadBalancer")
-    conflicting.spec.externalTrafficPolicy, conflicting.spec.healthCheckNodePort = "Local", port
+    conflicting.spec.externalTrafficPolicy = "Local"
+    conflicting.spec.healthCheckNodePort = port
     with pytest.raises(NotAvailable, match="already allocated") as caught:
         allocator.allocate(conflicting, taken)
     assert caught.value.cause.field == "spec.healthCheckNodePort"
@@ -81,7 +83,8 @@ def test_a_load_balancer_with_local_traffic_policy_gets_a_health_check_node_port
     allocator.allocate(updated, set(), local)
     assert updated.spec.healthCheckNodePort == port
     changed = service("LoadBalancer")
-    changed.spec.externalTrafficPolicy, changed.spec.healthCheckNodePort = "Cluster", port
+    changed.spec.externalTrafficPolicy = "Cluster"
+    changed.spec.healthCheckNodePort = port
     allocator.allocate(changed, set(), updated)
     assert not changed.spec.healthCheckNodePort
 

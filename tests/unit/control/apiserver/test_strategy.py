@@ -16,7 +16,9 @@ from knarr.protos.k8s.meta_v1_pb2 import Time
 
 def test_a_service_drops_fields_that_its_new_type_does_not_use() -> None:
     old = Service()
-    old.spec.type, old.spec.externalTrafficPolicy, old.spec.loadBalancerClass = "LoadBalancer", "Local", "acme.io/lb"
+    old.spec.type = "LoadBalancer"
+    old.spec.externalTrafficPolicy = "Local"
+    old.spec.loadBalancerClass = "acme.io/lb"
     old.status.loadBalancer.ingress.add(ip="10.98.0.1")
     new = Service(spec=old.spec)
     new.spec.type = "NodePort"
@@ -39,7 +41,8 @@ def test_an_external_name_service_has_no_internal_traffic_policy() -> None:
 
 
 def test_only_a_node_keeps_its_status_on_create() -> None:
-    node, volume = Node(status={"phase": "Running"}), PersistentVolume(status={"phase": "Bound"})
+    node = Node(status={"phase": "Running"})
+    volume = PersistentVolume(status={"phase": "Bound"})
     for new in (node, volume):
         prepare_create(by_message(new), new, Time())
     assert (node.status.phase, volume.status.phase) == ("Running", "Pending")
@@ -76,7 +79,8 @@ COPY = {"kind": "PersistentVolumeClaim", "name": "other"}
 )
 def test_an_update_with_the_original_manifest_changes_nothing(manifest: dict[str, Any]) -> None:
     sent = from_json({**manifest, "metadata": {"name": "x", "namespace": "default"}})
-    kind, old = by_message(sent), copy_of(sent)
+    kind = by_message(sent)
+    old = copy_of(sent)
     prepare_create(kind, old, Time(seconds=1))
     set_defaults(old, kind)
     new = copy_of(sent)

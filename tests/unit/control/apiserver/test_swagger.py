@@ -89,7 +89,8 @@ def test_the_protobuf_form_matches_the_json_form() -> None:
     (spec,) = (entry.value for entry in definitions[TAB].properties.additional_properties if entry.name == "spec")
     assert (spec.description, list(spec.required)) == (SPEC["description"], ["when"])
     inner = {entry.name: entry.value for entry in spec.properties.additional_properties}
-    when, sizes = inner["when"], inner["sizes"]
+    when = inner["when"]
+    sizes = inner["sizes"]
     assert (when.type.value, when.enum[1].yaml, when.default.yaml) == (["string"], '"2 2"', '"1 1"')
     assert (sizes.max_items, sizes.items.schema[0].minimum) == (3, 1)
     (path,) = (entry.value for entry in message.paths.path if entry.name == "/api/v1/nodes/{name}")

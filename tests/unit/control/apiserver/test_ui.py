@@ -23,7 +23,8 @@ PODS = "/api/v1/pods"
 def test_a_sign_in_secret_is_single_use_and_expires() -> None:
     now = [0.0]
     sessions = Sessions(lambda: now[0])
-    secret, late = sessions.invite(ANN), sessions.invite(ANN)
+    secret = sessions.invite(ANN)
+    late = sessions.invite(ANN)
     token = sessions.token_for(sessions.enter(secret, 7) or "", 7)
     assert token is not None and sessions.user_of(token) == ANN
     assert sessions.enter(secret, 7) is None and sessions.user_of(secret) is None
@@ -55,7 +56,9 @@ def test_setting_the_clock_back_does_not_prolong_a_session() -> None:
 
 
 def test_after_a_restart_only_the_same_linux_user_gets_a_token_for_a_ticket() -> None:
-    before, after, user = Sessions(), Sessions(), User("bob", ("staff",), asker=ANN, valid_from_s=5.0)
+    before = Sessions()
+    after = Sessions()
+    user = User("bob", ("staff",), asker=ANN, valid_from_s=5.0)
     ticket, ownerless = (before.enter(before.invite(user), owner) or "" for owner in (7, None))
     token = before.token_for(ticket, 7) or ""
     assert ticket not in before.dump() and after.load(before.dump())
@@ -109,7 +112,8 @@ async def client(store: Any, make_server: Any) -> AsyncIterator[Client]:
 
 async def test_a_browser_signs_in_once_and_has_its_users_permissions(client: Client) -> None:
     me = os.geteuid()
-    invited, other = await client.open_page(owner=me), await client.open_page(owner=me + 1)
+    invited = await client.open_page(owner=me)
+    other = await client.open_page(owner=me + 1)
     async with aiohttp.ClientSession(invited.address.removesuffix("/ui/")) as http:
 
         async def send(method: str, path: str, data: str | None = None, **headers: str) -> tuple[int, str]:

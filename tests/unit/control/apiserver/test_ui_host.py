@@ -70,7 +70,8 @@ async def engine_requests(engine_socket: Path) -> AsyncIterator[list[str]]:
 
 
 def test_the_key_is_readable_only_by_those_who_may_open_the_socket(engine_socket: Path) -> None:
-    host, key = Host(engine_socket), key_file(engine_socket)
+    host = Host(engine_socket)
+    key = key_file(engine_socket)
     host.publish_key()
     assert not key.exists() and not host.accepts("secret", proof_of(b"", "secret")), "there is no engine"
     with socket.socket(socket.AF_UNIX) as listener:

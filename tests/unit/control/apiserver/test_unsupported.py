@@ -32,7 +32,8 @@ def store_kind() -> str:
 
 @pytest.fixture
 async def cluster(store: Any, make_server: Any, free_port: int) -> AsyncIterator[Cluster]:
-    server, warnings = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}"), list[str]()
+    server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
+    warnings = list[str]()
     await server.start()
     async with Client(server.address, warn=warnings.append) as client:
         yield Cluster(client, warnings, f"http://127.0.0.1:{free_port}")
@@ -40,7 +41,8 @@ async def cluster(store: Any, make_server: Any, free_port: int) -> AsyncIterator
 
 
 def manifest(plural: str, name: str, spec: dict[str, Any], controller: Any = None) -> Any:
-    kind, metadata = by_name(plural), dict[str, Any](name=name, namespace="default")
+    kind = by_name(plural)
+    metadata = dict[str, Any](name=name, namespace="default")
     if controller is not None:
         owner = {"apiVersion": "apps/v1", "kind": type(controller).__name__, "controller": True}
         metadata["ownerReferences"] = [{**owner, "name": controller.metadata.name, "uid": controller.metadata.uid}]
@@ -97,7 +99,8 @@ async def test_an_update_reports_what_it_adds(cluster: Cluster) -> None:
 
 
 def test_a_restriction_is_rejected_unless_the_stored_object_has_it() -> None:
-    accounts, account = by_name("serviceaccounts"), core.ServiceAccount(metadata={"name": "a", "annotations": ENFORCED})
+    accounts = by_name("serviceaccounts")
+    account = core.ServiceAccount(metadata={"name": "a", "annotations": ENFORCED})
     for old in (None, core.ServiceAccount(metadata={"name": "a"})):
         with pytest.raises(errors.Invalid, match=r"enforce-mountable-secrets\]: Forbidden: true is not supported"):
             check_and_warn(accounts, account, old)

@@ -35,7 +35,8 @@ class Hook:
     """A webhook server. ``responses`` maps paths to handlers, and ``asked`` records the admission requests."""
 
     def __init__(self, port: int, ca: bytes) -> None:
-        self.port, self.ca = port, base64.b64encode(ca).decode()
+        self.port = port
+        self.ca = base64.b64encode(ca).decode()
         self.responses: dict[str, Responder] = {}
         self.asked: list[dict[str, Any]] = []
         self.listen: Callable[[str], Awaitable[None]]
@@ -84,7 +85,8 @@ async def hook(authority: Any) -> AsyncIterator[Hook]:
         await web.TCPSite(runner, address, instance.port, ssl_context=context).start()
 
     await listen("127.0.0.1")
-    instance.port, instance.listen = runner.addresses[0][1], listen
+    instance.port = runner.addresses[0][1]
+    instance.listen = listen
     yield instance
     await runner.cleanup()
 

@@ -6,7 +6,9 @@ from knarr.control.apiserver.requests.write_pacing import BATCH, PAUSE, WritePac
 
 
 async def test_reads_are_served_between_batches_of_writes() -> None:
-    pacer, writes, timeline = WritePacer(), [], []
+    pacer = WritePacer()
+    writes = []
+    timeline = []
 
     async def write(flow: str) -> None:
         await pacer.take(flow)

@@ -47,7 +47,8 @@ class Server:
     """A server that can be restarted at the same address."""
 
     def __init__(self, tls: TLS) -> None:
-        self._tls, self.address = tls, "127.0.0.1:0"
+        self._tls = tls
+        self.address = "127.0.0.1:0"
 
     async def start(self) -> None:
         self._server = new_server()
@@ -81,7 +82,8 @@ def complete(blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
 async def test_calls_share_a_connection_until_the_server_restarts(
     server: Server, authority: Any, blocking: bool
 ) -> None:
-    client, seen = Client(server.address, authority.issue("admin"), blocking=blocking), []
+    client = Client(server.address, authority.issue("admin"), blocking=blocking)
+    seen = []
     for _ in range(2):
         for _ in range(2):
             seen.append((await complete(blocking, client.version())).version)
@@ -108,7 +110,8 @@ async def test_large_responses_errors_and_timeouts_are_handled(server: Server, a
 async def test_a_connection_fails_unless_both_sides_trust_each_other(
     server: Server, authority: Any, tmp_path: Path, blocking: bool
 ) -> None:
-    trusted, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
+    trusted = authority.issue("admin")
+    other = type(authority)(tmp_path).issue("mallory")
     messages = {
         TLS(trusted.cert, trusted.key, other.ca): "SSL",
         TLS(other.cert, other.key, trusted.ca): "rejected the client certificate" if blocking else "cannot be reached",
@@ -121,7 +124,8 @@ async def test_a_connection_fails_unless_both_sides_trust_each_other(
 
 
 def test_an_unusable_certificate_is_reported_with_its_path(authority: Any, tmp_path: Path) -> None:
-    trusted, garbage = authority.issue("admin"), tmp_path / "garbage"
+    trusted = authority.issue("admin")
+    garbage = tmp_path / "garbage"
     garbage.write_text("no certificate")
     for tls in (
         TLS(garbage, trusted.key, trusted.ca),
@@ -135,7 +139,8 @@ def test_an_unusable_certificate_is_reported_with_its_path(authority: Any, tmp_p
 async def test_tls_without_the_ssl_module_still_verifies_certificates(
     server: Server, authority: Any, tmp_path: Path
 ) -> None:
-    trusted, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
+    trusted = authority.issue("admin")
+    other = type(authority)(tmp_path).issue("mallory")
     wrong_host = Server(authority.issue("stranger", host="elsewhere"))
     await wrong_host.start()
 

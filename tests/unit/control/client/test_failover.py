@@ -120,7 +120,8 @@ async def test_calls_fail_over_immediately_when_a_server_dies(
     servers: list[Apiserver], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second client learns of the other servers only from a file that is written after it has connected."""
-    addresses, servers_file = [server.address for server in servers], tmp_path / "apiservers"
+    addresses = [server.address for server in servers]
+    servers_file = tmp_path / "apiservers"
     async with Client(",".join(addresses)) as client, Client(addresses[0], more_servers=servers_file) as early:
         await early.create(config("a"))
         servers_file.write_text("\n".join(addresses))
@@ -244,7 +245,8 @@ async def test_a_stream_is_opened_on_a_reachable_server() -> None:
 
     class Server:
         def __init__(self, is_lost: bool) -> None:
-            self.is_lost, self.call = is_lost, Call()
+            self.is_lost = is_lost
+            self.call = Call()
 
         async def Version(self, request: Any, timeout: float, metadata: Any) -> None:
             if self.is_lost:
@@ -253,7 +255,8 @@ async def test_a_stream_is_opened_on_a_reachable_server() -> None:
         def Exec(self) -> Call:
             return self.call
 
-    lost, healthy = Server(True), Server(False)
+    lost = Server(True)
+    healthy = Server(False)
     call = Failover([lambda: lost, lambda: healthy], None).Exec()
     call.cancel()  # before the call has started
     await call.write("hello")

@@ -30,7 +30,9 @@ class FakeTransport:
     """Returns the next canned response to each request: a reply, or the events of a watch."""
 
     def __init__(self, responses: Sequence[Any]) -> None:
-        self.responses, self.calls, self.paused_s = list(responses), list[Call](), 0.0
+        self.responses = list(responses)
+        self.calls = list[Call]()
+        self.paused_s = 0.0
 
     async def request(self, call: Call, timeout_s: float | None) -> Reply:
         self.calls.append(call)
@@ -45,7 +47,8 @@ class FakeTransport:
 
 class Body:
     def __init__(self, carrier: FakeTransport, call: Call) -> None:
-        self.carrier, self.call = carrier, call
+        self.carrier = carrier
+        self.call = call
 
     async def chunks(self) -> AsyncIterator[bytes]:
         self.carrier.calls.append(self.call)
@@ -72,7 +75,8 @@ async def test_a_request_is_retried_according_to_retry_after() -> None:
         assert (await client.list(core.Node)).resource_version == "7"
         assert transport.paused_s == 3
         for retry_after, times in (("1", RETRIES_MAX + 1), ("", 1)):  # a blocked eviction has no Retry-After
-            transport.responses, transport.calls = [busy(retry_after)] * times, []
+            transport.responses = [busy(retry_after)] * times
+            transport.calls = []
             with pytest.raises(errors.TooManyRequests):
                 await client.list(core.Node)
             assert len(transport.calls) == times

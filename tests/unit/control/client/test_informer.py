@@ -48,7 +48,8 @@ class Recorder:
 
 async def test_an_informer_tracks_changes_and_notifies_in_order(client: Client) -> None:
     await client.create(config_map("a", color="red"))
-    informer, recorder = Informer(client, core.ConfigMap), Recorder()
+    informer = Informer(client, core.ConfigMap)
+    recorder = Recorder()
     informer.add_handler(recorder)
     informer.add_index("color", lambda obj: [obj.metadata.labels.get("color", "")])
     task = asyncio.create_task(informer.run())
@@ -73,7 +74,8 @@ async def test_an_informer_survives_a_server_restart_and_reports_only_difference
 ) -> None:
     for name in ("a", "b"):
         await client.create(config_map(name))
-    informer, recorder = Informer(client, core.ConfigMap), Recorder()
+    informer = Informer(client, core.ConfigMap)
+    recorder = Recorder()
     informer.add_handler(recorder)
     task = asyncio.create_task(informer.run())
     await recorder.wait_for_events(2)
@@ -135,7 +137,8 @@ async def test_one_leads_and_another_takes_over_when_it_stops(client: Client, mo
     assert order == ["one", "two"] and second.is_leader
     stolen = await client.get(coordination.Lease, "test", namespace="kube-system")
     stolen.metadata.resourceVersion = ""
-    stolen.spec.holderIdentity, stolen.spec.leaseDurationSeconds = "thief", 1
+    stolen.spec.holderIdentity = "thief"
+    stolen.spec.leaseDurationSeconds = 1
     await client.update(stolen)
     elected.clear()
     async with asyncio.timeout(60):
@@ -166,7 +169,9 @@ class DegradingServer:
 
 def test_a_leader_that_cannot_renew_steps_down_before_its_lease_expires() -> None:
     async def leadership_duration_s() -> float:
-        loop, times, stopped = asyncio.get_running_loop(), [], asyncio.Event()
+        loop = asyncio.get_running_loop()
+        times = []
+        stopped = asyncio.Event()
 
         async def lead() -> None:
             times.append(loop.time())

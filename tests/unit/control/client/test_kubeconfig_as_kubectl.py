@@ -35,15 +35,18 @@ printf '{"apiVersion": "%s", "kind": "ExecCredential", "status": %s}' "${VERSION
 
 def issue(directory, name, issuer=None, is_ca=False, host=None):
     """Write NAME.key and NAME.crt. A leaf's file also has its issuer."""
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
-    subject, day = x509.Name.from_rfc4514_string(f"CN={name}"), datetime.timedelta(days=1)
+    key = ec.generate_private_key(ec.SECP256R1())
+    now = datetime.datetime.now(datetime.UTC)
+    subject = x509.Name.from_rfc4514_string(f"CN={name}")
+    day = datetime.timedelta(days=1)
     signer, signer_key = issuer or (None, key)
     builder = x509.CertificateBuilder(
         signer.subject if signer else subject, subject, key.public_key(), 1, now - day, now + day
     ).add_extension(x509.BasicConstraints(is_ca, None), critical=True)
     if host:
         builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
-    certificate, pem = builder.sign(signer_key, hashes.SHA256()), serialization.Encoding.PEM
+    certificate = builder.sign(signer_key, hashes.SHA256())
+    pem = serialization.Encoding.PEM
     chain = [certificate] if is_ca else [certificate, signer]
     (directory / f"{name}.crt").write_bytes(b"".join(item.public_bytes(pem) for item in chain))
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
@@ -86,7 +89,9 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     """A directory with credentials, the ports of servers by their certificate, and the requests to all of them."""
-    directory, servers, requests = tmp_path_factory.mktemp("kubeconfig"), {}, []
+    directory = tmp_path_factory.mktemp("kubeconfig")
+    servers = {}
+    requests = []
     team = issue(directory, "team", issue(directory, "root", is_ca=True), is_ca=True)
     issue(directory, "other", is_ca=True)
     issue(directory, "server", team, host="localhost")
@@ -223,7 +228,8 @@ def test_ctl_reads_a_kubeconfig_as_kubectl_does(case, site, tmp_path, monkeypatc
     monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "no-cluster")
     monkeypatch.delenv("KNARR_STATE_DIR", raising=False)
     monkeypatch.setattr(os, "isatty", lambda _: False)
-    arguments, outcomes = ["--context=x", "get", "--raw=/healthz"], []
+    arguments = ["--context=x", "get", "--raw=/healthz"]
+    outcomes = []
     for client in (kubectl, ctl):
         (directory / "config").write_text(text)
         (directory / "info").write_text("")

@@ -99,7 +99,8 @@ async def test_each_kubeconfig_authentication_method_works(
     ]
     for user, expected in users:
         path = config(tmp_path / "config", server, user, **{"certificate-authority": str(authority.ca)})
-        login, warnings = read_target(path).login, []
+        login = read_target(path).login
+        warnings = []
         assert login is not None
         async with Client("", login=login, blocking=blocking, warn=warnings.append) as client:
             await _list_nodes(client, blocking)
@@ -262,9 +263,11 @@ async def proxy(
                 with contextlib.closing(upstream_writer):
                     await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
 
-    context, port = None, another_port()
+    context = None
+    port = another_port()
     if request.param == "https":
-        tls, context = authority.issue("proxy"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls = authority.issue("proxy")
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(tls.cert, tls.key)
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca))
     with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", port, ssl=context)):

@@ -63,7 +63,9 @@ def test_failures_double_the_delay_until_forgotten() -> None:
 @given(st.lists(st.tuples(st.sampled_from(["add", "get", "done"]), st.sampled_from("abc")), max_size=40))
 def test_no_key_is_ever_lost_or_processed_concurrently(steps: list[tuple[str, str]]) -> None:
     async def play() -> None:
-        queue, pending, processing = WorkQueue(), set(), set()
+        queue = WorkQueue()
+        pending = set()
+        processing = set()
         for step, key in steps:
             if step == "add":
                 queue.add(key)

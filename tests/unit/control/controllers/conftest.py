@@ -70,12 +70,16 @@ def pod() -> Callable[..., core.Pod]:
             {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [container], **spec}}
         )
         obj.metadata.creationTimestamp.seconds = int(NOW) - age
-        obj.spec.nodeName, obj.status.phase, obj.status.podIP = on, phase, ip
+        obj.spec.nodeName = on
+        obj.status.phase = phase
+        obj.status.podIP = ip
         condition = obj.status.conditions.add(type="Ready", status="True" if ready else "False")
         condition.lastTransitionTime.seconds = int(NOW) - ready_for
         if owner is not None:
             reference = obj.metadata.ownerReferences.add(kind="ReplicationController", apiVersion="v1")
-            reference.name, reference.uid, reference.controller = owner.metadata.name, owner.metadata.uid, True
+            reference.name = owner.metadata.name
+            reference.uid = owner.metadata.uid
+            reference.controller = True
         if deleting:
             obj.metadata.deletionTimestamp.seconds = int(NOW)
         return obj

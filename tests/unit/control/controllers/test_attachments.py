@@ -80,7 +80,8 @@ def test_provisioning_respects_topology_and_storage_capacity() -> None:
     assert provisioning_of(claim, anywhere, [], None, tuple) is None
     limited = StorageClass(metadata={"name": "fast"}, provisioner=NAME)
     limited.allowedTopologies.add().matchLabelExpressions.add(key=ZONE, values=["a", "b"])
-    reporting, free = CSIDriver(spec={"storageCapacity": True}), [capacity("a", "1Gi"), capacity("b", "9Gi")]
+    reporting = CSIDriver(spec={"storageCapacity": True})
+    free = [capacity("a", "1Gi"), capacity("b", "9Gi")]
     provisioning = provisioning_of(claim, limited, [], reporting, lambda: free)
     assert provisioning is not None
     assert [provisioning.refusal({ZONE: zone}, zone) for zone in ("a", "b", "c")] == [
@@ -101,7 +102,8 @@ def test_a_node_respects_the_attach_limit_of_its_driver() -> None:
 
 @pytest.mark.root
 def test_files_belong_to_the_group_of_the_pod(tmp_path: Path) -> None:
-    outside, top = tmp_path / "outside", tmp_path / "top"
+    outside = tmp_path / "outside"
+    top = tmp_path / "top"
     outside.touch(mode=0o600)
     (top / "folder").mkdir(parents=True)
     (top / "folder/file").touch(mode=0o600)
@@ -171,7 +173,8 @@ async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
         return [item.name for item in (await client.get(core.Node, "n2")).status.volumesAttached]
 
     (name,) = await until_async(attached, retry_on=errors.NotFound)
-    pod, volume = await client.get(core.Pod, "web", "default"), (await client.list(core.PersistentVolume)).items[0]
+    pod = await client.get(core.Pod, "web", "default")
+    volume = (await client.list(core.PersistentVolume)).items[0]
     assert pod.spec.nodeName == "n2"
     assert name == name_on_node(NAME, volume.spec.persistentVolumeSource.csi.volumeHandle)
 

@@ -17,7 +17,8 @@ def spec(least: int = 1, most: int = 100, **behavior: Any) -> Any:
 
 def run(rules: Any, replicas: int, proposed: int, steps: int, step_s: float = STEP_S) -> list[int]:
     """The replica count after each step, with a constant proposal."""
-    history, counts = History(), []
+    history = History()
+    counts = []
     for number in range(steps):
         now = number * step_s
         after = apply_behavior(rules, replicas, proposed, history, now).replicas
@@ -46,7 +47,8 @@ def test_scale_down_is_stabilized_for_five_minutes() -> None:
 
 
 def test_scale_up_can_be_stabilized_too() -> None:
-    history, stabilized = History([(0.0, 3)]), spec(scaleUp={"stabilizationWindowSeconds": 60})
+    history = History([(0.0, 3)])
+    stabilized = spec(scaleUp={"stabilizationWindowSeconds": 60})
     assert apply_behavior(stabilized, 3, 6, history, 59) == Recommendation(3, "ScaleUpStabilized", "DesiredWithinRange")
     assert apply_behavior(stabilized, 3, 6, history, 60).replicas == 6
 

@@ -15,7 +15,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 async def test_delayed_keys_are_due_after_a_jump_and_nodes_stay_ready(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ahead, real = [0.0], time.time
+    ahead = [0.0]
+    real = time.time
     monkeypatch.setattr(time, "time", lambda: real() + ahead[0])
     monkeypatch.setattr(clock, "POLL_S", 0.01)
     ready = {"conditions": [{"type": "Ready", "status": "True"}]}

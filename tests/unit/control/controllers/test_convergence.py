@@ -37,8 +37,11 @@ class Workload:
     """A workload, its pods and their kubelets. Subclasses run the controller's plan in ``sync``."""
 
     def __init__(self, seed):
-        self.random, self.now, self.numbers = random.Random(seed), 1_000_000.0, count()
-        self.pods, self.busy_until = {}, {}
+        self.random = random.Random(seed)
+        self.now = 1_000_000.0
+        self.numbers = count()
+        self.pods = {}
+        self.busy_until = {}
         self.faults = {}
         """By image, or by the UID of a pod."""
         self.writes = self.pod_writes = 0
@@ -62,14 +65,16 @@ class Workload:
         pod.metadata.uid = f"uid-{next(self.numbers)}"
         pod.metadata.name = pod.metadata.name or pod.metadata.uid
         pod.metadata.creationTimestamp.seconds = int(self.now)
-        pod.spec.nodeName, pod.status.phase = daemonset_plan.node_of(pod) or "n0", "Pending"
+        pod.spec.nodeName = daemonset_plan.node_of(pod) or "n0"
+        pod.status.phase = "Pending"
         assert pod.metadata.name not in self.pods
         self.pods[pod.metadata.name] = pod
         self.busy_until[pod.metadata.uid] = self.now + STEP_S * self.random.randint(1, 3)
 
     def delete(self, pod):
         if not meta.is_deleting(pod):
-            pod.metadata.deletionTimestamp.seconds, pod.metadata.deletionGracePeriodSeconds = int(self.now), 30
+            pod.metadata.deletionTimestamp.seconds = int(self.now)
+            pod.metadata.deletionGracePeriodSeconds = 30
             self.busy_until[pod.metadata.uid] = self.now + STEP_S * self.random.randrange(4)
 
     def change_pods(self, create, delete):
@@ -365,7 +370,10 @@ def test_a_controller_stops_writing_and_reaches_the_desired_state(kind):
 @pytest.mark.parametrize("policy", ["Allow", "Forbid", "Replace"])
 def test_a_cron_job_starts_each_run_at_most_once_and_stops_writing_between_runs(policy):
     for seed in SEEDS[:20]:
-        chance, now, jobs, started = random.Random(seed), 1_000_000_000, {}, []
+        chance = random.Random(seed)
+        now = 1_000_000_000
+        jobs = {}
+        started = []
         template = {"spec": {"template": {"spec": {"containers": [{"name": "c", "image": "a"}]}}}}
         spec = {"schedule": "* * * * *", "timeZone": "UTC", "concurrencyPolicy": policy, "jobTemplate": template}
         owner = from_json({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "tick"}, "spec": spec})

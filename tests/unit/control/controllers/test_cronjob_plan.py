@@ -120,7 +120,8 @@ def test_an_active_job_that_is_gone_is_reported_unless_the_controller_deleted_it
 
 def test_only_a_job_that_the_controller_did_not_create_is_unexpected() -> None:
     owner = cron_job(last="08:10:00")
-    scheduled, manual = job(owner, "08:10:00"), job(owner, "08:05:00")
+    scheduled = job(owner, "08:10:00")
+    manual = job(owner, "08:05:00")
     manual.metadata.annotations[MANUAL] = "manual"
     [event] = reconcile(owner, [scheduled, manual], at("08:11:00")).events
     assert event.reason == "UnexpectedJob" and event.message.endswith(manual.metadata.name)

@@ -42,7 +42,9 @@ class FakeCluster:
     """A simulated cluster in which the scheduler binds pods and the kubelet runs them on demand."""
 
     def __init__(self, owner: apps.DaemonSet, *nodes: core.Node) -> None:
-        self.owner, self.nodes, self.mark = owner, list(nodes), "v1"
+        self.owner = owner
+        self.nodes = list(nodes)
+        self.mark = "v1"
         self.pods: list[core.Pod] = []
         self.births = 0
         self.backoff = Backoff()
@@ -73,10 +75,12 @@ class FakeCluster:
     def run(self, broken: str = "", steps: int = 40) -> tuple[int, int]:
         """Run until stable. Return the minimum number of serving pods and the maximum number of pods."""
         self.follow(broken)
-        fewest, most = self.serving, len(self.pods)
+        fewest = self.serving
+        most = len(self.pods)
         for _ in range(steps):
             actions = self.step()
-            fewest, most = min(fewest, self.serving), max(most, sum(not meta.is_deleting(pod) for pod in self.pods))
+            fewest = min(fewest, self.serving)
+            most = max(most, sum(not meta.is_deleting(pod) for pod in self.pods))
             self.follow(broken)
             if not actions.create and not actions.delete:
                 break
@@ -196,7 +200,9 @@ def test_on_delete_updates_a_pod_only_when_it_is_deleted() -> None:
 
 
 def test_failed_pods_are_replaced_with_exponential_backoff() -> None:
-    cluster, now, waits = FakeCluster(daemons(), node("a")), NOW, []
+    cluster = FakeCluster(daemons(), node("a"))
+    now = NOW
+    waits = []
     cluster.run()
     for _ in range(4):
         mark(cluster.pods[0], ready=False, phase="Failed")

@@ -82,7 +82,8 @@ async def test_a_dependent_is_kept_while_the_server_does_not_know_the_kind_of_it
 
 async def test_an_orphaning_owner_releases_its_dependents_and_not_their_namesakes():
     leaving = make("secrets", "a/one", finalizers=["orphan", "example.com/hold"], **DELETING)
-    obj, namesake = dependent(owner("one"), owner("two")), dependent(owner("one"), uid="another")
+    obj = dependent(owner("one"), owner("two"))
+    namesake = dependent(owner("one"), uid="another")
     client = await sync(GarbageCollector, "secrets|a/one", leaving, obj)
     assert client.all(core.ConfigMap) == [dependent(owner("two"))]
     assert client.all(core.Secret)[0].metadata.finalizers == ["example.com/hold"]
@@ -157,7 +158,8 @@ def test_the_history_limit_of_a_deployment_removes_only_the_oldest_replica_sets_
 
 
 def test_a_workload_adopts_only_active_pods_that_it_selects_and_that_have_no_controller():
-    selector, labels = "spec: {selector: {matchLabels: {app: db}}}", {"labels": {"app": "db"}}
+    selector = "spec: {selector: {matchLabels: {app: db}}}"
+    labels = {"labels": {"app": "db"}}
     pods = [
         pod("orphan", **labels),
         pod("unselected"),
@@ -191,7 +193,8 @@ async def test_a_pending_signing_request_is_deleted_after_a_day(age_s, is_delete
 async def test_only_expired_join_tokens_are_deleted():
     ends = {"passed": int(NOW), "future": int(NOW) + 1, "always": None, "opaque": 1, "abroad": 1}
     secrets = [jointokens.to_secret(jointokens.Token(name, "0" * 16), end) for name, end in ends.items()]
-    secrets[3].type, secrets[4].metadata.namespace = "Opaque", "a"
+    secrets[3].type = "Opaque"
+    secrets[4].metadata.namespace = "a"
     assert [*(await sync(JoinTokenController, "tokens", *secrets)).deleted] == ["bootstrap-token-passed"]
 
 
@@ -301,7 +304,8 @@ async def test_only_a_resource_claim_from_a_template_is_deleted_when_its_pod_has
 @pytest.mark.parametrize("when_scaled", ["Retain", "Delete"])
 @pytest.mark.parametrize("when_deleted", ["Retain", "Delete"])
 def test_only_when_scaled_lets_a_claim_go_with_its_pod(when_scaled, when_deleted):
-    owner, member = make("statefulsets", "a/db"), pod("db-1")
+    owner = make("statefulsets", "a/db")
+    member = pod("db-1")
     owner.spec.persistentVolumeClaimRetentionPolicy.whenScaled = when_scaled
     owner.spec.persistentVolumeClaimRetentionPolicy.whenDeleted = when_deleted
     owners = statefulset_identity.owners_of(owner, make("persistentvolumeclaims", "a/data-db-1"), member, leaving=True)

@@ -87,7 +87,8 @@ def images(cluster: FakeCluster) -> dict[str, int]:
 
 
 def test_first_rollout_creates_one_replica_set_with_a_hash() -> None:
-    cluster, web = FakeCluster(), deployment()
+    cluster = FakeCluster()
+    web = deployment()
     cluster.run(web)
     (rs,) = cluster.sets.values()
     template_hash = rs.metadata.labels[HASH_LABEL]
@@ -134,7 +135,8 @@ def test_rollback_uses_the_old_replica_set_as_a_new_revision() -> None:
 
 def test_an_equivalent_template_creates_no_new_replica_set() -> None:
     """The upstream apiserver stores what Go serializes, including zero values."""
-    cluster, web = FakeCluster(), deployment()
+    cluster = FakeCluster()
+    web = deployment()
     web.spec.template.spec.containers[0].stdin = False
     cluster.run(web)
     cluster.run(deployment())
@@ -142,7 +144,8 @@ def test_an_equivalent_template_creates_no_new_replica_set() -> None:
 
 
 def test_recreate_goes_through_zero() -> None:
-    cluster, recreate = FakeCluster(), {"strategy": {"type": "Recreate"}}
+    cluster = FakeCluster()
+    recreate = {"strategy": {"type": "Recreate"}}
     cluster.run(deployment(**recreate))
     counts = cluster.run(deployment("app:2", **recreate))
     assert (0, 0) in counts
@@ -158,7 +161,8 @@ def condition(actions: Actions, type_: str = "Progressing") -> tuple[str, str]:
 
 @pytest.mark.parametrize("earlier", [["app:1"], ["app:2", "app:1"]], ids=["new template", "rollback"])
 def test_recreate_waits_for_terminating_pods(earlier: list[str]) -> None:
-    cluster, recreate = FakeCluster(), {"strategy": {"type": "Recreate"}}
+    cluster = FakeCluster()
+    recreate = {"strategy": {"type": "Recreate"}}
     for image in earlier:
         cluster.run(deployment(image, **recreate))
     (old,) = (rs for rs in cluster.sets.values() if rs.spec.replicas)
@@ -174,7 +178,8 @@ def test_recreate_waits_for_terminating_pods(earlier: list[str]) -> None:
 
 
 def test_pods_that_fail_after_a_rollout_do_not_exceed_its_deadline() -> None:
-    cluster, web = FakeCluster(), deployment()
+    cluster = FakeCluster()
+    web = deployment()
     cluster.run(web)
     cluster.settle(broken="app:1")
     assert condition(cluster.step(web), "Available")[0] == "False"
@@ -183,7 +188,8 @@ def test_pods_that_fail_after_a_rollout_do_not_exceed_its_deadline() -> None:
 
 def test_a_new_template_ends_an_exceeded_deadline() -> None:
     """Otherwise ``rollout status`` would fail as soon as it sees the new generation."""
-    cluster, web = FakeCluster(), deployment("app:bad")
+    cluster = FakeCluster()
+    web = deployment("app:bad")
     cluster.run(web, broken="app:bad")
     web.status.CopyFrom(reconcile(web, cluster.sets.values(), NOW + 601).status)
     assert condition(reconcile(web, cluster.sets.values(), NOW + 602)) == ("False", "ProgressDeadlineExceeded")
@@ -192,7 +198,8 @@ def test_a_new_template_ends_an_exceeded_deadline() -> None:
 
 
 def test_a_pause_does_not_count_toward_the_deadline() -> None:
-    cluster, web = FakeCluster(), deployment("app:bad")
+    cluster = FakeCluster()
+    web = deployment("app:bad")
     cluster.run(web, broken="app:bad")
     web.spec.paused = True
     assert condition(cluster.step(web)) == ("Unknown", "DeploymentPaused")
@@ -238,7 +245,8 @@ def test_paused_deployment_changes_nothing_but_its_size() -> None:
 
 def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
     """The numbers are from "Proportional scaling" on the Kubernetes page on Deployments."""
-    cluster, strategy = FakeCluster(), {"strategy": {"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}
+    cluster = FakeCluster()
+    strategy = {"strategy": {"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}
     cluster.run(deployment(replicas=10, **strategy))
     cluster.run(deployment("app:bad", replicas=10, **strategy), broken="app:bad")
     assert images(cluster) == {"app:1": 8, "app:bad": 5}
@@ -247,7 +255,8 @@ def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
 
 
 def test_a_replica_failure_of_a_replica_set_is_reported() -> None:
-    cluster, web = FakeCluster(), deployment()
+    cluster = FakeCluster()
+    web = deployment()
     cluster.run(web)
     (rs,) = cluster.sets.values()
     rs.status.conditions.add(type="ReplicaFailure", status="True", reason="FailedCreate", message="exceeded quota")
@@ -264,7 +273,8 @@ def test_a_replica_failure_of_a_replica_set_is_reported() -> None:
 
 
 def test_a_change_that_needs_no_rollout_reaches_the_replica_set() -> None:
-    cluster, web = FakeCluster(), deployment()
+    cluster = FakeCluster()
+    web = deployment()
     cluster.run(web)
     web.metadata.annotations.update({"kubernetes.io/change-cause": "first", LAST_APPLIED: "{}"})
     web.spec.minReadySeconds = 5

@@ -122,7 +122,8 @@ def test_slice_conditions(service: Any, pod: Any) -> None:
 
 
 def test_endpoints_have_hints_for_zones_and_nodes(service: Any, pod: Any) -> None:
-    pods, zones = [pod("a", on="n1"), pod("b", on="n2", ip="10.0.0.2"), pod("c", on="n1", ready=False)], {"n1": "north"}
+    pods = [pod("a", on="n1"), pod("b", on="n2", ip="10.0.0.2"), pod("c", on="n1", ready=False)]
+    zones = {"n1": "north"}
     for distribution, expected in (
         ("PreferSameNode", [(["north"], ["n1"]), ([], ["n2"]), ([], [])]),
         ("PreferSameZone", [(["north"], []), ([], []), ([], [])]),

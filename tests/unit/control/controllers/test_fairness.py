@@ -38,7 +38,9 @@ class Misbehaving(Controller):
 
     def __init__(self, env: Environment, what: Callable[[Controller], None]) -> None:
         super().__init__(env)
-        self.what, self.calls, self.reached = what, 0, asyncio.Event()
+        self.what = what
+        self.calls = 0
+        self.reached = asyncio.Event()
 
     async def sync(self, key: str) -> None:
         self.calls += 1
@@ -55,7 +57,8 @@ async def test_a_misbehaving_sync_does_not_starve_other_keys_or_controllers(
     monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
     async with Client("127.0.0.1:1") as unused_client, asyncio.timeout(60):
         env = Environment(unused_client)
-        odd, fine = Misbehaving(env, what), Misbehaving(env, what)
+        odd = Misbehaving(env, what)
+        fine = Misbehaving(env, what)
         for key in ("odd", "odd too", "good"):
             odd.queue.add(key)
         running = [asyncio.create_task(controller.run()) for controller in (odd, fine)]
@@ -124,7 +127,8 @@ def test_a_nested_turn_keeps_the_limit_of_the_outer_one(monkeypatch: pytest.Monk
 
 
 async def test_a_key_that_is_always_requeued_is_rate_limited() -> None:
-    queue, start = WorkQueue(), time.monotonic()
+    queue = WorkQueue()
+    start = time.monotonic()
     queue.add("a")
     for _ in range(round((CREDIT_S + 0.5) / VISIT_S)):
         key = await queue.get()

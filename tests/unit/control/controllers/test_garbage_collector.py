@@ -186,6 +186,7 @@ def test_a_dependent_that_no_owner_waits_for_is_deleted_in_the_background() -> N
 
 
 async def test_a_built_in_kind_is_still_collected_after_a_crd_with_its_name_is_deleted(client: Client) -> None:
-    collector, name = GarbageCollector(Environment(client)), "ingresses.networking.k8s.io"
+    collector = GarbageCollector(Environment(client))
+    name = "ingresses.networking.k8s.io"
     collector._definition_changed(CustomResourceDefinition(metadata={"name": name}), None)
     assert name in collector.kinds

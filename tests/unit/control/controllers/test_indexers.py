@@ -11,7 +11,8 @@ from knarr.control.client.store import Store
 from knarr.control.controllers.indexers import SelectorIndex, list_selected
 from knarr.protos.k8s.apps_v1_pb2 import ReplicaSet
 
-KEYS, VALUES = st.sampled_from("abc"), st.sampled_from(["", "x", "y"])
+KEYS = st.sampled_from("abc")
+VALUES = st.sampled_from(["", "x", "y"])
 LABELS = st.dictionaries(KEYS, VALUES)
 OPERATORS = st.sampled_from(["In", "NotIn", "Exists", "DoesNotExist"])
 TERMS = st.lists(st.fixed_dictionaries({"key": KEYS, "operator": OPERATORS, "values": st.lists(VALUES)}), max_size=2)

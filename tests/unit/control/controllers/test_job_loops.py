@@ -28,7 +28,8 @@ POD = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}
 @pytest.fixture
 async def clock(client: Client) -> AsyncIterator[list[float]]:
     """Run the controllers. Yields a list whose only item is the offset of their clock."""
-    offset, env = [0.0], Environment(client)
+    offset = [0.0]
+    env = Environment(client)
     real = env.now
     env.now = lambda: real() + offset[0]
     instances = [JobController(env), OrphanedPodController(env), CronJobController(env), GarbageCollector(env)]
@@ -47,7 +48,8 @@ async def finish_pods(client: Client, phase: str, delete: bool = False) -> None:
     """Finish all pods and optionally delete them before a controller observes the change."""
     for pod in (await client.list(core.Pod, "default")).items:
         if not meta.pod_is_finished(pod):
-            pod.status.phase, pod.metadata.resourceVersion = phase, ""
+            pod.status.phase = phase
+            pod.metadata.resourceVersion = ""
             await client.update_status(pod)
             if delete:
                 await client.delete(core.Pod, pod.metadata.name, "default")
@@ -103,7 +105,8 @@ async def test_a_job_with_a_manual_selector_adopts_and_counts_pods(
 
 
 async def test_a_pod_that_lost_its_owner_is_adopted_again(client: Client, clock: list[float], make: Any) -> None:
-    spec, metadata = {"parallelism": 1, "template": {"spec": POD}}, {"name": "pi", "namespace": "default"}
+    spec = {"parallelism": 1, "template": {"spec": POD}}
+    metadata = {"name": "pi", "namespace": "default"}
     await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
 
     async def pods(owned: bool = True) -> list[core.Pod]:
@@ -134,7 +137,8 @@ async def test_a_pod_that_lost_its_owner_is_adopted_again(client: Client, clock:
 
 async def test_pods_are_deleted_with_their_job(client: Client, clock: list[float], make: Any) -> None:
     for name, propagation in (("a", "Background"), ("b", "Foreground")):
-        spec, metadata = {"template": {"spec": POD}}, {"name": name, "namespace": "default"}
+        spec = {"template": {"spec": POD}}
+        metadata = {"name": name, "namespace": "default"}
         await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
 
         async def pods(number: int) -> bool:

@@ -38,7 +38,8 @@ class World:
     """One job and its pods, with a simulated apiserver, node and user."""
 
     def __init__(self, **spec: Any) -> None:
-        self.job, self.now = new_job(**spec), NOW
+        self.job = new_job(**spec)
+        self.now = NOW
         self.pods: dict[str, core.Pod] = {}
         self.created_count = 0
         self.requeue_after_s: float | None = None
@@ -155,7 +156,8 @@ def test_every_pod_is_counted_once_despite_deletions_and_controller_crashes(
                 cluster.end(name, code=int(what == "fail"))
             if what == "delete" or which % 2:
                 cluster.delete(name)
-            succeeded, failed = succeeded + (what == "end"), failed + (what != "end")
+            succeeded = succeeded + (what == "end")
+            failed = failed + (what != "end")
     cluster.settle()
     for name in [name for name, pod in cluster.pods.items() if not meta.pod_is_finished(pod)]:
         cluster.end(name, code=143)

@@ -34,7 +34,8 @@ async def test_a_malformed_object_does_not_block_other_keys() -> None:
         picky.queue.add("odd")
         picky.queue.add("ending")
         picky.queue.add("good")
-        working, waiting = asyncio.create_task(picky.run()), asyncio.create_task(reached.wait())
+        working = asyncio.create_task(picky.run())
+        waiting = asyncio.create_task(reached.wait())
         await asyncio.wait([working, waiting], return_when=asyncio.FIRST_COMPLETED)
         for task in (working, waiting):
             task.cancel()

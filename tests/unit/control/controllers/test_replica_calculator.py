@@ -48,7 +48,8 @@ def using(now: float, **used: str) -> dict[str, PodMetrics]:
     usage = {}
     for name, text in used.items():
         usage[name] = metrics = PodMetrics()
-        metrics.timestamp.seconds, metrics.window.duration = int(now), 5 * 10**9
+        metrics.timestamp.seconds = int(now)
+        metrics.window.duration = 5 * 10**9
         container = metrics.containers.add(name="c")
         container.usage["cpu"].string = container.usage["memory"].string = text
     return usage
@@ -64,7 +65,8 @@ def proposal_for(scaler: Any, pods: list[Any], usage: dict[str, PodMetrics], now
 def test_replicas_follow_usage_beyond_a_tolerance(
     autoscaler: Make, web: Make, now: float, used: str, replicas: int
 ) -> None:
-    pods, usage = [web("a"), web("b")], using(now, a=used, b=used)
+    pods = [web("a"), web("b")]
+    usage = using(now, a=used, b=used)
     proposal = proposal_for(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now)
     assert proposal.replicas == replicas
     assert proposal.measured.resource.current.averageValue.string == used
@@ -79,7 +81,8 @@ def test_each_direction_has_its_own_tolerance(autoscaler: Make, web: Make, now: 
 
 def test_pods_without_metrics_count_against_a_change(autoscaler: Make, web: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED))
-    busy, unmeasured = [web("a"), web("b")], [web("c"), web("d")]
+    busy = [web("a"), web("b")]
+    unmeasured = [web("c"), web("d")]
     assert (
         proposal_for(scaler, [*busy, *unmeasured], using(now, a="300m", b="300m"), now).replicas == 6
     )  # as if idle: 1.5 * 4
@@ -141,7 +144,8 @@ def test_a_container_resource_metric_counts_only_that_container(autoscaler: Make
     assert proposal.measured.containerResource.current.averageUtilization == 100
 
 
-AVERAGE, TOTAL = {"type": "AverageValue", "averageValue": "10"}, {"type": "Value", "value": "10"}
+AVERAGE = {"type": "AverageValue", "averageValue": "10"}
+TOTAL = {"type": "Value", "value": "10"}
 
 
 @pytest.mark.parametrize(
@@ -204,7 +208,8 @@ def test_the_metric_with_the_highest_proposal_wins(autoscaler: Make, web: Make, 
 
 def test_an_unavailable_metric_blocks_only_scale_down(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED), ("memory", HALF_REQUESTED))
-    pods, scale = [web("a"), web("b")], Scale(spec={"replicas": 2})
+    pods = [web("a"), web("b")]
+    scale = Scale(spec={"replicas": 2})
     for item in pods:
         del item.spec.containers[0].resources.requests["memory"]
     assert decide(scaler, scale, pods, using(now, a="200m", b="200m"), History(), now).replicas == 4
@@ -221,7 +226,8 @@ def test_bounds_hold_without_any_metric(autoscaler: Make, now: float, replicas: 
 
 
 def test_utilization_refers_to_the_pod_level_request(autoscaler: Make, web: Make, now: float) -> None:
-    pods, scaler = [web("a")], autoscaler(("cpu", HALF_REQUESTED))
+    pods = [web("a")]
+    scaler = autoscaler(("cpu", HALF_REQUESTED))
     assert proposal_for(scaler, pods, using(now, a="600m"), now).replicas == 6
     pods[0].spec.resources.requests["cpu"].string = "400m"
     assert proposal_for(scaler, pods, using(now, a="600m"), now).replicas == 3

@@ -76,7 +76,8 @@ def test_deletion_order(rc: Any, pod: Any, now: float) -> None:
 
 @pytest.mark.parametrize("odd", ["--5", "²", "9" * 5000])
 def test_a_non_numeric_deletion_cost_is_ignored(pod: Any, odd: str) -> None:
-    plain, priced = pod("a"), pod("a")
+    plain = pod("a")
+    priced = pod("a")
     priced.metadata.annotations[DELETION_COST] = odd
     assert deletion_rank(priced, 1) == deletion_rank(plain, 1)
 

@@ -100,10 +100,8 @@ def test_claims_restrict_the_nodes_of_a_pod() -> None:
         storage = storage_of(names, known.get, volumes, classes.get, node_of)
         return [storage.refusal({"host": node}, node) for node in ("a", "b")]
 
-    conflict, unavailable = (
-        "node(s) had volume node affinity conflict",
-        "node(s) didn't find available persistent volumes",
-    )
+    conflict = "node(s) had volume node affinity conflict"
+    unavailable = "node(s) didn't find available persistent volumes"
     assert refusals("bound") == [conflict, ""]
     assert refusals("free") == ["", f"{unavailable} to bind"]
     assert refusals("new") == ["", ""]
@@ -122,7 +120,8 @@ async def cluster(client: Client, tmp_path: Path) -> AsyncIterator[Path]:
     """Run the scheduler, the storage controllers and the provisioner of one of two nodes. Yields its volume root."""
     for name, tainted in (("n1", False), ("n2", True)):
         node = core.Node()
-        node.metadata.name, node.metadata.labels["kubernetes.io/hostname"] = name, name
+        node.metadata.name = name
+        node.metadata.labels["kubernetes.io/hostname"] = name
         node.spec.unschedulable = tainted
         node.status.conditions.add(type="Ready", status="True")
         node.status.allocatable["cpu"].string = "4"
@@ -339,7 +338,8 @@ async def test_a_node_reclaims_only_its_own_volumes(client: Client, tmp_path: Pa
 
 
 async def test_a_bound_claim_gets_no_second_volume(client: Client, tmp_path: Path) -> None:
-    provisioner, selected = Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path), claim()
+    provisioner = Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path)
+    selected = claim()
     selected.metadata.annotations[claims.SELECTED_NODE] = "n1"
     assert provisioner._needs_volume(selected)
     selected.spec.volumeName = "restored"
@@ -347,7 +347,8 @@ async def test_a_bound_claim_gets_no_second_volume(client: Client, tmp_path: Pat
 
 
 async def test_a_volume_is_not_released_while_the_cache_has_an_earlier_claim_of_that_name(client: Client) -> None:
-    controller, current = VolumeController(Environment(client)), await client.create(claim(uid=""))
+    controller = VolumeController(Environment(client))
+    current = await client.create(claim(uid=""))
     controller.claims._put(claim(uid="earlier"))
     reference = {"namespace": "default", "name": "data", "uid": current.metadata.uid}
     assert await controller._phase(volume("v", claimRef=reference)) == "Bound"

@@ -91,7 +91,8 @@ async def test_a_pod_whose_creation_was_never_observed_is_recreated(
 ) -> None:
     for module in (expectations, pod_owner):
         monkeypatch.setattr(module, "TIMEOUT_S", 0.5)
-    create, lost = client.create, list[core.Pod]()
+    create = client.create
+    lost = list[core.Pod]()
 
     async def losing(obj: Any, **options: Any) -> Any:
         if isinstance(obj, core.Pod) and not lost:

@@ -39,7 +39,8 @@ def pod(name: str, address: str, exit_code: int = 0, **container: Any) -> dict[s
 
 def served(name: str, path: str = "/", host: str = "shop.test", **spec: Any) -> dict[str, Any]:
     obj = ingress(name, "web", 80, ingressClassName="knarr", **spec)
-    obj["spec"]["rules"][0]["host"], obj["spec"]["rules"][0]["http"]["paths"][0]["path"] = host, path
+    obj["spec"]["rules"][0]["host"] = host
+    obj["spec"]["rules"][0]["http"]["paths"][0]["path"] = path
     return obj | {"status": {"loadBalancer": {"ingress": [{"ip": "10.98.0.1"}]}}}
 
 
@@ -90,7 +91,8 @@ def explain(make_world: Callable[..., ClusterView]) -> Explain:
 
 
 def test_a_healthy_service_lists_its_checks_and_an_unchecked_one_does_not_claim_them(explain: Explain) -> None:
-    healthy, unknown = explain("services/web"), explain("services/web", probe=None)
+    healthy = explain("services/web")
+    unknown = explain("services/web", probe=None)
     assert healthy.reasons[-1].text.startswith("No problems found (checked: endpoints, target port, connection to")
     assert {"listener", "network policies"} <= set(healthy.checked) and not healthy.not_checked
     assert not unknown.is_problem and not {"listener", "connection to the pod"} & set(unknown.checked)
@@ -148,7 +150,9 @@ def test_port_80_need_not_speak_http(explain: Explain) -> None:
 def test_a_restarted_container_must_outlive_its_last_run(
     explain: Explain, restarts: int, code: int, uptime: int, words: str
 ) -> None:
-    app, start, end = pod("app", "10.0.0.2"), "1970-01-01T00:01:00Z", "1970-01-01T00:01:30Z"
+    app = pod("app", "10.0.0.2")
+    start = "1970-01-01T00:01:00Z"
+    end = "1970-01-01T00:01:30Z"
     app["status"]["containerStatuses"][0] |= {
         "restartCount": restarts,
         "state": {"running": {"startedAt": end}},
@@ -158,7 +162,9 @@ def test_a_restarted_container_must_outlive_its_last_run(
 
 
 def test_restarts_of_the_node_are_not_a_crash_loop(explain: Explain) -> None:
-    app, start, end = pod("app", "10.0.0.2"), "1970-01-01T00:01:25Z", "1970-01-01T00:01:30Z"
+    app = pod("app", "10.0.0.2")
+    start = "1970-01-01T00:01:25Z"
+    end = "1970-01-01T00:01:30Z"
     lost = {"exitCode": 137, "reason": "ContainerStatusUnknown", "startedAt": start, "finishedAt": end}
     status = {"restartCount": 2, "state": {"running": {"startedAt": end}}, "lastState": {"terminated": lost}}
     app["status"]["containerStatuses"][0] |= status
@@ -362,7 +368,8 @@ def test_a_mistyped_optional_reference_is_pointed_out(explain: Explain) -> None:
 
 def test_a_failed_hook_is_the_cause_of_an_exit(explain: Explain) -> None:
     app = pod("app", "10.0.0.2", 137, lifecycle={"postStart": {"exec": {"command": ["seed"]}}})
-    app["metadata"]["uid"], message = "app", "PostStartHook failed: no such table"
+    app["metadata"]["uid"] = "app"
+    message = "PostStartHook failed: no such table"
     event = manifest("Event", "hook", involvedObject={"uid": "app"}, reason="FailedPostStartHook", message=message)
     assert explain("pods/app", app, event).summary.endswith("its postStart hook failed: no such table.")
 

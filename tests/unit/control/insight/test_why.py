@@ -238,7 +238,8 @@ def test_why_explains_the_problems_of_other_kinds(make_world: MakeView, plural: 
 # -- node queries -----------------------------------------------------------------------------------------------------
 
 RUNNING = READY % "True" + ", containerStatuses: [{name: main, ready: true, state: {running: {}}}]"
-SOCKETS, LOG = NodeQuery("sockets", "default", "web-1", "main"), NodeQuery("log", "default", "web-1", "main")
+SOCKETS = NodeQuery("sockets", "default", "web-1", "main")
+LOG = NodeQuery("log", "default", "web-1", "main")
 
 
 @pytest.mark.parametrize(
@@ -290,7 +291,8 @@ def test_a_logged_denial_suggests_only_a_permission_that_the_pods_account_lacks(
     make_world: MakeView, node: Callable[..., str], line: str, is_allowed: bool, command: str
 ) -> None:
     view = make_world(node("n1") + pod(spec=", nodeName: n1", status=RUNNING))
-    view.responses[LOG], view.allows = [line, "trying again"], lambda *_: is_allowed
+    view.responses[LOG] = [line, "trying again"]
+    view.allows = lambda *_: is_allowed
     response = explain(view, "pods", "default/web-1")
     assert (response.is_problem, len(response.next)) == ((True, 2) if command else (False, 0))
     assert command in text_of(response)
@@ -348,7 +350,8 @@ def owners(*kinds: str) -> str:
 def test_a_suggested_fix_targets_the_workload_that_can_apply_it(
     make_world: MakeView, node: Callable[..., str], kinds: tuple[str, ...], start: str, end: str
 ) -> None:
-    owner, limit = OWNED % (kinds[0], kinds[0].lower(), kinds[0]), ", resources: {limits: {memory: 64Mi}}"
+    owner = OWNED % (kinds[0], kinds[0].lower(), kinds[0])
+    limit = ", resources: {limits: {memory: 64Mi}}"
     text = node("n1") + pod(owner, limit, ", nodeName: n1", CRASH % "exitCode: 137, reason: OOMKilled") + owners(*kinds)
     command = explain(make_world(text), "pods", "default/web-1").next[0].command
     assert command.startswith(start) and command.endswith(end), command

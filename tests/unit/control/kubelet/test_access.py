@@ -20,7 +20,8 @@ class ApiServer:
     """Evaluates reviews. Each token is the name of its user, and ann may get the metrics of node n1."""
 
     def __init__(self):
-        self.feed, self.users = feed_of(*granting("ann", "get - nodes/metrics n1")), {"ann", "bob"}
+        self.feed = feed_of(*granting("ann", "get - nodes/metrics n1"))
+        self.users = {"ann", "bob"}
 
     async def create(self, review):
         if not isinstance(review, TokenReview):
@@ -57,15 +58,18 @@ async def test_a_permission_covers_only_its_user_verb_subresource_and_node():
 
 
 async def test_a_cached_token_expires_after_two_minutes_and_a_cached_permission_after_five(monkeypatch):
-    server, clock = ApiServer(), SimpleNamespace(monotonic=lambda: 0)
+    server = ApiServer()
+    clock = SimpleNamespace(monotonic=lambda: 0)
     monkeypatch.setattr(access, "time", clock)
     checker = access.Access(server, "n1")
     assert await status(checker) == 200
-    server.feed, server.users = feed_of(), set()
+    server.feed = feed_of()
+    server.users = set()
     assert await status(checker) == 200
     clock.monotonic = lambda: 120
     assert await status(checker) == 401
-    server.users, clock.monotonic = {"ann"}, lambda: 300
+    server.users = {"ann"}
+    clock.monotonic = lambda: 300
     assert await status(checker) == 403
 
 

@@ -26,7 +26,8 @@ def store_kind() -> str:
 
 def write(directory: Path, age: datetime.timedelta) -> NodeCertificate:
     """A certificate of ``age`` that is valid for ten hours."""
-    key, begin = nodecertificates.generate_key(), datetime.datetime.now(datetime.UTC) - age
+    key = nodecertificates.generate_key()
+    begin = datetime.datetime.now(datetime.UTC) - age
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "system:node:n")])
     builder = (
         x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
@@ -48,7 +49,8 @@ def test_a_certificate_is_renewed_after_four_fifths_of_its_lifetime(tmp_path: Pa
 async def test_new_files_replace_the_old_ones(store: Any, make_server: Any, tmp_path: Path, authority: Any) -> None:
     server = make_server(store.url, authority.issue("kube-apiserver", "system:masters"))
     await server.start()
-    own, admin = write(tmp_path, datetime.timedelta(hours=9)), authority.issue("admin", "system:masters")
+    own = write(tmp_path, datetime.timedelta(hours=9))
+    admin = authority.issue("admin", "system:masters")
     async with (
         Client(server.address, tls=admin) as controller,
         Client(server.address, tls=authority.issue("system:node:n", "system:nodes")) as client,

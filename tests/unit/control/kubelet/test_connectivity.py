@@ -37,7 +37,8 @@ async def test_the_protocol_of_a_server_is_detected(
 ) -> None:
     for name in ("CONNECT_S", "RESPONSE_S", "DETECT_S"):
         monkeypatch.setattr(connectivity, name, 60)
-    context, received = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), list[bytes]()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    received = list[bytes]()
     (tmp_path / "pem").write_text(certificate("shop.test"))
     context.load_cert_chain(tmp_path / "pem")
 

@@ -192,7 +192,8 @@ def test_container_security_comes_from_container_then_pod_then_image(pod: Any) -
         securityContext={"runAsUser": 5, "runAsGroup": 6, "seccompProfile": {"type": "RuntimeDefault"}},
     )
     first, second = (container_config(web, spec, 0, 0.0, NODE, inputs()) for spec in web.spec.containers)
-    one, two = first.linux.security_context, second.linux.security_context
+    one = first.linux.security_context
+    two = second.linux.security_context
     assert (one.run_as_user.value, one.run_as_group.value, list(one.capabilities.drop_capabilities)) == (7, 6, ["ALL"])
     assert one.seccomp.profile_type == cri.SecurityProfile.RuntimeDefault
     assert "/proc/kcore" in one.masked_paths
@@ -279,7 +280,8 @@ def test_a_pod_may_use_its_fqdn_as_hostname(pod: Any) -> None:
 def test_host_network_pods_use_the_resolver_of_the_node(pod: Any) -> None:
     local = DNS(("127.0.0.53",), ("lan",), ("trust-ad",))
     dns = DNS(("192.0.2.53",), ("lan",), (), ("10.96.0.10",), shared=local)
-    inside, outside = pod(dnsPolicy="Default"), pod(dnsPolicy="Default", hostNetwork=True)
+    inside = pod(dnsPolicy="Default")
+    outside = pod(dnsPolicy="Default", hostNetwork=True)
     assert [list(dns_config(item, dns).servers) for item in (inside, outside)] == [["192.0.2.53"], ["127.0.0.53"]]
     assert list(dns_config(outside, dns).options) == ["trust-ad"]
     assert list(dns_config(pod(hostNetwork=True), dns).servers) == ["127.0.0.53"]  # ClusterFirst is for pod networks

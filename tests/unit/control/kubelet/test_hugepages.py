@@ -50,7 +50,8 @@ def test_a_container_gets_only_the_pages_that_it_requests() -> None:
 
 
 def test_a_volume_has_the_page_size_that_containers_request() -> None:
-    small, both = {"hugepages-2Mi": "2Mi"}, {"hugepages-2Mi": "2Mi", "hugepages-1Gi": "1Gi"}
+    small = {"hugepages-2Mi": "2Mi"}
+    both = {"hugepages-2Mi": "2Mi", "hugepages-1Gi": "1Gi"}
     assert hugepages.page_bytes(pod({}, small), "HugePages") == 2 << 20
     assert hugepages.page_bytes(pod(both), "HugePages-1Gi") == 1 << 30
     for limits, medium, message in (

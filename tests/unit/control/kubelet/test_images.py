@@ -15,7 +15,8 @@ class Node:
     """A runtime whose pulls fail with ``refusal`` while it is set."""
 
     def __init__(self, refusal: str = "") -> None:
-        self.refusal, self.here = refusal, False
+        self.refusal = refusal
+        self.here = False
         self.now = 0.0
 
     async def call(self, name: str, request: Any, timeout_s: float | None = 1) -> Any:
@@ -91,7 +92,8 @@ async def test_an_image_that_may_not_be_pulled_is_reported() -> None:
 
 @pytest.mark.parametrize("policy", ["IfNotPresent", "Never"])
 async def test_an_image_that_another_node_has_is_copied_from_there(policy: str) -> None:
-    node, fetched = Node("no such registry"), []
+    node = Node("no such registry")
+    fetched = []
 
     async def fetch(name: str) -> str:
         fetched.append(name)

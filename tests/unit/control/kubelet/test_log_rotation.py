@@ -74,7 +74,8 @@ class FakeRuntime:
     """Reopens the log as a runtime does, or fails while ``refuses`` is set."""
 
     def __init__(self, path: Path) -> None:
-        self.path, self.refuses = path, False
+        self.path = path
+        self.refuses = False
 
     async def call(self, name: str, request: Any) -> None:
         assert name == "ReopenContainerLog"
@@ -85,7 +86,8 @@ class FakeRuntime:
 
 async def test_a_slow_reader_misses_no_file(tmp_path: Path) -> None:
     """Three rotations happen before the reader has consumed the first chunk."""
-    log, received = tmp_path / "0.log", [""]
+    log = tmp_path / "0.log"
+    received = [""]
     log.write_bytes(lines(0, 9))
 
     async with asyncio.timeout(30):
@@ -102,7 +104,8 @@ async def test_a_slow_reader_misses_no_file(tmp_path: Path) -> None:
 async def test_rotation_keeps_the_configured_number_of_files(tmp_path: Path) -> None:
     log = tmp_path / "0.log"
     clock = iter(range(1_767_225_600, 1_767_225_700))
-    policy, runtime = LogPolicy(bytes_max=100, files_max=3), FakeRuntime(log)
+    policy = LogPolicy(bytes_max=100, files_max=3)
+    runtime = FakeRuntime(log)
     rotator = Rotator(runtime, policy, lambda: [RunningLog("c", str(log))], lambda: next(clock))  # type: ignore[arg-type]
     for number in range(5):
         log.write_bytes(lines(10 * number, 10 * number + 9))
@@ -147,7 +150,9 @@ def names(directory: Path) -> list[str]:
 def test_links_are_created_for_log_collectors_and_removed_with_their_pod(
     tmp_path: Path, pod_log: Callable[[str], Path]
 ) -> None:
-    first, second, links = pod_log("u1"), pod_log("u2"), tmp_path / "containers"
+    first = pod_log("u1")
+    second = pod_log("u2")
+    links = tmp_path / "containers"
     assert names(links) == ["web_default_main-c-u1.log", "web_default_main-c-u2.log"]
     assert (links / "web_default_main-c-u1.log").read_bytes() == first.read_bytes()
     remove_logs([tmp_path / "pods", tmp_path / "none"], "u1")

@@ -17,7 +17,8 @@ def test_pods_directories_are_for_root_only(tmp_path: Path) -> None:
 
 
 def test_resolv_conf_is_reread_for_each_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    resolv_conf, upstream = tmp_path / "resolv.conf", tmp_path / "behind"
+    resolv_conf = tmp_path / "resolv.conf"
+    upstream = tmp_path / "behind"
     monkeypatch.setattr(resolver, "UPSTREAM_FILES", (upstream,))
     parser = argparse.ArgumentParser()
     add_arguments(parser)

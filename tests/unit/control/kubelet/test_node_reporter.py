@@ -90,7 +90,8 @@ class OneNode:
 
 
 async def test_a_node_marked_unknown_reports_ready_at_its_next_heartbeat(tmp_path: Path) -> None:
-    api, runtime = OneNode(), FakeRuntime()
+    api = OneNode()
+    runtime = FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
     assert meta.condition_is(api.node.status.conditions, "Ready")
@@ -103,7 +104,9 @@ async def test_a_node_marked_unknown_reports_ready_at_its_next_heartbeat(tmp_pat
 class OlderServer(OneNode):
     """It drops a field of the status, as Kubernetes does before 1.35."""
 
-    is_http, release, writes = True, "v1.33.5+k3s1", 0
+    is_http = True
+    release = "v1.33.5+k3s1"
+    writes = 0
 
     async def version(self) -> VersionResponse:
         return VersionResponse(version=self.release)
@@ -127,7 +130,8 @@ async def test_a_node_follows_the_version_of_its_server_and_repeats_no_status(tm
 
 
 async def test_the_runtime_receives_the_pod_cidr_of_the_node(tmp_path: Path) -> None:
-    api, runtime = OneNode(), FakeRuntime()
+    api = OneNode()
+    runtime = FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
     assert runtime.cidrs == []
@@ -138,7 +142,8 @@ async def test_the_runtime_receives_the_pod_cidr_of_the_node(tmp_path: Path) -> 
 
 
 async def test_a_node_is_not_ready_while_its_runtime_rejects_the_pod_cidr(tmp_path: Path) -> None:
-    api, runtime = OneNode(), FakeRuntime()
+    api = OneNode()
+    runtime = FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
     api.node.spec.podCIDR = "10.1.2.0/24"
@@ -170,7 +175,8 @@ async def test_the_log_says_once_why_the_node_is_not_ready(tmp_path, caplog):
 
 
 async def test_a_node_reports_the_pod_cidr_of_its_runtime(tmp_path: Path) -> None:
-    api, runtime = OneNode(), FakeRuntime()
+    api = OneNode()
+    runtime = FakeRuntime()
     identity = Identity("n", "10.1.3.1", pod_cidr="10.1.3.0/24", machine_ip="192.0.2.1")
     reporter: Any = NodeReporter(api, runtime, identity, read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
@@ -183,7 +189,8 @@ async def test_a_status_update_that_races_with_a_new_taint_is_retried(
     tmp_path: Path, refusal: type[errors.ApiError]
 ) -> None:
     """The upstream apiserver forbids a node to change its taints before it notices that the write is stale."""
-    api, runtime = OneNode(), FakeRuntime()
+    api = OneNode()
+    runtime = FakeRuntime()
     write = api.update_status
 
     async def taint_first(node: core.Node) -> core.Node:
@@ -217,7 +224,8 @@ async def test_a_node_has_the_beta_labels_and_lists_its_largest_images(tmp_path:
     api: Any = OneNode()
     reporter: Any = NodeReporter(api, FakeRuntime(), Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
-    labels, images = api.node.metadata.labels, api.node.status.images
+    labels = api.node.metadata.labels
+    images = api.node.status.images
     assert (labels["beta.kubernetes.io/os"], labels["beta.kubernetes.io/arch"]) == (
         "linux",
         labels["kubernetes.io/arch"],

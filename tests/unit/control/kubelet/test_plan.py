@@ -162,10 +162,8 @@ def test_failed_probe_stops_the_container(pod: Any, state: Any, sandbox: Any, co
 def test_a_forced_deletion_does_not_wait_for_the_stop_of_a_failed_probe(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
-    running, view = (
-        state(sandbox(), container("main", "running")),
-        View(probes={"main-0": ProbeState(failed="liveness")}),
-    )
+    running = state(sandbox(), container("main", "running"))
+    view = View(probes={"main-0": ProbeState(failed="liveness")})
     (slow,), (forced,) = (plan_pod(web, running, view, now).actions for web in (pod(), None))
     assert slow.key != forced.key
 

@@ -33,7 +33,8 @@ def test_containers_inherit_the_limits_that_they_do_not_set(pod: Any) -> None:
 
 
 def test_without_its_own_limit_a_pod_has_one_only_if_every_container_does(pod: Any) -> None:
-    containers, requests = (limited("a", memory="1Gi"), limited("b", memory="1Gi")), {"requests": {"cpu": "1"}}
+    containers = (limited("a", memory="1Gi"), limited("b", memory="1Gi"))
+    requests = {"requests": {"cpu": "1"}}
     assert qos.pod_limits_of(pod(*containers, resources=requests)) == Limits(1024, 0, 2 * GI)
     assert qos.pod_limits_of(pod(*containers, init=("init",), resources=requests)) == Limits(1024, 0, 0)
 
@@ -75,7 +76,8 @@ def test_a_resize_changes_the_pod_first_and_then_its_containers(
 
     assert step(view) == step(View()) == ((), "1", False)
     web.spec.resources.limits["cpu"].string = "2"
-    pod_limits, container_limits = Limits(512, 200_000, 2 * GI), Limits(2048, 200_000, 2 * GI)
+    pod_limits = Limits(512, 200_000, 2 * GI)
+    container_limits = Limits(2048, 200_000, 2 * GI)
     assert step(view) == step(View()) == ((ResizePod("s0", pod_limits),), "1", True)
     view = View(pod_limits=pod_limits)
     assert step(view) == ((ResizeContainer("main-0", "main", container_limits),), "1", True)

@@ -38,7 +38,9 @@ def from_config_maps(*names):
 @pytest.fixture
 def node(tmp_path):
     """``node.start(pod)`` returns the pod's volumes as a kubelet that has just started sees them."""
-    client, volumes, events = MemoryClient(), Volumes(tmp_path / "pods"), []
+    client = MemoryClient()
+    volumes = Volumes(tmp_path / "pods")
+    events = []
     recorder = SimpleNamespace(warning=lambda pod, reason, message, path: events.append((reason, message)))
     services = SimpleNamespace(
         client=client, volumes=volumes, recorder=recorder, mounter=None, node=Node("node"), allocatable={}
@@ -110,7 +112,8 @@ async def test_nothing_is_set_up_again_after_the_pod_has_released_its_volumes(no
 @pytest.mark.root
 async def test_a_changed_annotation_reaches_the_volume_before_any_container_runs(node, pod):
     web = pod(mounting(info="/info"), volumes=[{"name": "info", "downwardAPI": {"items": [NOTE]}}])
-    volumes, old = node.start(web), meta.copy_of(web)
+    volumes = node.start(web)
+    old = meta.copy_of(web)
     await volumes.mount(web)
     updating = asyncio.create_task(volumes.keep_updated())
     web.metadata.annotations["note"] = "ready"

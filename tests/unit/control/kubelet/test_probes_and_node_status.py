@@ -48,9 +48,11 @@ def test_probe_ports_by_name_and_number() -> None:
     spec = core.Container(name="c")
     spec.ports.add(name="web", containerPort=8080)
     action = core.HTTPGetAction()
-    action.port.type, action.port.strVal = 1, "web"
+    action.port.type = 1
+    action.port.strVal = "web"
     assert port_number(spec, action.port) == 8080
-    action.port.type, action.port.intVal = 0, 99
+    action.port.type = 0
+    action.port.intVal = 99
     assert port_number(spec, action.port) == 99
 
 
@@ -73,7 +75,8 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
     messages: list[str] = []
     async with aiohttp.ClientSession() as session:
         prober = Prober(None, session, changed.set, lambda s, kind, message: messages.append(message))  # type: ignore[arg-type]
-        follow, ended = prober._follow, list[str]()
+        follow = prober._follow
+        ended = list[str]()
 
         async def note_end(spec: Any, container: Any, ip: str, kind: str, probe: Any) -> None:
             await follow(spec, container, ip, kind, probe)

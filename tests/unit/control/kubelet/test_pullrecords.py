@@ -5,7 +5,8 @@ import pytest
 from knarr.control.kubelet.cri.pullrecords import PullRecords
 from knarr.protos.cri import runtime_pb2 as cri
 
-NAME, ID = "registry.test/app:1", "sha256:" + "a" * 64
+NAME = "registry.test/app:1"
+ID = "sha256:" + "a" * 64
 IMAGE = cri.Image(id=ID, repo_tags=[NAME, "mine:dev"], repo_digests=["registry.test/app@sha256:" + "b" * 64])
 OWNER, OTHER = (cri.AuthConfig(username="me", password=password) for password in ("right", "wrong"))
 

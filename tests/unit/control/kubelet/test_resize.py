@@ -43,7 +43,8 @@ def resize(web: core.Pod, **amounts: str) -> None:
 
 
 def test_a_running_container_is_resized_to_match_its_spec(pod: Any, runs: Any, now: float) -> None:
-    web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
+    web = pod(sized("1", "1Gi"))
+    before = runs("1", "1Gi")
     assert not plan_pod(web, before, View(), now).actions
     web.status.CopyFrom(pod_status(web, before, View(), now))
     (reported,) = web.status.containerStatuses
@@ -80,12 +81,14 @@ def test_a_resize_policy_can_require_a_restart(pod: Any, runs: Any, now: float) 
 def test_a_resize_beyond_the_nodes_free_resources_waits(
     pod: Any, runs: Any, state: Any, sandbox: Any, now: float
 ) -> None:
-    web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
+    web = pod(sized("1", "1Gi"))
+    before = runs("1", "1Gi")
     web.status.CopyFrom(pod_status(web, before, View(), now))
     assert not requests_more(web)
     resize(web, cpu="3")
     assert requests_more(web)
-    allocatable, other = {"cpu": "4", "memory": "8Gi"}, pod(sized("2", "1Gi"))
+    allocatable = {"cpu": "4", "memory": "8Gi"}
+    other = pod(sized("2", "1Gi"))
     assert resize_refusal(web, [], allocatable) is None
     deferred = resize_refusal(web, [other], allocatable)
     assert deferred is not None and deferred.reason == "Deferred"

@@ -19,7 +19,8 @@ def spec(name: str, policy: str, *rules: tuple[str, str, int]) -> dict[str, Any]
     return {"name": name, "image": f"{name}:1", "restartPolicy": policy, "restartPolicyRules": entries}
 
 
-ON_42, UNLESS_0 = ("Restart", "In", 42), ("Restart", "NotIn", 0)
+ON_42 = ("Restart", "In", 42)
+UNLESS_0 = ("Restart", "NotIn", 0)
 ALL_UNLESS_0 = ("RestartAllContainers", "NotIn", 0)
 EMPTY_VIEW = View()
 
@@ -162,6 +163,7 @@ def test_a_container_that_is_stopped_for_a_new_image_restarts_under_any_policy(
     web = pod(spec("main", "Never"))
     (stop,) = plan_pod(web, state(sandbox(), container("main", "running", spec_hash="old")), View(), now).actions
     assert isinstance(stop, StopContainer) and stop.is_replaced
-    view, stopped = View(replaced={stop.id}), container("main", "exited", code=143)
+    view = View(replaced={stop.id})
+    stopped = container("main", "exited", code=143)
     assert step(web, state(sandbox(), stopped), now, view) == ["start main#1 cycle 0"]
     assert step(web, state(sandbox(), stopped, container("main", "running", 1)), now, view) == []

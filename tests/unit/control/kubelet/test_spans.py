@@ -9,7 +9,8 @@ UID = "feea23af-dfd2-4f92-be2c-29e10d17692d"
 
 
 def test_calls_for_a_pod_are_recorded() -> None:
-    spans, token = Spans(), pod_uid.set(UID)
+    spans = Spans()
+    token = pod_uid.set(UID)
     with spans.measured("PullImage", cri.PullImageRequest(image=cri.ImageSpec(image="a:1"))) as metadata:
         assert metadata == (("traceparent", f"00-{UID.replace('-', '')}-{1:016x}-01"),)
     with pytest.raises(OSError, match="x"), spans.measured("StopContainer", cri.StopContainerRequest()):

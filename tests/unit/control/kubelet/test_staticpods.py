@@ -35,7 +35,8 @@ async def test_a_mirror_pod_is_deleted_even_if_its_pod_finishes_during_a_write(c
     pod.spec.containers.add(name="main", image="i")
     api: Any = RacingClient(client)
     api.mirror = mirror = Mirror(api, pod)
-    pod.status.phase, mirror.is_reported = "Running", True
+    pod.status.phase = "Running"
+    mirror.is_reported = True
     async with asyncio.timeout(60):
         await mirror.run()
     with pytest.raises(errors.NotFound):

@@ -20,7 +20,8 @@ class Api:
     """Issues numbered tokens."""
 
     def __init__(self) -> None:
-        self.issued, self.expires_at = 0, 0
+        self.issued = 0
+        self.expires_at = 0
 
     async def create_token(self, namespace: str, account: str, request: TokenRequest) -> TokenRequest:
         if account == "nobody":
@@ -38,7 +39,8 @@ def with_token(pod: Any, **spec: Any) -> Any:
 
 
 async def test_a_token_is_renewed_when_most_of_its_lifetime_has_passed(pod: Any) -> None:
-    web, services = with_token(pod, serviceAccountName="robot"), SimpleNamespace(client=Api())
+    web = with_token(pod, serviceAccountName="robot")
+    services = SimpleNamespace(client=Api())
     tokens = Tokens(services)  # type: ignore[arg-type]
     for at, expected in ((0.0, "robot-1"), (799.0, "robot-1"), (801.0, "robot-2"), (1.0, "robot-3")):  # set back
         services.now = lambda at=at: at
@@ -47,7 +49,8 @@ async def test_a_token_is_renewed_when_most_of_its_lifetime_has_passed(pod: Any)
 
 
 async def test_a_token_is_requested_again_until_the_clock_of_the_api_server_has_jumped_too(pod: Any) -> None:
-    web, api = with_token(pod, serviceAccountName="robot"), Api()
+    web = with_token(pod, serviceAccountName="robot")
+    api = Api()
     tokens = Tokens(SimpleNamespace(client=api, now=lambda: 90_000.0))  # type: ignore[arg-type]
     for server_time, requests in ((5, 1), (90_000, 2), (90_000, 2)):
         api.expires_at = server_time + 1000

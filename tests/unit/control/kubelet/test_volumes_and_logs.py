@@ -302,7 +302,8 @@ def test_host_paths_below_the_standard_directory_map_to_the_kubelet_root(tmp_pat
     container = driver.spec.containers.add()
     for name, target in (("pods", "/var/lib/kubelet/pods"), ("plugins", "/csi")):
         source = driver.spec.volumes.add(name=name).volumeSource.hostPath
-        source.path, source.type = f"/var/lib/kubelet/{name}/", "Directory"
+        source.path = f"/var/lib/kubelet/{name}/"
+        source.type = "Directory"
         container.volumeMounts.add(name=name, mountPath=target)
         (tmp_path / name).mkdir()
     paths = mount(Volumes(tmp_path / "pods"), driver, Sources({}, {}))

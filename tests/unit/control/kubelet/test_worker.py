@@ -53,7 +53,8 @@ async def test_the_log_of_a_removed_container_is_deleted_despite_a_concurrent_sy
 
 def test_a_start_that_keeps_failing_is_retried_within_15_seconds(pod: Any) -> None:
     worker = PodWorker(SimpleNamespace(runtime=None, http=None, now=lambda: 0.0), "u1")  # type: ignore[arg-type]
-    start, now = StartContainer("main", 0, "s0"), 0.0
+    start = StartContainer("main", 0, "s0")
+    now = 0.0
     for _ in range(20):
         assert worker._may_try(start, now)
         worker._fail("main", "CreateContainerConfigError", 'configmap "late" not found')
@@ -74,7 +75,8 @@ async def test_a_container_that_exits_during_the_observation_is_not_in_backoff(
     pod: Any, state: Any, sandbox: Any, container: Any
 ) -> None:
     exited = container("main", "exited", code=1)
-    clock, reported = [exited.finished_s - 1], []
+    clock = [exited.finished_s - 1]
+    reported = []
 
     async def observe(uid: str) -> Any:
         clock.append(exited.finished_s + 1)
@@ -85,7 +87,8 @@ async def test_a_container_that_exits_during_the_observation_is_not_in_backoff(
         return changed
 
     services = MagicMock(now=lambda: clock[-1], node=Node("node"), runtime_name="knarr", dead=ContainerGCPolicy())
-    services.runtime.observe, services.client.update_status = observe, update_status
+    services.runtime.observe = observe
+    services.client.update_status = update_status
     worker = PodWorker(services, "u1")
     worker.update(pod())
     await worker._round(SimpleNamespace(create_task=lambda work, name: work.close()))
@@ -96,7 +99,8 @@ def test_a_replaced_container_whose_successor_cannot_start_falls_back_to_its_res
     pod: Any, state: Any, sandbox: Any, container: Any
 ) -> None:
     services = SimpleNamespace(runtime=None, http=None, now=lambda: 0.0, dead=ContainerGCPolicy())
-    worker, web = PodWorker(services, "u1"), pod({"name": "main", "image": "absent:1"}, restartPolicy="Never")
+    worker = PodWorker(services, "u1")
+    web = pod({"name": "main", "image": "absent:1"}, restartPolicy="Never")
     runtime = worker.subject.runtime = state(sandbox(), container("main", "exited", code=143))
     worker._replaced.add("main-0")
     assert pod_status(web, runtime, worker._view(), 0.0).phase == "Running"

@@ -121,7 +121,8 @@ STEPS = st.lists(st.tuples(st.integers(0, 5), st.sampled_from(["n1", "n2", ""]),
 @given(STEPS)
 def test_node_sums_equal_the_sums_over_its_pods(steps: list[tuple[int, str, int]]) -> None:
     """The cache's invariant under any sequence of assuming, moving and removing."""
-    cache, records = Cache(), {}
+    cache = Cache()
+    records = {}
     from knarr.protos.k8s import core_v1_pb2 as core
 
     for name in ("n1", "n2"):

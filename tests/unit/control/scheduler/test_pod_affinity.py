@@ -11,7 +11,8 @@ from knarr.control.scheduler.decision import inter_pod_constraints
 from knarr.control.scheduler.pod_affinity import NO_NEIGHBORS, Host, Neighbors, Placed, depends_on_others, neighbors_of
 from knarr.protos.k8s import core_v1_pb2 as core
 
-HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
+HOST = "kubernetes.io/hostname"
+ZONE = "topology.kubernetes.io/zone"
 NODES = [{HOST: "a1", ZONE: "a"}, {HOST: "a2", ZONE: "a"}, {HOST: "b1", ZONE: "b"}]
 A1, A2, B1 = NODES
 NAMESPACES = {"default": {"team": "blue"}, "other": {"team": "red"}}
@@ -153,7 +154,8 @@ def test_schedule_anyway_spread_only_affects_the_score() -> None:
 def test_spread_counts_only_eligible_nodes(
     node: Any, policies: Any, selector: Any, taints: Any, on: list[str], expected: str
 ) -> None:
-    cache, running = Cache(), {}
+    cache = Cache()
+    running = {}
     cache.set_node(node("a1", labels=A1 | {"disk": "ssd", "pool": "main"}))
     cache.set_node(node("a2", labels=A2 | {"disk": "ssd"}))
     cache.set_node(node("b1", labels=B1 | {"pool": "main"}, taints=taints))

@@ -53,7 +53,8 @@ def test_disruption_budgets_are_respected_if_other_victims_exist(node: Any, pod:
 
     def victims_with(allowed: int, *covered: str, cpu: str = "1") -> tuple[list[str], int]:
         budget = PodDisruptionBudget(status=PodDisruptionBudgetStatus(disruptionsAllowed=allowed))
-        incoming, keys = pod(cpu=cpu, priority=9), {f"default/{name}" for name in covered}
+        incoming = pod(cpu=cpu, priority=9)
+        keys = {f"default/{name}" for name in covered}
         result = plan_preemption(incoming, record_of(incoming), nodes, lambda key: [budget] if key in keys else [])
         assert result is not None
         return [victim.key.removeprefix("default/") for victim in result.victims], result.guarded
@@ -72,7 +73,8 @@ def preemptor() -> Preemptor:
 
 
 def test_freed_capacity_is_reserved_against_lower_priority_pods(node: Any, pod: Any, preemptor: Preemptor) -> None:
-    important, victim = pod("important", cpu="3", priority=9), pod("victim", cpu="3", on="a")
+    important = pod("important", cpu="3", priority=9)
+    victim = pod("victim", cpu="3", on="a")
     nodes = infos([node("a")], victim)
     assert preemptor.plan(important, record_of(important), nodes)
     assert preemptor.plan(important, record_of(important), nodes) is None  # the victim is still terminating

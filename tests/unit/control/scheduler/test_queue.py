@@ -31,7 +31,9 @@ def test_unschedulable_pod_waits_for_a_relevant_change() -> None:
 
 
 def test_back_off_begins_after_three_retries_and_doubles_to_ten_seconds() -> None:
-    queue, now, waits = Queue(), 0.0, []
+    queue = Queue()
+    now = 0.0
+    waits = []
     queue.add("p", 0, now)
     for _ in range(3):
         assert keys(queue, now) == ["p"]

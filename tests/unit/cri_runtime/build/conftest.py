@@ -35,7 +35,8 @@ class Result:
     async def files(self) -> dict[str, Any]:
         """Path to content, link target (``-> x``), or None for a directory."""
         trees = [Tree(path) for path in await self.store.lower_dirs(self.image.id)]
-        stack, contents = Stack(trees), {}
+        stack = Stack(trees)
+        contents = {}
 
         def walk(at: tuple[str, ...]) -> None:
             for name in stack.listdir(at):
@@ -101,9 +102,13 @@ def write_tar(path: Path, files: dict[str, Any]) -> None:
     with tarfile.open(path, "w") as tar:
         for name, content in files.items():
             info = tarfile.TarInfo(name.rstrip("/"))
-            info.mode, info.uid, info.gid, info.mtime = 0o644, 1234, 1234, 1_000_000
+            info.mode = 0o644
+            info.uid = 1234
+            info.gid = 1234
+            info.mtime = 1_000_000
             if name.endswith("/"):
-                info.type, info.mode = tarfile.DIRTYPE, 0o755
+                info.type = tarfile.DIRTYPE
+                info.mode = 0o755
             elif isinstance(content, str) and content.startswith("-> "):
                 info.type, info.linkname = tarfile.SYMTYPE, content[3:]
             data = content if isinstance(content, bytes) else (content or "").encode()

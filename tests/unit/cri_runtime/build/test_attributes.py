@@ -25,7 +25,10 @@ def tar(*entries: Entry, files: dict[str, bytes] | None = None) -> bytes:
         for name, mode, uid, mtime in entries:
             info = tarfile.TarInfo(name.rstrip("/"))
             info.type = tarfile.DIRTYPE if name.endswith("/") else tarfile.REGTYPE
-            info.mode, info.uid, info.gid, info.mtime = mode, uid, uid + 1, mtime
+            info.mode = mode
+            info.uid = uid
+            info.gid = uid + 1
+            info.mtime = mtime
             data = (files or {}).get(name, b"")
             info.size = len(data)
             out.addfile(info, io.BytesIO(data))
@@ -159,7 +162,9 @@ def test_the_table_has_a_rule_for_every_role() -> None:
 
 @pytest.mark.parametrize("part", EntryRole)
 def test_the_attributes_of_an_existing_directory_follow_the_table(part: EntryRole) -> None:
-    flags, source, existing = CopyFlags((5, 6), "0700", 9), Attributes(1, 2, 0o711, 3), Attributes(7, 8, 0o750, 4)
+    flags = CopyFlags((5, 6), "0700", 9)
+    source = Attributes(1, 2, 0o711, 3)
+    existing = Attributes(7, 8, 0o750, 4)
     new = attributes(part, flags, source, None, is_dir=True)
     expected = {Existing.UNCHANGED: existing, Existing.TAKES_MODE: Attributes(7, 8, 0o711, 4), Existing.TAKES_ALL: new}
     assert attributes(part, flags, source, existing, is_dir=True) == expected[TABLE[part].existing]

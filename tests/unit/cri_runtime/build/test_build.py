@@ -246,7 +246,8 @@ def archive(mode: str) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode=f"w:{mode}") as tar:
         info = tarfile.TarInfo("inside/f")
-        info.size, info.uid = 1, 9
+        info.size = 1
+        info.uid = 9
         tar.addfile(info, io.BytesIO(b"F"))
     return buffer.getvalue()
 
@@ -265,7 +266,10 @@ async def test_devices_of_an_archive_are_in_the_image(build: Build) -> None:
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, kind in (("dev/null", tarfile.CHRTYPE), ("pipe", tarfile.FIFOTYPE)):
             info = tarfile.TarInfo(name)
-            info.type, info.mode, info.devmajor, info.devminor = kind, 0o666, 1, 3
+            info.type = kind
+            info.mode = 0o666
+            info.devmajor = 1
+            info.devminor = 3
             tar.addfile(info)
     result = await build(
         "FROM scratch AS base\nADD x.tar /\nFROM scratch\nCOPY --from=base / /\n", {"x.tar": buffer.getvalue()}
@@ -298,7 +302,8 @@ async def test_a_hostile_context_is_refused(builder: Builder, tmp_path: Any) -> 
 
 
 async def test_a_build_returns_before_its_context_is_removed(build: Build, monkeypatch: pytest.MonkeyPatch) -> None:
-    reported, removed = threading.Event(), threading.Event()
+    reported = threading.Event()
+    removed = threading.Event()
 
     def remove(path: Path) -> None:
         assert reported.wait(30)
@@ -497,7 +502,8 @@ async def test_the_base_image_matches_the_platform(
 
 
 def test_credentials_for_a_path_take_precedence_over_those_for_the_registry() -> None:
-    registry, team = Auth("whole"), Auth("team")
+    registry = Auth("whole")
+    team = Auth("team")
     logins = {"quay.io": registry, "quay.io/team": team, "docker.io": Auth("hub")}
     chosen = [login_for(normalize(name), logins) for name in ("quay.io/team/a:1", "quay.io/teams/a", "ghcr.io/team/a")]
     assert chosen == [team, registry, None]

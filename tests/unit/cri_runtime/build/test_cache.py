@@ -20,7 +20,8 @@ pytestmark = pytest.mark.root
 def test_a_build_that_starts_while_mounts_are_cleared_keeps_its_mount(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mounts, mount = CacheMounts(tmp_path / "mounts"), RunMount("cache", "/root/.cache")
+    mounts = CacheMounts(tmp_path / "mounts")
+    mount = RunMount("cache", "/root/.cache")
 
     async def fill() -> None:
         async with mounts.use(mount) as directory:
@@ -37,7 +38,8 @@ def test_a_build_that_starts_while_mounts_are_cleared_keeps_its_mount(
 
 
 def test_the_cache_id_depends_on_the_owner() -> None:
-    root, user = RunMount("cache", "/c"), RunMount("cache", "/c", uid=1000)
+    root = RunMount("cache", "/c")
+    user = RunMount("cache", "/c", uid=1000)
     assert root.cache_id != user.cache_id == RunMount("cache", "/c", uid=1000).cache_id
 
 

@@ -73,7 +73,9 @@ def test_the_number_of_small_entries_is_limited() -> None:
 async def test_a_rebuild_does_not_read_the_records_of_earlier_builds(
     build: Any, store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    paths, counts, read_bytes = [], [], Path.read_bytes
+    paths = []
+    counts = []
+    read_bytes = Path.read_bytes
     monkeypatch.setattr(Path, "read_bytes", lambda path: paths.append(path) or read_bytes(path))
     for seed in range(6):
         paths.clear()

@@ -40,6 +40,7 @@ async def test_a_build_reports_the_reason_for_a_cache_miss(build: Any) -> None:
 
 @pytest.mark.root
 async def test_a_file_name_need_not_be_utf8(build: Any) -> None:
-    text, name = "FROM scratch\nCOPY . /", "caf\udce9"
+    text = "FROM scratch\nCOPY . /"
+    name = "caf\udce9"
     assert await (await build(text, {name: "1"})).files() == {name: "1"}
     assert ("2/2", "missed", "/caf\\xe9 changed") in (await build(text, {name: "2"})).steps

@@ -85,7 +85,9 @@ def test_a_deep_tree_keeps_few_directories_open(tmp_path: Path, empty: Path) -> 
         (above / "f").write_text("deep")
         (above / "a").write_text("first")
     with Tree(tmp_path / "c") as context, Tree(empty) as stage:
-        items, max_open, open_before = 0, 0, open_files()
+        items = 0
+        max_open = 0
+        open_before = open_files()
         for item in plan(context, stage, action(".")):
             items += 1
             max_open = max(max_open, open_files())

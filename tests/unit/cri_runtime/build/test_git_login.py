@@ -46,7 +46,8 @@ class Backend(BaseHTTPRequestHandler):
             self.send_header("Content-Length", "0")
             self.end_headers()
             return
-        url, length = urlsplit(self.path), int(self.headers.get("Content-Length") or 0)
+        url = urlsplit(self.path)
+        length = int(self.headers.get("Content-Length") or 0)
         variables = {
             "GIT_PROJECT_ROOT": str(self.root),
             "GIT_HTTP_EXPORT_ALL": "1",
@@ -83,7 +84,10 @@ def server(tmp_path: Path) -> Iterator[str]:
     identity = ["-c", "user.name=a", "-c", "user.email=a@b"]
     for args in (["init", "-q"], ["add", "a"], [*identity, "commit", "-q", "-m", "first"]):
         subprocess.run(["git", *args], cwd=work, check=True)
-    Backend.root, Backend.seen, Backend.elsewhere, Backend.strangers = work.parent, [], "", []
+    Backend.root = work.parent
+    Backend.seen = []
+    Backend.elsewhere = ""
+    Backend.strangers = []
     http = ThreadingHTTPServer(("127.0.0.1", 0), Backend)
     thread = threading.Thread(target=http.serve_forever)
     thread.start()

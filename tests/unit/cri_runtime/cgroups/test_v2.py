@@ -187,7 +187,8 @@ def test_usage_and_counters(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits(memory_bytes=64 * MIB, cpu_quota_us=50_000))
     script = f"x = b'x' * {16 * MIB}; sum(range(10**6)); print('made', flush=True); import time; time.sleep(1000)"
     assert read_line(python(cgroups, path, script)) == "made"
-    usage, counters = cgroups.usage(path), cgroups.counters(path)
+    usage = cgroups.usage(path)
+    counters = cgroups.counters(path)
     assert usage and usage.cpu_ns > 0 and usage.page_faults > 0 and usage.pids == 1
     assert 16 * MIB <= usage.rss_bytes <= usage.working_set_bytes <= usage.memory_bytes <= 64 * MIB
     assert usage.memory_limit_bytes == 64 * MIB and usage.swap_bytes is not None

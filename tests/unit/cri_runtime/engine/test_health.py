@@ -36,7 +36,8 @@ def test_the_start_interval_applies_until_the_first_success_or_the_periods_end()
     ],
 )
 def test_failures_in_a_row_make_a_container_unhealthy(codes: list[int], period: int, status: str, streak: int) -> None:
-    check, health = check_of(Retries=2, StartPeriod=period), {"Status": "starting", "FailingStreak": 0, "Log": []}
+    check = check_of(Retries=2, StartPeriod=period)
+    health = {"Status": "starting", "FailingStreak": 0, "Log": []}
     for age, code in enumerate(codes):
         health = check.apply_result(health, {"ExitCode": code}, age)
     assert health == {"Status": status, "FailingStreak": streak, "Log": [{"ExitCode": code} for code in codes[-5:]]}

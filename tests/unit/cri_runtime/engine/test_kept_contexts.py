@@ -22,7 +22,9 @@ from knarr.protos.buildkit import buildkit_pb2 as bk
 
 pytestmark = pytest.mark.root
 
-DIRECTORY, SYMLINK, PIPE = 1 << 31, 1 << 27, 1 << 25
+DIRECTORY = 1 << 31
+SYMLINK = 1 << 27
+PIPE = 1 << 25
 Entry = tuple[bk.File, bytes]
 
 
@@ -34,7 +36,8 @@ class Client:
     """A session that serves one directory. ``sent`` has the paths whose content was requested."""
 
     def __init__(self, entries: list[Entry]) -> None:
-        self._entries, self.sent = entries, []
+        self._entries = entries
+        self.sent = []
         self._packets = deque([*(bk.Packet(file=entry) for entry, _ in entries), bk.Packet()])
 
     @contextmanager
@@ -59,7 +62,8 @@ class Client:
 
 
 async def update(context: CachedContext, entries: list[Entry], trusts_listing: bool = True) -> list[str]:
-    client, change = Client(entries), ContextUpdate(context, trusts_listing)
+    client = Client(entries)
+    change = ContextUpdate(context, trusts_listing)
     with tempfile.TemporaryFile() as spool:
         await filesync.receive(client, "context", spool, lambda *_, **__: None, select=change.select)
         change.apply(spool)
@@ -79,10 +83,8 @@ def random_tree(rng: random.Random, prefix: str = "") -> Iterator[Entry]:
     """Few names and variants, so that a path often keeps its entry, and often changes its kind."""
     first = None
     for path in (f"{prefix}{name}" for name in "abc"):
-        kind, variant = (
-            rng.choice(["file", "file", "directory", "directory", "link", "hard", "pipe", ""]),
-            rng.randrange(2),
-        )
+        kind = rng.choice(["file", "file", "directory", "directory", "link", "hard", "pipe", ""])
+        variant = rng.randrange(2)
         if kind == "directory" and len(path) < 4:
             yield bk.File(path=path.encode(), mode=DIRECTORY | (0o755, 0o500)[variant], mtime_ns=10**9), b""
             yield from random_tree(rng, f"{path}/")

@@ -41,7 +41,8 @@ def host_of(**fields):
 
 def container_of(name, status="exited", directory=None, labels=None, created_s=1, image=IMAGE_ID, **host):
     config = decode({"Cmd": "sh", "Labels": labels}, Config)
-    state, attempts = State(status, started_at=S), [Attempt(0, f"sandbox-{name}", f"cri-{name}")]
+    state = State(status, started_at=S)
+    attempts = [Attempt(0, f"sandbox-{name}", f"cri-{name}")]
     return Container(
         f"id-{name}", name, created_s * S, image, config, host_of(**host), {}, [], directory, state, attempts
     )
@@ -51,7 +52,8 @@ class Node:
     """An engine with a state directory, and a client of its API."""
 
     def __init__(self, engine, http):
-        self.engine, self.http = engine, http
+        self.engine = engine
+        self.http = http
 
     def add(self, name, status="exited", anonymous=(), named=(), **options):
         container = container_of(name, status, self.engine.state_dir / "containers" / f"id-{name}", **options)
@@ -135,7 +137,8 @@ async def test_an_exit_removes_a_container_and_its_anonymous_volumes_only_with_r
 
 
 async def test_a_restart_does_not_remove_a_container_with_rm(node):
-    container, containers = node.add("web", "running", ["own"], AutoRemove=True), node.engine.containers
+    container = node.add("web", "running", ["own"], AutoRemove=True)
+    containers = node.engine.containers
     containers._start = AsyncMock()
     await containers.restart(container, timeout_s=0)
     assert (node.containers, node.volumes) == (["web"], ["own"])
@@ -324,7 +327,8 @@ async def test_a_build_cache_prune_that_selects_nothing_does_not_send_the_reques
 
 async def test_only_an_unused_network_that_a_user_has_created_is_removed(node):
     networks = node.engine.networks
-    catalog, networks.catalog._erase = networks.catalog, AsyncMock()
+    catalog = networks.catalog
+    networks.catalog._erase = AsyncMock()
     for name, labels in (("used", {}), ("unused", {}), ("labeled", {"keep": ""})):
         catalog._by_name[name] = from_request(decode({"Name": name, "Labels": labels}, NetworkCreate), f"id-{name}", S)
     networks._members["id-web"] = SimpleNamespace(networks=[catalog.get("used")])

@@ -51,7 +51,8 @@ async def test_a_writer_waits_for_a_slow_reader_until_the_limit_is_lifted() -> N
 
 @pytest.mark.parametrize("stamp", ["1970-01-01T00:01:40.000000002Z", "1970-01-01T01:01:40.000000002+01:00"])
 def test_entries_are_selected_to_the_nanosecond(stamp: str) -> None:
-    entry, at = Entry(stamp, "stderr", True, b"x"), 100 * 10**9 + 2
+    entry = Entry(stamp, "stderr", True, b"x")
+    at = 100 * 10**9 + 2
     assert LogOptions([2], since_ns=at, until_ns=at, timestamps=True).formatter().format(entry) == f"{stamp} x".encode()
     for options in (LogOptions([1]), LogOptions([2], since_ns=at + 1), LogOptions([2], until_ns=at - 1)):
         assert options.formatter().format(entry) == b""

@@ -81,7 +81,8 @@ def test_the_table_of_parameters_is_what_the_handlers_read():
     routes = {route: handler for route, handler in handlers().items() if "{version}" not in route}
     assert {*parameters.SUPPORTED, *parameters.NO_ACTION} <= routes.keys()
     for route, handler in routes.items():
-        code, listed = code_of(handler), set(parameters.SUPPORTED.get(route, "").split())
+        code = code_of(handler)
+        listed = set(parameters.SUPPORTED.get(route, "").split())
         read = {name for function in code for name in parameters_read_by(function)}
         assert read <= listed, route
         assert listed <= read | strings_in(*code), route

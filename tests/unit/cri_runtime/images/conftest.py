@@ -125,7 +125,8 @@ class Lab:
 async def lab(tmp_path: Path, store: ImageStore) -> AsyncIterator[Lab]:
     """See Lab."""
     async with running(tmp_path / "registry", "127.0.0.1:0") as address, Session() as session:
-        puller, pusher = Puller(store, Registries(), session), Pusher(store, Registries(), session)
+        puller = Puller(store, Registries(), session)
+        pusher = Pusher(store, Registries(), session)
         yield Lab(address, tmp_path / "registry", store, puller, pusher, session)
 
 

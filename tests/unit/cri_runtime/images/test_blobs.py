@@ -58,7 +58,8 @@ def test_a_missing_blob_is_reported_with_its_digest(tmp_path: Path) -> None:
 
 def test_sweep_keeps_referenced_and_new_blobs(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
-    referenced, old = blobs.put(b"kept"), blobs.put(b"old!")
+    referenced = blobs.put(b"kept")
+    old = blobs.put(b"old!")
     blobs.fresh.clear()
     fresh = blobs.put(b"fresh")
     assert blobs.sweep({referenced}) == 4

@@ -14,7 +14,8 @@ def test_a_store_opens_before_leftovers_are_removed(tmp_path: Path, monkeypatch:
     for leftover in ("ingest/broken-off/d", "ingest.gone-0123/d"):  # left by a build, and by an interrupted cleanup
         (tmp_path / leftover).mkdir(parents=True)
         (tmp_path / leftover / "f").write_text("x")
-    opened, removed = threading.Event(), threading.Semaphore(0)
+    opened = threading.Event()
+    removed = threading.Semaphore(0)
 
     def remove(path: Path) -> None:
         assert opened.wait(30)

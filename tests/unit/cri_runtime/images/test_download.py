@@ -169,7 +169,8 @@ async def test_a_registry_that_never_responded_is_not_waited_for(
 
 
 def test_partial_downloads_are_limited_in_age_and_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store, partial = BlobStore(tmp_path), tmp_path / "partial"
+    store = BlobStore(tmp_path)
+    partial = tmp_path / "partial"
     for name, hours in {"new": 1, "older": 2, "expired": 25}.items():
         (partial / name).write_bytes(bytes(100))
         os.utime(partial / name, (0, time.time() - hours * 3600))

@@ -13,7 +13,8 @@ pytestmark = pytest.mark.root
 
 
 def test_layers_become_one_tar(tmp_path: Path) -> None:
-    top, base = tmp_path / "top", tmp_path / "base"
+    top = tmp_path / "top"
+    base = tmp_path / "base"
     for layer in (top, base):
         (layer / "d").mkdir(parents=True)
     (base / "d/old").write_text("old")

@@ -110,7 +110,8 @@ def test_almost_no_header_falls_back_to_tarfile(tar: Make, e: Make, monkeypatch:
 @pytest.mark.root
 @pytest.mark.parametrize("form", ["gnu", "pax", "ustar", "oldgnu", "v7"])
 def test_a_tree_unpacks_as_gnu_tar_unpacks_it(form: str, tmp_path: Path, unpacked: Make) -> None:
-    source, expected = tmp_path / "source", tmp_path / "theirs"
+    source = tmp_path / "source"
+    expected = tmp_path / "theirs"
     (source / "a/b/c").mkdir(parents=True)
     expected.mkdir()
     for number in range(30):
@@ -148,7 +149,8 @@ def test_memory_does_not_grow_with_the_number_of_files(tmp_path: Path, tar: Make
         entries = []
         for number in range(count):
             entries += [e(f"dir-{number}", mtime=number), e(f"dir-{number}/file", b"", mtime=number)]
-        data, target = tar(*entries), tmp_path / str(count)
+        data = tar(*entries)
+        target = tmp_path / str(count)
         del entries
         target.mkdir()
         with LayerReader(io.BytesIO(data)) as reader:
@@ -159,5 +161,6 @@ def test_memory_does_not_grow_with_the_number_of_files(tmp_path: Path, tar: Make
             finally:
                 tracemalloc.stop()
 
-    few, many = peak(1_000), peak(3_000)
+    few = peak(1_000)
+    many = peak(3_000)
     assert many - few < 500_000  # 4,000 more entries: at 1.5 KiB each it was 6 MB

@@ -6,7 +6,9 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 
 
 async def test_a_lock_is_exclusive_per_key_and_dropped_after_use() -> None:
-    locks, inside, max_inside = KeyedLocks(), 0, 0
+    locks = KeyedLocks()
+    inside = 0
+    max_inside = 0
 
     async def work() -> None:
         nonlocal inside, max_inside

@@ -20,7 +20,8 @@ async def prune(store, add, tar, e):
         names = [f"docker.io/library/{label}:latest"] if label in ("tagged", "workload") else []
         images[label] = (await add(*names, layers=[tar(e(label, b""))])).id
     store.pin(images["used"], "container")
-    workloads, builder = WorkloadImages(store), MagicMock(cache_limit=AsyncMock(**{"enforce.return_value": 0}))
+    workloads = WorkloadImages(store)
+    builder = MagicMock(cache_limit=AsyncMock(**{"enforce.return_value": 0}))
     builder.cache_mounts.clear.return_value = builder.contexts.clear.return_value = 0
     await workloads.report(["workload"])
 
@@ -51,7 +52,8 @@ async def test_a_prune_keeps_what_it_does_not_select_and_what_containers_or_work
 
 
 async def test_a_sweep_keeps_the_layers_that_the_build_cache_still_has(store, add, tar, e, tmp_path):
-    cache, layers = BuildCache(tmp_path / "cache"), {}
+    cache = BuildCache(tmp_path / "cache")
+    layers = {}
     store.root_sources.append(cache.digests)
     for key in "abc":
         image = await add(layers=[tar(e(key, b""))])
@@ -66,7 +68,8 @@ async def test_a_sweep_keeps_the_layers_that_the_build_cache_still_has(store, ad
 
 
 async def test_only_the_selected_cache_mounts_that_no_build_uses_are_removed(tmp_path):
-    mounts, paths = CacheMounts(tmp_path), []
+    mounts = CacheMounts(tmp_path)
+    paths = []
     selected, other, used = (RunMount("cache", f"/{name}", uid=os.getuid(), gid=os.getgid()) for name in "abc")
     for mount in (selected, other):
         async with mounts.use(mount) as path:

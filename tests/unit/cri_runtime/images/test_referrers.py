@@ -21,7 +21,9 @@ from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 
 Make = Callable[..., Any]
-SIGNATURE, CONTENTS, CHART = "application/x.signature", "application/x.contents+json", "application/x.chart"
+SIGNATURE = "application/x.signature"
+CONTENTS = "application/x.contents+json"
+CHART = "application/x.chart"
 
 
 async def artifact(
@@ -29,7 +31,8 @@ async def artifact(
 ) -> Descriptor:
     """Put an artifact that refers to ``subject`` in the store."""
     async with store.holding():
-        config, layer = store.blobs.put(b"{}"), store.blobs.put(content)
+        config = store.blobs.put(b"{}")
+        layer = store.blobs.put(content)
         body = {
             "schemaVersion": 2,
             "mediaType": OCI_MANIFEST,
@@ -196,7 +199,8 @@ async def add_referrer(store: ImageStore, image: Image, subject: Image, name: st
 async def test_an_image_may_be_a_referrer_of_another(
     lab: Any, store: ImageStore, add: Make, other: tuple[ImageStore, Puller], tmp_path: Path
 ) -> None:
-    one, debug = f"{lab.address}/one:v1", f"{lab.address}/one:debug"
+    one = f"{lab.address}/one:v1"
+    debug = f"{lab.address}/one:debug"
     image = await add(debug, user="debug")
     about = await add_referrer(store, image, await add(one), debug)
     assert digests(store.referrers(one)) == {about.digest}

@@ -91,9 +91,11 @@ async def test_a_base_from_the_same_registry_is_mounted_or_sent(
     await add("docker.io/library/one:latest", layers=[base])
     image = await add("docker.io/library/two:latest", layers=[base, tar(e("more", b"y"))])
     async with faulty(tmp_path / "r", guard) as address, Session() as session:
-        pusher, seen = Pusher(store, Registries(), session), list[Progress]()
+        pusher = Pusher(store, Registries(), session)
+        seen = list[Progress]()
         await pusher.push("one", f"{address}/base", Auth("me", "x"))
-        guard.rights["base"], guard.is_strict = rights, is_strict
+        guard.rights["base"] = rights
+        guard.is_strict = is_strict
         await pusher.push("two", f"{address}/app", Auth("me", "x"), report=seen.append)
         pulled = await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/app")
     shared = store.get("one").layers[0].descriptor.digest
@@ -297,7 +299,8 @@ async def test_an_unchanged_tag_needs_only_a_head_request(
     await add("docker.io/library/kubia:latest")
     other = await add("docker.io/library/other:latest", cmd=("new",))
     async with faulty(tmp_path / "r", note) as address, Session() as session:
-        pusher, puller = Pusher(store, Registries(), session), Puller(ImageStore(tmp_path / "o"), Registries(), session)
+        pusher = Pusher(store, Registries(), session)
+        puller = Puller(ImageStore(tmp_path / "o"), Registries(), session)
         for name in ("k", "no-digest"):
             await pusher.push("kubia", f"{address}/{name}")
             await puller.pull(f"{address}/{name}")
@@ -310,7 +313,9 @@ async def test_an_unchanged_tag_needs_only_a_head_request(
 
 
 async def test_the_client_honors_retry_after(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
-    loop, request_times, waits = asyncio.get_running_loop(), list[float](), ["1", ""]
+    loop = asyncio.get_running_loop()
+    request_times = list[float]()
+    waits = ["1", ""]
 
     async def busy(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and "/manifests/" in request.path:
@@ -322,12 +327,14 @@ async def test_the_client_honors_retry_after(add: Make, store: ImageStore, tmp_p
     await add("docker.io/library/kubia:latest")
     async with faulty(tmp_path / "r", busy) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
-        puller, seen = Puller(ImageStore(tmp_path / "o"), Registries(), session), list[Progress]()
+        puller = Puller(ImageStore(tmp_path / "o"), Registries(), session)
+        seen = list[Progress]()
         await puller.pull(f"{address}/k", report=seen.append)
         assert request_times[1] - request_times[0] >= 1
         assert f"registry {address} is busy: trying again in 1 s" in [p.text for p in seen]
         for wait, message in (("3600", "in 60 min"), (formatdate(4e9, usegmt=True), r"in \d+ h")):
-            waits, count = [wait], len(request_times)
+            waits = [wait]
+            count = len(request_times)
             with pytest.raises(RegistryUnavailable, match=rf"429, too many requests; try again later, {message}"):
                 await Puller(ImageStore(tmp_path / wait), Registries(), session).pull(f"{address}/k")
             assert len(request_times) == count + 1  # the client does not wait for an hour
@@ -373,7 +380,8 @@ async def test_a_download_that_cannot_be_resumed_restarts(
 async def put_index(session: Session, address: str, entries: list[dict[str, Any]]) -> None:
     """An index under the tag ``all`` of the repository ``multi``."""
     index = dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
-    url, headers = f"http://{address}/v2/multi/manifests/all", {"Content-Type": OCI_INDEX}
+    url = f"http://{address}/v2/multi/manifests/all"
+    headers = {"Content-Type": OCI_INDEX}
     async with await session.send("PUT", url, data=index, headers=headers) as response:
         assert response.status == 201
 
@@ -451,7 +459,8 @@ async def test_a_foreign_layer_is_pulled_from_its_url_and_not_pushed(
 async def test_a_token_that_the_registry_no_longer_accepts_is_replaced(
     status: int, header: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    issued, refused = [], []
+    issued = []
+    refused = []
 
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         token = request.headers.get("Authorization", "").removeprefix("Bearer ")
@@ -493,7 +502,8 @@ async def test_a_token_that_expires_during_a_transfer_is_replaced(
             return await handler(request)
         return web.Response(status=status)
 
-    image, other = await add("docker.io/library/kubia:latest"), ImageStore(tmp_path / "o")
+    image = await add("docker.io/library/kubia:latest")
+    other = ImageStore(tmp_path / "o")
     async with faulty(tmp_path / "r", guard) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
         await Puller(other, Registries(), session).pull(f"{address}/k")

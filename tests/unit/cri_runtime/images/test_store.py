@@ -95,7 +95,8 @@ async def test_images_share_layers(store: ImageStore, add: Make, tar: Make, e: M
 
 
 async def test_an_image_that_cannot_be_read_does_not_hide_the_others(store: ImageStore, add: Make) -> None:
-    damaged, intact = await add("docker.io/library/damaged:latest", user="1"), await add(KUBIA)
+    damaged = await add("docker.io/library/damaged:latest", user="1")
+    intact = await add(KUBIA)
     store.blobs.delete(damaged.id)
     assert ImageStore(store.root).images() == [intact]
 
@@ -167,7 +168,8 @@ async def test_an_image_in_use_stays_until_it_is_unpinned(store: ImageStore, add
 async def test_a_container_created_during_a_removal_keeps_its_layers(
     store: ImageStore, add: Make, monkeypatch: pytest.MonkeyPatch, when: int
 ) -> None:
-    writes, save = 0, catalog.save
+    writes = 0
+    save = catalog.save
 
     def pin(path: Path, table: catalog.Table) -> None:
         nonlocal writes
@@ -227,7 +229,8 @@ async def test_an_image_that_is_being_removed_cannot_be_tagged(store: ImageStore
 async def test_a_cancelled_change_does_not_overwrite_a_later_one(
     store: ImageStore, add: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, go = threading.Event(), threading.Event()
+    started = threading.Event()
+    go = threading.Event()
 
     def slow(path: Path, table: catalog.Table) -> None:
         monkeypatch.undo()
@@ -271,7 +274,8 @@ async def test_a_layer_that_does_not_match_the_config_is_refused(store: ImageSto
 async def test_adding_an_image_again_writes_its_config_only_if_that_is_damaged(store: ImageStore, add: Make) -> None:
     image = await add(KUBIA)
     config = store.blobs.path(image.id)
-    content, inode = config.read_bytes(), config.stat().st_ino
+    content = config.read_bytes()
+    inode = config.stat().st_ino
     with config.open("rb"):  # keeps a new file from getting the same inode
         await add("docker.io/library/other:latest")
         assert config.stat().st_ino == inode

@@ -94,7 +94,8 @@ async def test_concurrent_pulls_share_each_download(add: Make, store: ImageStore
 async def test_an_abandoned_pull_does_not_cancel_other_pulls(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
-    started, abandoned = asyncio.Event(), asyncio.Event()
+    started = asyncio.Event()
+    abandoned = asyncio.Event()
 
     async def slow(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and "/blobs/" in request.path:
@@ -118,7 +119,9 @@ async def test_an_abandoned_pull_does_not_cancel_other_pulls(
 async def test_a_pull_restores_content_that_is_removed_concurrently(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, go, relied = threading.Event(), threading.Event(), asyncio.Event()
+    started = threading.Event()
+    go = threading.Event()
+    relied = asyncio.Event()
     removals: list[asyncio.Task[Any]] = []
 
     async def remove(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -143,7 +146,8 @@ async def test_a_pull_restores_content_that_is_removed_concurrently(
     async with faulty(tmp_path / "r", remove) as address, Session() as session:
         for name in ("old", "new"):
             await Pusher(store, Registries(), session).push(name, f"{address}/{name}")
-        puller, real_sweep = Puller(other, Registries(), session), other.snapshots.sweep
+        puller = Puller(other, Registries(), session)
+        real_sweep = other.snapshots.sweep
         await puller.pull(f"{address}/old")
         monkeypatch.setattr(other.snapshots, "sweep", sweep)
         pull = asyncio.create_task(puller.pull(f"{address}/new", report=note))
@@ -426,11 +430,13 @@ async def test_an_index_is_copied_with_all_platforms(lab: Lab, add: Make, tar: M
         platform = {"os": "linux", "architecture": architecture}
         entries.append({"mediaType": OCI_MANIFEST, "digest": digest, "size": size, "platform": platform})
     index = dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
-    url, headers = f"http://{lab.address}/v2/multi/manifests/all", {"Content-Type": OCI_INDEX}
+    url = f"http://{lab.address}/v2/multi/manifests/all"
+    headers = {"Content-Type": OCI_INDEX}
     async with lab.session.http(lab.address).put(url, data=index, headers=headers) as response:
         assert response.status == 201
     store = ImageStore(tmp_path / "o")
-    puller, pusher = Puller(store, Registries(), lab.session), Pusher(store, Registries(), lab.session)
+    puller = Puller(store, Registries(), lab.session)
+    pusher = Pusher(store, Registries(), lab.session)
     alone = await puller.pull(f"{lab.address}/multi:all")
     assert await pusher.push(f"{lab.address}/multi:all", f"{lab.address}/alone:v1") == alone.manifest.digest
     await puller.pull(f"{lab.address}/multi:all", all_platforms=True)

@@ -162,8 +162,12 @@ async def test_a_cancelled_pull_leaves_no_files(
 async def test_a_pull_cancelled_at_its_last_byte_does_not_commit_the_next_pulls_partial_blob(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    requests, half, rest = 0, asyncio.Event(), asyncio.Event()
-    syncing, synced, fsync = threading.Event(), threading.Event(), os.fsync
+    requests = 0
+    half = asyncio.Event()
+    rest = asyncio.Event()
+    syncing = threading.Event()
+    synced = threading.Event()
+    fsync = os.fsync
 
     async def halve(request: web.Request, handler: Handler) -> web.StreamResponse:
         nonlocal requests
@@ -221,7 +225,8 @@ async def test_prune_frees_the_reported_bytes(store: ImageStore, add: Make, tar:
     await add("docker.io/library/kept:latest", layers=[shared])
     await add("docker.io/library/loose:latest", layers=[shared, tar(e("own", b"o" * 70_000))])
     await add("docker.io/library/loose:latest", layers=[shared, tar(e("new", b"n" * 10_000))])  # the tag moves
-    before, usage_before = bytes_of(store), store.usage().used_bytes
+    before = bytes_of(store)
+    usage_before = store.usage().used_bytes
     removal = await store.prune()
     assert len(removal.deleted) == 1
     assert removal.freed_bytes == before - bytes_of(store) == usage_before - store.usage().used_bytes

@@ -68,7 +68,8 @@ def test_a_stack_reads_as_overlayfs_merges(tmp_path: Path) -> None:
 @pytest.mark.root
 def test_a_link_in_a_lower_layer_that_a_directory_hides_leads_nowhere(tmp_path: Path) -> None:
     """Reading low/a/passwd by path would open the host's /etc/passwd."""
-    low, top = tmp_path / "low", tmp_path / "top"
+    low = tmp_path / "low"
+    top = tmp_path / "top"
     low.mkdir()
     (low / "a").symlink_to("/etc")
     (top / "a").mkdir(parents=True)

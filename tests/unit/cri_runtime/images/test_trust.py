@@ -184,7 +184,8 @@ async def test_a_registry_that_requires_client_certificates(
         faulty(tmp_path / "a", plain, server_context(certificate, asks_clients=True)) as address,
         Session() as session,
     ):
-        directory, text = tmp_path / "certs.d" / address, ""
+        directory = tmp_path / "certs.d" / address
+        text = ""
         directory.mkdir(parents=True)
         if layout == "docker":
             for name, source in (("ca.crt", certificate), ("client.cert", certificate), ("client.key", key)):

@@ -204,7 +204,8 @@ def test_a_large_file_may_come_first(tar: Make, e: Make, unpacked: Make) -> None
 
 def test_a_header_that_would_fill_the_memory_is_refused(unpacked: Make) -> None:
     info = tarfile.TarInfo("x")
-    info.type, info.size = tarfile.XHDTYPE, 1 << 32
+    info.type = tarfile.XHDTYPE
+    info.size = 1 << 32
     with pytest.raises(UnsafeLayer, match="claims"):
         unpacked(info.tobuf(tarfile.USTAR_FORMAT) + b"\0" * 4096)
 

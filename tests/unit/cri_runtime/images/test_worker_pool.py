@@ -78,7 +78,8 @@ class PausedUnpack:
         self.scratch = store.root / "unpacking"
         self.blob = store.blobs.put(layer)
         self.chain = chain_ids([Digest.of(b"below"), Digest.of(layer)])
-        self.asked, self.go = asyncio.Event(), asyncio.Event()
+        self.asked = asyncio.Event()
+        self.go = asyncio.Event()
         self.diff_id = Digest.of(layer)
 
     async def below(self) -> None:
@@ -140,11 +141,9 @@ async def test_a_killed_process_is_replaced_before_layers_that_wait_for_its_own(
 ) -> None:
     monkeypatch.setattr(os, "cpu_count", lambda: 1)
     store = ImageStore(tmp_path / "store")
-    held, started, done = (
-        PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1),
-        asyncio.Event(),
-        asyncio.Event(),
-    )
+    held = PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1)
+    started = asyncio.Event()
+    done = asyncio.Event()
     above = tar(e("big", LARGE), e("a/c", b"y"))
     chain = [*held.chain, Digest.of(b"above")]
 

@@ -11,7 +11,8 @@ from knarr.protos.cri import runtime_pb2 as cri
 
 
 async def test_a_prune_gets_the_current_names_from_the_kubelet(store: ImageStore, add: Any) -> None:
-    image, workloads = await add("docker.io/library/app:latest"), WorkloadImages(store)
+    image = await add("docker.io/library/app:latest")
+    workloads = WorkloadImages(store)
 
     async def kubelet() -> None:
         async with aclosing(workloads.prunes()) as prunes:

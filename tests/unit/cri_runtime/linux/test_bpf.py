@@ -103,7 +103,8 @@ def test_32_bit_numbers_are_those_of_the_kernels_headers(abi: str, header: str) 
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_two_socket_families_are_refused_regardless_of_the_upper_32_bits(machine: str) -> None:
-    program, number = seccomp_profiles.default_program(frozenset(), machine), number_of("socket", machine) or 0
+    program = seccomp_profiles.default_program(frozenset(), machine)
+    number = number_of("socket", machine) or 0
     for family in (38, 40, 1 << 32 | 38, 1 << 32 | 40):  # AF_ALG, AF_VSOCK; the kernel takes an int
         assert run(program, number, (family,), bpf.AUDIT_ARCH[machine]) == ERRNO | EPERM
     for family in (1, 2, 10, 16, 17, 37, 39, 41):
@@ -112,7 +113,8 @@ def test_two_socket_families_are_refused_regardless_of_the_upper_32_bits(machine
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_personalities_are_those_that_containerd_allows(machine: str) -> None:
-    program, number = seccomp_profiles.default_program(frozenset(), machine), number_of("personality", machine) or 0
+    program = seccomp_profiles.default_program(frozenset(), machine)
+    number = number_of("personality", machine) or 0
     allowed = (0, 8, 0x20000, 0x20008, 0xFFFFFFFF)
     for value in (*allowed, 0x40000, 0x400000, 1, 0x20001, 1 << 32):  # ADDR_NO_RANDOMIZE, READ_IMPLIES_EXEC
         expected = ALLOW if value in allowed else ERRNO | EPERM

@@ -43,7 +43,8 @@ def test_arguments_are_numbers_bytes_and_arrays_of_them() -> None:
     rows, data = calls.encode([Call("close", -1, b"name", (7, b"name"))], MACHINE, 0x1000)
     row = calls.ROW.unpack(rows)
     assert row[1] == calls.WORD
-    name, array = row[2] - 0x1000, row[3] - 0x1000
+    name = row[2] - 0x1000
+    array = row[3] - 0x1000
     assert data[name : name + 5] == b"name\0"
     assert struct.unpack_from("<2Q", data, array) == (7, row[2])
 

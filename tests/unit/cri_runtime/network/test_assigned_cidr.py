@@ -18,7 +18,8 @@ async def test_pods_start_once_the_range_is_known(make_pod: Callable, tmp_path: 
     def make(pod_cidr: str) -> BridgeNetwork:
         return BridgeNetwork("ktest0", pod_cidr, tmp_path / "network")
 
-    network, pod = AssignedNetwork(tmp_path / "range", make), make_pod()
+    network = AssignedNetwork(tmp_path / "range", make)
+    pod = make_pod()
     assert network.ready()[:2] == (False, "NetworkPluginNotReady")
     await network.reconcile(set())
     monitor = asyncio.create_task(network.keep())

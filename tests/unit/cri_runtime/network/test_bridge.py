@@ -73,7 +73,8 @@ def nft_table() -> str:
 async def test_a_pod_reaches_the_node_and_another_pod_immediately(
     network: BridgeNetwork, make_pod: Callable[[], Pod]
 ) -> None:
-    one, two = make_pod(), make_pod()
+    one = make_pod()
+    two = make_pod()
     first = await network.attach(one.sandbox_id, one.netns, POD)
     second = await network.attach(two.sandbox_id, two.netns, POD)
     assert (first.ips, second.ips) == (["10.250.1.2"], ["10.250.1.3"])
@@ -100,7 +101,8 @@ async def test_the_attachment_describes_the_pods_interface(network: BridgeNetwor
 
 
 async def test_outbound_traffic_is_masqueraded(network: BridgeNetwork, make_pod: Callable[[], Pod], node: None) -> None:
-    pod, outside = make_pod(), make_pod()
+    pod = make_pod()
+    outside = make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD)
     run("ip", "link", "add", "up0", "type", "veth", "peer", "up1", "netns", str(outside.process.pid))
     run("ip", "address", "add", "198.51.100.1/24", "dev", "up0")
@@ -125,7 +127,8 @@ async def test_a_host_port_is_reachable_from_the_host(
 async def test_a_host_port_is_reachable_from_pods_including_its_own(
     network: BridgeNetwork, make_pod: Callable[[], Pod]
 ) -> None:
-    pod, other = make_pod(), make_pod()
+    pod = make_pod()
+    other = make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD, [Mapping(80, 8080)])
     await network.attach(other.sandbox_id, other.netns, POD)
     with listener(pod, 80) as server:
@@ -220,7 +223,8 @@ async def test_nodes_on_one_host_can_use_the_same_host_port_at_their_own_address
 async def test_a_taken_host_port_is_refused_and_leaves_nothing(
     devices: Callable[[], set[str]], network: BridgeNetwork, make_pod: Callable[[], Pod], tmp_path: Path
 ) -> None:
-    pod, other = make_pod(), make_pod()
+    pod = make_pod()
+    other = make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD, [Mapping(80, 8080)])
     with pytest.raises(HostPortTaken, match=f"8080/TCP belongs to sandbox {pod.sandbox_id[:13]}"):
         await network.attach(other.sandbox_id, other.netns, POD, [Mapping(81, 8080)])
@@ -271,7 +275,9 @@ async def test_a_restarted_daemon_adopts_pods_and_frees_what_a_crash_left(
     make_pod: Callable[[], Pod],
     tmp_path: Path,
 ) -> None:
-    alive, dead, half_attached = make_pod(), make_pod(), make_pod()
+    alive = make_pod()
+    dead = make_pod()
+    half_attached = make_pod()
     await network.attach(alive.sandbox_id, alive.netns, POD, [Mapping(80, 8080)])
     await network.attach(dead.sandbox_id, dead.netns, POD, [Mapping(80, 8081)])
     with Netlink() as kernel:  # killed right after the veth pair was created
@@ -289,7 +295,8 @@ async def test_a_restarted_daemon_adopts_pods_and_frees_what_a_crash_left(
 
 
 async def test_an_interrupted_attach_can_be_repeated(network: BridgeNetwork, make_pod: Callable[[], Pod]) -> None:
-    pod, same_sandbox = make_pod(), make_pod()
+    pod = make_pod()
+    same_sandbox = make_pod()
     first = await network.attach(pod.sandbox_id, pod.netns, POD)
     again = await network.attach(pod.sandbox_id, same_sandbox.netns, POD)
     assert first.ips == again.ips
@@ -309,7 +316,8 @@ async def test_setup_restores_a_flushed_table(network: BridgeNetwork, make_pod: 
 async def test_a_host_port_has_a_listening_socket_on_which_no_connection_hangs(
     make_network: Callable[[], BridgeNetwork], make_pod: Callable[[], Pod]
 ) -> None:
-    network, pod = make_network(), make_pod()
+    network = make_network()
+    pod = make_pod()
     ports = [cri.PortMapping(container_port=80, host_port=8080), cri.PortMapping(container_port=80, host_port=8081)]
     with socket.create_server(("", 8081)):
         await network.attach(pod.sandbox_id, pod.netns, POD, ports)
@@ -393,7 +401,8 @@ async def test_a_foreign_device_of_the_bridges_name_is_refused_until_it_is_gone(
     run("ip", "link", "add", "ktest0", "type", "veth")
     (tmp_path / "network/addresses").mkdir(parents=True)
     (tmp_path / "network/addresses/10.250.1.9").symlink_to("gone")
-    network, pod = make_network(), make_pod()
+    network = make_network()
+    pod = make_pod()
     with pytest.raises(DeviceConflict, match="ktest0 is not a bridge"):
         await network.setup()
     assert network.ready()[1] == "NetworkPluginNotReady"
@@ -416,7 +425,8 @@ async def test_a_missing_namespace_is_an_error_that_names_it(network: BridgeNetw
 async def test_address_exhaustion_is_reported(node: None, tmp_path: Path, make_pod: Callable[[], Pod]) -> None:
     network = BridgeNetwork("ktest0", "10.250.1.0/30", tmp_path / "network")
     await network.setup()
-    one, two = make_pod(), make_pod()
+    one = make_pod()
+    two = make_pod()
     await network.attach(one.sandbox_id, one.netns, POD)
     with pytest.raises(AddressesExhausted, match="remove pods"):
         await network.attach(two.sandbox_id, two.netns, POD)

@@ -109,7 +109,8 @@ class TestReferencePlugins:
     async def test_a_restarted_daemon_cleans_up_after_pods_that_are_gone(
         self, network: CNINetwork, make_pod: Callable[[], Any], bridge_config: Path, tmp_path: Path
     ) -> None:
-        alive, dead = make_pod(), make_pod()
+        alive = make_pod()
+        dead = make_pod()
         await network.attach(alive.sandbox_id, alive.netns, POD)
         await network.attach(dead.sandbox_id, dead.netns, POD)
         dead.process.kill()

@@ -24,10 +24,13 @@ from tests.support.firewalls import load
 pytestmark = [pytest.mark.needs("ip", "nft"), pytest.mark.root]
 
 POD = PodIdentity("default", "web", "uid-1")
-NODE, NEIGHBOR, FORGED = "192.168.77.1", "192.168.77.2", "10.250.9.9"
+NODE = "192.168.77.1"
+NEIGHBOR = "192.168.77.2"
+FORGED = "10.250.9.9"
 CLUSTER = ("10.250.0.0/16",)
 KINDS = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
-SILENCE_S, TIMEOUT_S = 0.05, 10.0
+SILENCE_S = 0.05
+TIMEOUT_S = 10.0
 
 
 def sh(script: str) -> None:
@@ -81,7 +84,8 @@ class Host:
 
 @pytest.fixture
 async def host(make_pod: Callable[[], Any], tmp_path: Path) -> AsyncIterator[Host]:
-    neighbor, networks = make_pod(), []
+    neighbor = make_pod()
+    networks = []
     sh(f"ip link add eth0 type veth peer eth0 netns {neighbor.process.pid}; ip link set eth0 up")
     sh(f"ip address add {NODE}/24 dev eth0; ip route add default via {NEIGHBOR}")
     addresses = f"ip address add {NEIGHBOR}/24 dev eth0; ip address add {FORGED}/32 dev eth0"
@@ -109,7 +113,8 @@ async def test_a_port_on_loopback_is_closed_to_a_neighbor(
         if not shutil.which("iptables-legacy"):
             pytest.skip("needs iptables-legacy")
         load(firewall)
-    network, pod = await host.make_network(0, user), make_pod()
+    network = await host.make_network(0, user)
+    pod = make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD, [*published(8001, "127.0.0.1"), *published(8002)])
     if user:
         pod.run("ip", "route", "add", "default", "via", "172.18.0.1")
@@ -121,8 +126,11 @@ async def test_a_port_on_loopback_is_closed_to_a_neighbor(
 
 
 async def test_a_private_address_is_closed_only_to_other_hosts(host: Host, make_pod: Callable[[], Any]) -> None:
-    network, other_node = await host.make_network(0), await host.make_network(1)
-    container, pod, far_pod = make_pod(), make_pod(), make_pod()
+    network = await host.make_network(0)
+    other_node = await host.make_network(1)
+    container = make_pod()
+    pod = make_pod()
+    far_pod = make_pod()
     (private,) = (await network.attach(container.sandbox_id, container.netns, POD, published(8001))).ips
     (public,) = (await network.attach(pod.sandbox_id, pod.netns, POD)).ips
     await other_node.attach(far_pod.sandbox_id, far_pod.netns, POD)
@@ -143,7 +151,8 @@ async def test_a_private_address_is_closed_only_to_other_hosts(host: Host, make_
 
 
 async def test_a_pod_cannot_pose_as_the_nodes_loopback(host: Host, make_pod: Callable[[], Any]) -> None:
-    network, pod = await host.make_network(0), make_pod()
+    network = await host.make_network(0)
+    pod = make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD)
     sh("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.knarr0.rp_filter=0 net.ipv4.conf.knarr0.accept_local=1")
     pod.run("sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")

@@ -25,7 +25,9 @@ pytestmark = [
 ]
 
 POD = PodIdentity("default", "kubia", "uid-1")
-NODE, WORLD, BANNED = "192.168.77.1", "192.168.77.2", "198.51.100.66"
+NODE = "192.168.77.1"
+WORLD = "192.168.77.2"
+BANNED = "198.51.100.66"
 TIMEOUT_S = 5.0
 
 
@@ -173,7 +175,9 @@ async def test_damage_to_the_network_by_other_software_is_repaired(
 async def test_no_repair_outlives_its_cancellation(
     step: str, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, may_continue, repair = threading.Event(), threading.Event(), getattr(network, step)
+    started = threading.Event()
+    may_continue = threading.Event()
+    repair = getattr(network, step)
 
     def paused(*args: Any) -> Any:
         started.set()

@@ -78,7 +78,9 @@ class Host:
 
     def neighbor(self, device: str, number: int, bridge: str = "", last: int = 2) -> Peer:
         """A neighbor on a device of its own, or on a port of ``bridge``."""
-        namespace, v4, v6 = self.make_pod(), f"198.18.{number}.", f"fd00:{number}::"
+        namespace = self.make_pod()
+        v4 = f"198.18.{number}."
+        v6 = f"fd00:{number}::"
         sh(f"""ip link add {device} up type veth peer eth0 netns {namespace.process.pid}
             {f"ip link add {bridge} up type bridge || true; ip link set {device} master {bridge}" if bridge else ""}
             ip address replace {v4}1/24 dev {bridge or device}
@@ -97,7 +99,8 @@ class Host:
 
     async def start(self, number: int = 1) -> tuple[BridgeNetwork, Peer]:
         """A network of knarr, with a container."""
-        network, pod = self.network(number), self.make_pod()
+        network = self.network(number)
+        pod = self.make_pod()
         await network.join(pod.sandbox_id, pod.netns)
         pod.run("sh", "-ec", f"ip route add default via 172.18.{number}.1; ip route add default via fd18:{number}::1")
         return network, Peer(pod, network.addresses_of(pod.sandbox_id))
@@ -274,7 +277,9 @@ async def test_forwarding_stays_enabled_for_a_network_set_up_during_the_last_tea
 ) -> None:
     first, second = host.network(1), host.network(2)
     await first.setup()
-    loop, setups, find_users = asyncio.get_running_loop(), [], forwarding._find_users
+    loop = asyncio.get_running_loop()
+    setups = []
+    find_users = forwarding._find_users
 
     def find_users_slowly(tables: Netlink) -> Any:
         users = find_users(tables)
@@ -298,7 +303,8 @@ async def test_a_check_of_many_bridges_reads_the_hosts_forwarding_once(
     for network in networks:
         await network.setup()
     steps = []
-    keep, repair_last = forwarding.Forwarding.keep, networks[-1]._repair
+    keep = forwarding.Forwarding.keep
+    repair_last = networks[-1]._repair
     monkeypatch.setattr(forwarding.Forwarding, "keep", lambda self: (steps.append(self._family), keep(self))[1])
     monkeypatch.setattr(networks[-1], "_repair", lambda *args: (repair_last(*args), steps.append("done")))
     monkeypatch.setattr("knarr.cri_runtime.network.bridge.until_tick", lambda _: 0)

@@ -19,7 +19,9 @@ from knarr.protos.cri.runtime_pb2 import UDP, PortMapping
 pytestmark = pytest.mark.root
 
 POD = PodIdentity("default", "web", "uid-1")
-BRIDGE, NODE, KUBELET = "10.250.1.1", "10.250.1.6", 10250
+BRIDGE = "10.250.1.1"
+NODE = "10.250.1.6"
+KUBELET = 10250
 
 
 class Namespace:
@@ -88,7 +90,8 @@ async def start(node: None, tmp_path: Path, host: Namespace) -> AsyncIterator[Ca
 
 
 async def test_the_node_has_its_own_ports_and_address(start: Any, host: Namespace, make_pod: Any) -> None:
-    network, pod = await start(), make_pod()
+    network = await start()
+    pod = make_pod()
     (ip,) = (await network.attach(pod.sandbox_id, pod.netns, POD)).ips
     with MACHINE.socket() as taken:
         taken.bind(("", 9100))
@@ -116,7 +119,9 @@ async def test_no_pod_gets_the_nodes_address(start: Any, make_pod: Any) -> None:
 async def test_host_ports_belong_to_the_node_and_not_to_the_underlying_host(
     start: Any, host: Namespace, make_pod: Any
 ) -> None:
-    network, local, public = await start(), make_pod(), make_pod()
+    network = await start()
+    local = make_pod()
+    public = make_pod()
     await network.attach(
         local.sandbox_id, local.netns, POD, [PortMapping(container_port=80, host_port=54323, host_ip="127.0.0.1")]
     )
@@ -159,7 +164,8 @@ async def test_a_declared_port_of_a_host_network_pod_is_not_a_node_port(start: A
 async def test_the_host_network_survives_restarts_and_damage_and_is_removed_by_a_teardown(
     start: Any, host: Namespace, make_pod: Any, devices: Any
 ) -> None:
-    before, pod = devices(), make_pod()
+    before = devices()
+    pod = make_pod()
     await (await start()).attach(pod.sandbox_id, pod.netns, POD, [PortMapping(container_port=80, host_port=8080)])
     identity = Path(host.path).stat().st_ino
     network = await start()

@@ -26,7 +26,8 @@ def relay_to(server: socket.socket, side: Side, startup_s: float) -> closing[Rel
 
 
 async def test_a_request_waits_for_a_server_that_is_starting() -> None:
-    loop, side = asyncio.get_running_loop(), CountingSide()
+    loop = asyncio.get_running_loop()
+    side = CountingSide()
     with (
         socket.socket() as server,
         relay_to(server, side, 600) as relay,

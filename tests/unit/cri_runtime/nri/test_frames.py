@@ -29,7 +29,8 @@ messages = st.builds(
 
 @given(st.lists(messages, max_size=8), st.data())
 def test_messages_round_trip_however_they_are_split(sent: list[Message], data: st.DataObject) -> None:
-    decoder, decoded = Decoder(), []
+    decoder = Decoder()
+    decoded = []
     stream = b"".join(map(encode, sent))
     while stream:
         size = data.draw(st.integers(1, len(stream)))

@@ -12,7 +12,9 @@ async def settle() -> None:
 
 
 async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
-    gate, log, finish = Gate(), [], asyncio.Event()
+    gate = Gate()
+    log = []
+    finish = asyncio.Event()
 
     async def make(name: str, until: asyncio.Event | None = None) -> None:
         async with gate.for_creation():

@@ -22,7 +22,8 @@ def record(holder_pid: int = 0, **labels: str) -> SimpleNamespace:
 
 
 def claimed(*selectors: dict[str, str], ticks: int = SELF[1]) -> Claims:
-    claims, holder = Claims(), {"pid": SELF[0], "started_ticks": ticks}
+    claims = Claims()
+    holder = {"pid": SELF[0], "started_ticks": ticks}
     claims.add(InterceptRequest(holder=holder, selectors=[{"labels": labels} for labels in selectors], ports=[80]))
     return claims
 
@@ -34,7 +35,8 @@ def test_a_claim_needs_all_labels_of_a_selector_and_a_living_holder() -> None:
 
 
 def test_port_forwarding_reaches_only_the_workloads_ports_of_an_intercepted_pod() -> None:
-    claims, intercepted = claimed({"pod": "a"}), [record(SELF[0], pod="a")]
+    claims = claimed({"pod": "a"})
+    intercepted = [record(SELF[0], pod="a")]
     assert not claims.hides_port(intercepted, 80)
     assert claims.hides_port(intercepted, 5678)
     assert Claims().hides_port(intercepted, 80)  # after a restart of the runtime, the ports are not known

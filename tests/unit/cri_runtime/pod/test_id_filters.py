@@ -14,7 +14,8 @@ DEFAULT = cri.SecurityProfile(profile_type=cri.SecurityProfile.RuntimeDefault)
 
 def process(emulates_ids: bool, machine: str = "x86_64", **security):
     config = cri.ContainerConfig(command=["sh"], linux={"security_context": {"seccomp": DEFAULT, **security}})
-    paths, user = spec.HostPaths(Path("/c"), Path("/s"), [], [], ""), User(0, 0, (0,), "/")
+    paths = spec.HostPaths(Path("/c"), Path("/s"), [], [], "")
+    user = User(0, 0, (0,), "/")
     return spec.build("c", config, cri.PodSandboxConfig(), ImageConfig(), user, paths, machine, -1, emulates_ids)[
         "process"
     ]
@@ -22,7 +23,8 @@ def process(emulates_ids: bool, machine: str = "x86_64", **security):
 
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
 def test_only_emulation_adds_filters_and_extends_the_default_profile(machine: str) -> None:
-    plain, emulated = process(False, machine), process(True, machine)
+    plain = process(False, machine)
+    emulated = process(True, machine)
     assert "id_filters" not in plain and all(emulated["id_filters"].values())
     assert plain["seccomp"] != emulated["seccomp"]
 

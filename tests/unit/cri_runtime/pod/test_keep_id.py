@@ -12,7 +12,9 @@ from knarr.cri_runtime.pod.keep_id import accounts, volume_owners
 from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids, Needs, choose
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
 
-APP, OTHER, ROOT = (1000, 2000), (1001, 1001), (0, 0)
+APP = (1000, 2000)
+OTHER = (1001, 1001)
+ROOT = (0, 0)
 
 
 @pytest.mark.parametrize(
@@ -91,7 +93,8 @@ def test_a_conversion_is_reversible_and_keeps_the_attributes_of_files(volume: Pa
 @pytest.mark.root
 @pytest.mark.parametrize("completed", range(5))
 def test_an_interrupted_conversion_is_completed(volume: Path, completed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    remaining, chown = iter(range(completed)), os.chown
+    remaining = iter(range(completed))
+    chown = os.chown
 
     def chown_until_killed(*arguments: object) -> None:
         if next(remaining, None) is None:

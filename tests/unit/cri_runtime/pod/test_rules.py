@@ -120,7 +120,8 @@ def test_unknown_users(requested: UserRequest) -> None:
 
 
 def test_layers_hide_one_another(tmp_path: Path) -> None:
-    top, bottom = tmp_path / "top", tmp_path / "bottom"
+    top = tmp_path / "top"
+    bottom = tmp_path / "bottom"
     for layer in (top, bottom):
         (layer / "etc").mkdir(parents=True)
     (bottom / "etc" / "passwd").write_text("below")
@@ -132,7 +133,8 @@ def test_layers_hide_one_another(tmp_path: Path) -> None:
 
 
 def test_links_resolve_across_layers_but_not_outside_them(tmp_path: Path) -> None:
-    top, bottom = tmp_path / "top", tmp_path / "bottom"
+    top = tmp_path / "top"
+    bottom = tmp_path / "bottom"
     (top / "usr/lib").mkdir(parents=True)
     (top / "usr/lib/new").write_text("new")
     (top / "a").mkdir()
@@ -417,7 +419,8 @@ def test_a_limit_that_the_kernel_refuses_names_its_field_and_other_errors_are_un
 
 
 def test_a_pod_without_dns_config_gets_nameservers_that_it_can_reach(monkeypatch: pytest.MonkeyPatch) -> None:
-    node, behind = "nameserver 127.0.0.53\n", "nameserver 192.0.2.1\n"
+    node = "nameserver 127.0.0.53\n"
+    behind = "nameserver 192.0.2.1\n"
     monkeypatch.setattr(resolver, "read", lambda path=resolver.NODE: node if path == resolver.NODE else behind)
     assert files.node_resolv_conf(host_network=True) == node
     assert files.node_resolv_conf(host_network=False) == behind

@@ -27,7 +27,8 @@ def respond(peer: socket.socket, sequence: int) -> None:
 
 async def receive(peer: socket.socket, count: int) -> list[int]:
     """The numbers of the next ``count`` requests."""
-    reader, numbers = messages.Reader(peer), []
+    reader = messages.Reader(peer)
+    numbers = []
     while len(numbers) < count:
         numbers += [message["seq"] for message, _ in await asyncio.to_thread(reader.receive)]
     return numbers

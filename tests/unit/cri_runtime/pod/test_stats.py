@@ -27,7 +27,8 @@ class Node:
 
 
 async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    release, scans = threading.Event(), []
+    release = threading.Event()
+    scans = []
 
     def count(path: Path) -> tuple[int, int]:
         scans.append(path)

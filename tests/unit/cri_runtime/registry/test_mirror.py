@@ -106,7 +106,8 @@ async def test_a_blob_without_a_content_length_is_mirrored(tmp_path: Path, pushe
 async def test_a_blob_requested_concurrently_through_two_repositories_is_cached_for_both(
     tmp_path: Path, pushes: Any
 ) -> None:
-    requested, go = asyncio.Event(), asyncio.Event()
+    requested = asyncio.Event()
+    go = asyncio.Event()
 
     async def slow(request: web.Request) -> web.Response:
         requested.set()
@@ -142,7 +143,8 @@ async def test_a_blob_with_a_digest_mismatch_is_never_served_completely(
 
 
 async def test_a_full_disk_aborts_the_response(tmp_path: Path, pushes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    layer, write = bytes(3 << 20), BlobWriter.write
+    layer = bytes(3 << 20)
+    write = BlobWriter.write
 
     def full(writer: BlobWriter, data: bytes) -> int:
         if writer.size > 1 << 20:

@@ -121,7 +121,9 @@ async def test_the_digest_must_match_the_content(client: Client, given: str, bod
 async def test_a_blob_cannot_change_after_its_digest_was_verified(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    finishing, go, fsync = threading.Event(), threading.Event(), os.fsync
+    finishing = threading.Event()
+    go = threading.Event()
+    fsync = os.fsync
 
     def slow(fd: int) -> None:
         monkeypatch.undo()

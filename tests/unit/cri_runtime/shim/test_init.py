@@ -16,7 +16,8 @@ from tests.unit.cri_runtime.shim.specs import specification
 
 pytestmark = pytest.mark.root
 
-CHOWN, KILL = 1 << 0, 1 << 5
+CHOWN = 1 << 0
+KILL = 1 << 5
 
 
 SUPERVISOR = """

@@ -21,7 +21,8 @@ from knarr.linux.constants import CLONE_NEWNS
 from tests.support.forked import in_child
 from tests.unit.cri_runtime.shim.specs import specification
 
-STOP, CONT = signal.SIGSTOP, signal.SIGCONT
+STOP = signal.SIGSTOP
+CONT = signal.SIGCONT
 SPEC = specification("/none") | {"oom_score_adj": None, "mounts": [], "shm": "/dev/shm", "stdin": True}
 
 
@@ -55,7 +56,8 @@ def test_a_stalled_init_process_blocks_its_supervisor_only_until_a_timeout(
 def test_an_init_process_that_needs_more_cpu_time_gets_longer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spawn, "SETUP_TIMEOUT_S", 0.3)
     monkeypatch.setattr(spawn, "STARVED_TIMEOUT_S", 1)
-    process, started_at = spawn.InitProcess(), time.monotonic()
+    process = spawn.InitProcess()
+    started_at = time.monotonic()
     process.pid = os.posix_spawn("/bin/sh", ["sh", "-c", "while :; do :; done"], {})
     with pytest.raises(Failure, match="does nothing"):
         process.wait_for_mounts()

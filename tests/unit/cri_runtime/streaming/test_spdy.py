@@ -27,7 +27,8 @@ def test_the_dictionary_is_spdy_3s() -> None:
 
 
 def test_every_frame_arrives_as_its_event() -> None:
-    sender, receiver = Spdy(), Spdy()
+    sender = Spdy()
+    receiver = Spdy()
     frames = (
         sender.open(1, {"streamtype": "stdin"})
         + sender.open(3, {"streamtype": "error", "port": "80"}, fin=True)
@@ -52,7 +53,8 @@ def test_every_frame_arrives_as_its_event() -> None:
 
 @given(cuts=st.lists(st.integers(1, 40), min_size=1), values=st.lists(st.text(max_size=20), max_size=5))
 def test_frames_may_be_split_anywhere(cuts: list[int], values: list[str]) -> None:
-    sender, receiver = Spdy(), Spdy()
+    sender = Spdy()
+    receiver = Spdy()
     headers = {f"name{i}": value.replace("\0", "") for i, value in enumerate(values)}
     frames = sender.open(1, headers) + sender.open(3, headers) + sender.data(1, b"x" * 100)
     events = []
@@ -83,7 +85,8 @@ def test_input_that_is_not_spdy_is_refused(junk: bytes) -> None:
 
 
 def test_a_header_block_that_decompresses_too_far_is_refused() -> None:
-    sender, receiver = Spdy(), Spdy()
+    sender = Spdy()
+    receiver = Spdy()
     with pytest.raises(SpdyError, match="too long"):
         list(receiver.feed(sender.open(1, {"x": "y" * 1_000_000})))
 

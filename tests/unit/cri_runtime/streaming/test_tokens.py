@@ -14,7 +14,8 @@ def test_a_token_expires_after_a_minute() -> None:
     now = [0.0]
     tokens = Tokens(lambda: now[0])
     target = Forward(_nowhere, ())
-    old, young = tokens.add("exec", target), ""
+    old = tokens.add("exec", target)
+    young = ""
     now[0] = 30.0
     young = tokens.add("exec", target)
     now[0] = 60.0

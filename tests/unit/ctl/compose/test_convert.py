@@ -88,7 +88,8 @@ def subsets_of(*values):
 
 NAMES = st.text("aZ09_.-", min_size=1, max_size=70)
 KEYS = st.text("aZ0_./- é[", min_size=1, max_size=70)
-SIZES, CPUS = st.sampled_from(["7m", "1g", "10000001"]), st.sampled_from([0.0001, 0.25, 2])
+SIZES = st.sampled_from(["7m", "1g", "10000001"])
+CPUS = st.sampled_from([0.0001, 0.25, 2])
 RESOURCES = st.fixed_dictionaries({}, optional={"cpus": CPUS, "memory": SIZES})
 SERVICES = st.fixed_dictionaries(
     {"image": st.just("app:1")},

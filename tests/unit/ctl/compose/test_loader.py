@@ -97,7 +97,9 @@ def test_the_environment_wins_over_env_files_and_the_field_over_both(project):
 
 
 def test_a_variable_disables_the_default_env_file(project):
-    text, others, disabled = app("user: '${A:-none}'"), {".env": "A=dot"}, {"COMPOSE_DISABLE_ENV_FILE": "1"}
+    text = app("user: '${A:-none}'")
+    others = {".env": "A=dot"}
+    disabled = {"COMPOSE_DISABLE_ENV_FILE": "1"}
     assert project(text, others, disabled).services["app"]["user"] == "none"
     assert project(text, others, disabled, env_files=[".env"]).services["app"]["user"] == "dot"
 

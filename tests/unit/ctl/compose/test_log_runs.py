@@ -21,7 +21,8 @@ class Engine(Client):
         return {"State": state, "HostConfig": {"LogConfig": {"Type": "json-file"}}, "Config": {"Tty": False}}
 
     def open(self, method: str, path: str, **query: Any) -> Any:
-        line, self.run = f"run {self.run}\n".encode(), 2
+        line = f"run {self.run}\n".encode()
+        self.run = 2
         return SimpleNamespace(frames=lambda tty: [(1, line)])
 
 

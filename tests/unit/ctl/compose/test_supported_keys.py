@@ -42,7 +42,8 @@ class Recorder(Client):
     """A fake engine that has only some external networks and volumes, and records its requests."""
 
     def __init__(self, existing=("/networks/theirs", "/volumes/external")):
-        self.sent, self._existing = [], existing
+        self.sent = []
+        self._existing = existing
 
     def get(self, path, **query):
         if path in self._existing:
@@ -96,7 +97,8 @@ def remove(value, shape, path):
 
 
 def keys_without_effect(project, table, result_of):
-    expected, unused = result_of(project), set()
+    expected = result_of(project)
+    unused = set()
     for section, words in table.implemented.items():
         for key in supported_keys.parse_table(words):
             model = project.model | {section: copy.deepcopy(project.model[section])}

@@ -60,7 +60,8 @@ def endpoint(runtime: str, containerd_module: Any) -> Iterator[str]:
 @contextmanager
 def knarr(directory: Path, cidr: str) -> Iterator[str]:
     """Run a private cri_runtime, and remove its pods, bridge and nftables table afterwards."""
-    bridge, address = f"kr{os.getpid() % 100000}", f"unix://{directory}/c.sock"
+    bridge = f"kr{os.getpid() % 100000}"
+    address = f"unix://{directory}/c.sock"
     path_flags = [f"--root={directory}/root", f"--state={directory}/state", f"--listen={address}"]
     command = [sys.executable, "-m", "knarr.cri_runtime", *path_flags, f"--bridge={bridge}", f"--pod-cidr={cidr}"]
     with (directory / "log").open("wb") as log:

@@ -98,7 +98,9 @@ def test_config_gets_sets_and_lists(tmp_path: Path, capsys: pytest.CaptureFixtur
 def test_the_runtime_endpoint_comes_from_flag_variable_or_config(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    named, default, cluster = tmp_path / "named.yaml", tmp_path / "default.yaml", tmp_path / "cluster"
+    named = tmp_path / "named.yaml"
+    default = tmp_path / "default.yaml"
+    cluster = tmp_path / "cluster"
     context = Context(state_dir=cluster)
     assert effective_settings(context).runtime_endpoint == context.runtime_endpoint
     default.write_text("runtime-endpoint: unix:///default.sock")

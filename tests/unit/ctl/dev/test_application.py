@@ -273,7 +273,8 @@ class Watched:
     """A ``Reporter`` for the only service of a Compose project, whose container's status the test sets."""
 
     def __init__(self, loaded):
-        self.client, self._pods = AsyncMock(is_http=False), []
+        self.client = AsyncMock(is_http=False)
+        self._pods = []
         self.client.why.return_value = WhyResponse(is_problem=True, summary="It is crash-looping.")
         self._reporter = Reporter(
             None, self.client, SimpleNamespace(of_revision=lambda _: self._pods, all=list, terminating=list)
@@ -281,7 +282,8 @@ class Watched:
         self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [], loaded.possible_one_shots())
 
     def observe(self, **status):
-        spec, statuses = {"containers": [{"name": "seed"}]}, [{"name": "seed", **status}]
+        spec = {"containers": [{"name": "seed"}]}
+        statuses = [{"name": "seed", **status}]
         self._pods = [Pod(metadata={"name": "seed-1", "uid": "1"}, spec=spec, status={"containerStatuses": statuses})]
         self.client.get.return_value = self._pods[0]
         self._reporter.poll()

@@ -25,7 +25,8 @@ COMPOSE = {"compose.yaml": json.dumps({"services": {"web": {"build": ".", "devel
 @pytest.fixture
 def execute(tmp_path, monkeypatch):
     """Run a script as the command, in the container's root. It can edit the host's files in $HOST."""
-    root, host = tmp_path / "container", tmp_path / "host"
+    root = tmp_path / "container"
+    host = tmp_path / "host"
     (root / "app").mkdir(parents=True)
     host.mkdir()
     monkeypatch.chdir(host)

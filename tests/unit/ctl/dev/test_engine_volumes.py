@@ -32,7 +32,8 @@ def uses(engine):
 
 
 def test_the_labels_decide_which_volumes_are_deleted():
-    data, packages = {MOUNT: "db:/data"}, {MOUNT: "db:/node_modules", IMAGE: "one"}
+    data = {MOUNT: "db:/data"}
+    packages = {MOUNT: "db:/node_modules", IMAGE: "one"}
     assert not any(is_deleted_by_down(labels, with_volumes=False) for labels in ({}, data, packages))
     assert is_deleted_by_down(data, with_volumes=True) and not is_deleted_by_down({TRANSFER: "a"}, with_volumes=True)
     assert has_only_packages(packages, "db") and not has_only_packages(packages, "d")
@@ -51,7 +52,8 @@ def test_down_keeps_anonymous_volumes_and_only_volumes_deletes_them(tmp_path):
 
 def test_a_rebuild_renews_only_packages_even_if_no_container_uses_the_data(tmp_path):
     deploy(engine := MemoryEngine(), tmp_path / "shop")
-    before, engine.image = uses(engine), "sha256:two"
+    before = uses(engine)
+    engine.image = "sha256:two"
     deploy(engine, tmp_path / "shop", volumes=["/node_modules"])
     assert [use for name, use in before.items() if name not in engine.volumes] == ["db:/node_modules"]
 

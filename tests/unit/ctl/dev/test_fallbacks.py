@@ -33,7 +33,9 @@ def in_project(tmp_path, monkeypatch):
 @pytest.fixture
 def without_capabilities():
     """Make file permissions apply to root too, in this thread."""
-    libc, header, sets = ctypes.CDLL(None), (ctypes.c_uint32 * 2)(0x20080522, 0), (ctypes.c_uint32 * 6)()
+    libc = ctypes.CDLL(None)
+    header = (ctypes.c_uint32 * 2)(0x20080522, 0)
+    sets = (ctypes.c_uint32 * 6)()
     assert libc.capget(header, sets) == 0
     effective, sets[0] = sets[0], 0
     assert libc.capset(header, sets) == 0

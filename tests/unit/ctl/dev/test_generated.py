@@ -15,7 +15,8 @@ def manifest(kind, name, **fields):
 
 
 def chart(seed, host="db", variables=()):
-    password, pem = f"password{seed}", f"-----BEGIN {seed}"
+    password = f"password{seed}"
+    pem = f"-----BEGIN {seed}"
     data = {"password": password, "url": f"sql://u:{password}@{host}", "hash": f"$2a${seed}", "crt": pem, "host": host}
     env = [*variables, {"name": "PASSWORD", "value": password}]
     return [

@@ -20,7 +20,8 @@ from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
-WEB, PORTS = Key("Service", "default", "web"), [WebPort("web", 80, "http")]
+WEB = Key("Service", "default", "web")
+PORTS = [WebPort("web", 80, "http")]
 
 
 def document(name: str, *ports: dict, **spec: Any) -> dict:
@@ -88,7 +89,8 @@ def names_in(cluster: Cluster) -> HttpsNames:
 
 @pytest.mark.parametrize("rival", ["none", "project", "ingress", "at the same time", "gone"])
 def test_a_project_leaves_the_short_domain_to_others(project: str, rival: str) -> None:
-    long, other = f"web.shop-{image_owner(project)}.localhost", service("api", "other", "api.shop.localhost")
+    long = f"web.shop-{image_owner(project)}.localhost"
+    other = service("api", "other", "api.shop.localhost")
     rivals = {"project": [other], "ingress": [Ingress(spec={"rules": [{"host": "*.shop.localhost"}]})]}
     cluster = Cluster(service("web", project, long if rival == "gone" else ""), *rivals.get(rival, ()))
     cluster.intruder = other if rival == "at the same time" else None

@@ -67,7 +67,9 @@ def test_only_the_identity_of_a_directory_proves_ownership(found, here, there, v
 
 
 def test_marks_without_an_identity_follow_their_project_and_a_namesake_stops_only_a_new_one():
-    moved, revision, namesake = mark("/old", "7.a.1"), mark("/old", ""), mark("/blog/api", "8.b.2")
+    moved = mark("/old", "7.a.1")
+    revision = mark("/old", "")
+    namesake = mark("/blog/api", "8.b.2")
     identities = {HERE.directory: Identity("7", "a", "1"), Path("/old"): Identity(), Path("/blog/api"): Identity()}
     assert plan_takeover({moved, revision, namesake}, HERE, identities, None) == ({moved, revision}, {})
     assert plan_takeover({mark("/shop/api", "7.a.1"), namesake}, HERE, identities, None) == (set(), {})
@@ -111,8 +113,12 @@ class World:
     """Directories, a cluster and an engine. It records for itself which project each volume has the data of."""
 
     def __init__(self, root):
-        self.root, self.cluster, self.engine = root, MemoryCluster(), MemoryEngine()
-        self.projects, self.owners, self.count = {}, {}, 0
+        self.root = root
+        self.cluster = MemoryCluster()
+        self.engine = MemoryEngine()
+        self.projects = {}
+        self.owners = {}
+        self.count = 0
 
     def create(self, path, original=None):
         if original:
@@ -138,7 +144,8 @@ class World:
 
     async def start(self, path, namespace, deploys, take_over=None):
         origin = Origin(self.root / path, namespace)
-        objects, resources = Objects(self.cluster, project_id(*origin), origin), Resources(self.engine, origin)
+        objects = Objects(self.cluster, project_id(*origin), origin)
+        resources = Resources(self.engine, origin)
         await settle_ownership(objects, resources, origin, take_over, deploys)
         return objects, resources
 
@@ -175,10 +182,13 @@ class World:
 
 async def run_command(world, rng, seen):
     """Run one command in one of the directories, and check whose volumes it has used and deleted."""
-    path, namespace = rng.choice(sorted(world.projects)), rng.choice(["default"] * 4 + ["other"])
+    path = rng.choice(sorted(world.projects))
+    namespace = rng.choice(["default"] * 4 + ["other"])
     command = rng.choice(["engine", "engine", "claim", "stateful set", "stateful set", "down", "down --volumes"])
-    user, before = (world.projects[path], namespace), world.volumes()
-    own, deleted = {name for name in before if world.owners[name][0] == user}, set()
+    user = (world.projects[path], namespace)
+    before = world.volumes()
+    own = {name for name in before if world.owners[name][0] == user}
+    deleted = set()
     try:
         if command.startswith("down"):
             await world.down(path, namespace, "--volumes" in command)
@@ -219,7 +229,8 @@ async def take_over_from(world, path, namespace, directory, seen):
 
 
 def change_directories(world, rng):
-    used, free = sorted(world.projects), [path for path in PATHS if path not in world.projects]
+    used = sorted(world.projects)
+    free = [path for path in PATHS if path not in world.projects]
     action = rng.choice(["create", "copy", "rename", "rename", "rename parent", "replace", "delete"])
     if not used or (action in ("create", "copy") and len(used) < 3):
         world.create(rng.choice(free), rng.choice(used) if used and action == "copy" else None)
@@ -244,7 +255,8 @@ def change_directories(world, rng):
 async def test_no_history_lets_a_project_use_or_delete_the_data_of_another(tmp_path, seeds):
     seen = Counter()
     for seed in seeds:
-        world, rng = World(tmp_path / str(seed)), random.Random(seed)
+        world = World(tmp_path / str(seed))
+        rng = random.Random(seed)
         print("seed", seed)
         for _ in range(16):
             change_directories(world, rng)

@@ -45,7 +45,8 @@ def test_a_deployment_needs_all_its_replicas_and_a_job_must_succeed(kind, pods, 
 def test_a_job_of_several_pods_has_not_completed_with_its_first(field):
     spec = {field: 3, "template": {"spec": {"containers": [{"name": "web", "image": "web"}]}}}
     document = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web", "namespace": "a"}, "spec": spec}
-    job, pods = Job(), [Pod(status={"phase": "Succeeded"})]
+    job = Job()
+    pods = [Pod(status={"phase": "Succeeded"})]
 
     async def get(*identity):
         assert identity == (Job, "web", "a")

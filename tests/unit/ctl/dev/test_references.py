@@ -81,7 +81,8 @@ def test_a_value_that_a_yaml_alias_repeats_is_replaced_once():
 
 
 def test_pods_that_no_sync_reaches_get_the_image_with_the_synced_files():
-    version, template = Version(NEW, "", "synced:1"), {"spec": {"containers": [{"name": "a", "image": "api"}]}}
+    version = Version(NEW, "", "synced:1")
+    template = {"spec": {"containers": [{"name": "a", "image": "api"}]}}
     spec = {"jobTemplate": {"spec": {"template": template}}}
     cron_job = {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "a"}, "spec": spec}
     operator = insert(with_container(image="api", **variables(IMAGE="api")), version)

@@ -21,7 +21,8 @@ from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import RESOURCE_POLICY
 from knarr.ctl.lib.errors import CtlError
 
-CLAIM, RELEASE = "PersistentVolumeClaim", {RELEASE_NAMESPACE: "n", RELEASE_NAME: "shop"}
+CLAIM = "PersistentVolumeClaim"
+RELEASE = {RELEASE_NAMESPACE: "n", RELEASE_NAME: "shop"}
 
 
 def manifest(kind, name, owner="", annotations=None, hook=""):
@@ -71,7 +72,8 @@ async def test_an_uninstall_gets_no_data_and_nothing_of_another_owner(monkeypatc
     others = [manifest("Secret", "recreated"), manifest("Secret", "taken", "q", RELEASE)]
     hooks = [manifest("Secret", "farewell", hook="pre-delete"), manifest("Secret", "users", hook="post-delete")]
     stored = revision(record([*own, *data, *others], hooks, phase=""))
-    cluster, commands = MemoryCluster(stored, *own, *data, *others, manifest("Secret", "users")), []
+    cluster = MemoryCluster(stored, *own, *data, *others, manifest("Secret", "users"))
+    commands = []
     monkeypatch.setattr(ownership, "run_helm", lambda args, kubeconfig: commands.append(args[0]))
     await ownership.uninstall(cluster, Objects(cluster, "p"), Path(), [from_json(stored)])
     left = objects_of(record_of((await History.read(cluster, "n", "shop")).deployed))
@@ -106,7 +108,8 @@ async def test_pruning_deletes_no_data_and_nothing_of_another_owner(releases, le
     ],
 )
 def test_helm_gets_no_object_that_would_replace_one_of_another_owner(kind, hook, owner, on_install, on_upgrade):
-    document, live = manifest(kind, "a", hook=hook), from_json(manifest(kind, "a", owner))
+    document = manifest(kind, "a", hook=hook)
+    live = from_json(manifest(kind, "a", owner))
     is_own = is_of_release(live, "p", ("n", "shop"), ())
     actions = [plan_object(document, live, is_own, is_upgrade, is_upgrade) for is_upgrade in (False, True)]
     assert actions == [Action[on_install], Action[on_upgrade]]

@@ -58,7 +58,8 @@ def cluster():
     for name in ("data", "foreign", "shared", "retained", "other"):
         documents.append(document("PersistentVolumeClaim", name, {"volumeName": f"pv-{name}"}))
     objects = from_yaml_documents("\n---\n".join(documents))
-    client, own = Client(*objects), [obj for obj in objects if obj.metadata.name != "foreign"]
+    client = Client(*objects)
+    own = [obj for obj in objects if obj.metadata.name != "foreign"]
     return client, PodService(ImmediateObjects(client, "shop"), objects[0], own)
 
 

@@ -12,7 +12,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.watch.dependencies import awaited_build
 
-FAITHFUL, UNFAITHFUL = "web: {image: a}", "web: {image: a, user: app}"
+FAITHFUL = "web: {image: a}"
+UNFAITHFUL = "web: {image: a, user: app}"
 
 
 @pytest.fixture

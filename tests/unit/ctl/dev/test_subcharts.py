@@ -180,5 +180,6 @@ def test_a_locked_version_that_cannot_be_downloaded_is_not_replaced_by_another(r
     ],
 )
 def test_only_generated_values_may_differ_in_an_unchanged_release(new, again, is_same):
-    old, deployed = [settings("a", a="1", random="x")], [settings("a", a="1", random="deployed")]
+    old = [settings("a", a="1", random="x")]
+    deployed = [settings("a", a="1", random="deployed")]
     assert renders_the_same(old, [settings("a", **new)], deployed, lambda: [settings("a", **again)]) is is_same

@@ -64,7 +64,8 @@ def test_a_rule_that_names_an_ignored_path_overrides_dockerignore(tmp_path):
 
 
 def test_nothing_is_synced_into_a_bind_mount(tmp_path):
-    watch, warnings = "develop: {watch: [{path: src, action: sync, target: /app/src}]}", []
+    watch = "develop: {watch: [{path: src, action: sync, target: /app/src}]}"
+    warnings = []
     (inside,) = rules(tmp_path, f"{{image: a, volumes: ['./other:/app'], {watch}}}", ["src/a", "src/up/b"], warnings)
     assert (inside.target, len(warnings)) == ("", 1)
     (above,) = rules(tmp_path, f"{{image: a, volumes: ['./other:/app/src/up'], {watch}}}")
@@ -96,7 +97,8 @@ def test_a_directory_of_manifests_is_not_watched_recursively(tmp_path):
 
 def test_renames_become_copies_and_deletions_of_known_files(tmp_path):
     write(tmp_path, {"old/a": "a", "old/deep/b": "b", "same": "", "saved": "1"})
-    index, overlay = Index(Rule("web", "sync", tmp_path, "/app", context=tmp_path)), Overlay()
+    index = Index(Rule("web", "sync", tmp_path, "/app", context=tmp_path))
+    overlay = Overlay()
     (tmp_path / "old").rename(tmp_path / "new")
     write(tmp_path, {"draft": "22"})
     (tmp_path / "draft").rename(tmp_path / "saved")
@@ -117,7 +119,8 @@ def test_renames_become_copies_and_deletions_of_known_files(tmp_path):
 
 def test_only_the_deletion_of_a_file_of_the_image_needs_a_build(tmp_path):
     write(tmp_path, {"built": ""})
-    index, overlay = Index(Rule("web", "sync", tmp_path, "/app", context=tmp_path)), Overlay()
+    index = Index(Rule("web", "sync", tmp_path, "/app", context=tmp_path))
+    overlay = Overlay()
     for step in ((tmp_path / "added").touch, (tmp_path / "added").unlink, (tmp_path / "built").unlink):
         step()
         overlay.add(*index.update(tmp_path))
@@ -125,7 +128,8 @@ def test_only_the_deletion_of_a_file_of_the_image_needs_a_build(tmp_path):
 
 
 def test_the_watcher_follows_new_and_replaced_directories(tmp_path):
-    events, source = queue.SimpleQueue(), tmp_path / "a/src"
+    events = queue.SimpleQueue()
+    source = tmp_path / "a/src"
     watcher = Watcher(events.put)
     watcher.set_rules([Rule("web", "sync", source, "/app")])
 
@@ -147,7 +151,9 @@ class Recorder:
     """A target and a builder. Each poll performs the next edit, and reports it to the loop."""
 
     def __init__(self, directory, edits):
-        self.directory, self.edits, self.calls = directory, list(edits), []
+        self.directory = directory
+        self.edits = list(edits)
+        self.calls = []
 
     def run(self, monkeypatch, owner=""):
         monkeypatch.setattr(builder, "build", self.build)

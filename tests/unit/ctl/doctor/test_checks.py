@@ -71,7 +71,8 @@ REFUSED = {"user": 7, "refusal": (container_check.USER, "Operation not permitted
 PYTHONS = [Path("/home/ann/venv/bin/python"), Path("/usr/bin/python3")]
 SELINUX = {"enforces_selinux": True, "interpreter_paths": PYTHONS, "starts_at_boot": False}
 MYSQL = HostProfile("mysqld", "/usr/{,s}bin/mysqld", "/etc/apparmor.d/usr.sbin.mysqld")
-MAN, SNAP = HostProfile("/usr/bin/man", "/usr/bin/man"), HostProfile("confine", "/snap/snapd/1/snap-confine")
+MAN = HostProfile("/usr/bin/man", "/usr/bin/man")
+SNAP = HostProfile("confine", "/snap/snapd/1/snap-confine")
 SHORT = Certificate("store", 0, 40 * 86400)
 
 

@@ -27,7 +27,8 @@ ENDED = Progress(id="3/3", status="ended", text="1.5")
 
 def screen(text: str) -> list[str]:
     """The lines that a terminal shows of ``text``, which moves up, clears below, and writes lines."""
-    rows, cursor = [""], 0
+    rows = [""]
+    cursor = 0
     for part in re.split(r"(\x1b\[\d*[AJ]|\r|\n)", text):
         if part.endswith("A"):
             cursor -= int(part[2:-1])

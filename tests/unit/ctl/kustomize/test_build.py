@@ -107,7 +107,8 @@ def test_a_kustomization_that_cannot_be_built_is_reported_with_its_field(
 
 def test_an_installed_kubectl_builds_what_needs_a_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", f"{KUBECTL.parent}:{os.environ['PATH']}")
-    remote, top = tmp_path / "remote", tmp_path / "top"
+    remote = tmp_path / "remote"
+    top = tmp_path / "top"
     for directory in (remote, top):
         directory.mkdir()
     write("resources: [a.yaml]\n## a.yaml\n{apiVersion: v1, kind: Pod, metadata: {name: a}}", remote)

@@ -12,7 +12,8 @@ from knarr.ctl.lib.kustomize.portability import Difference
 KUBECTL = Path(sys.executable).with_name("kubectl")
 SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n"
 BASE = "resources: [web.yaml]\n"
-PATCH, RESOURCE = BASE + "patches: [{path: file, target: {kind: Service}}]", "resources: [file]"
+PATCH = BASE + "patches: [{path: file, target: {kind: Service}}]"
+RESOURCE = "resources: [file]"
 CASES = {
     Difference.PROTOCOL: (PATCH, SERVICE + "spec: {ports: [{port: 80, protocol: TCP, name: http}]}"),
     Difference.MERGE_KEY: (PATCH, SERVICE + "spec: {ports: [{name: http}]}"),

@@ -87,7 +87,8 @@ def test_modules_that_are_loaded_later_are_shared_and_checked_for_changes(
 ) -> None:
     (module_dir / "later.py").write_text("import os\nPID = os.getpid()\n")
     (module_dir / "program.py").write_text(PROGRAM.replace("shared", "later"))
-    loaded, spec = [], part("--end")
+    loaded = []
+    spec = part("--end")
     server.load(["later"], lambda: loaded.append("later"))
     assert not loaded
     assert server.reap(server.start(spec)) == 7 << 8

@@ -36,7 +36,8 @@ def can_cut_front(directory: Path) -> bool:
 def test_no_line_is_lost_or_doubled_while_a_component_writes(tmp_path: Path) -> None:
     if not can_cut_front(tmp_path):
         pytest.skip("needs ext4 or XFS")
-    log, count = tmp_path / "a.log", 60_000
+    log = tmp_path / "a.log"
+    count = 60_000
     writer = subprocess.Popen([sys.executable, "-c", WRITE, str(log), str(count)])
     rotations = 0
     while writer.poll() is None:

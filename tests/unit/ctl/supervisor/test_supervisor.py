@@ -102,7 +102,8 @@ def test_jobs_are_also_exchanged_in_the_lists_of_earlier_releases() -> None:
 
 
 def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -> None:
-    supervisor, newest = Supervisor(str(tmp_path), os.devnull), tmp_path / "a.tar"
+    supervisor = Supervisor(str(tmp_path), os.devnull)
+    newest = tmp_path / "a.tar"
     supervisor.backup = Job(["/bin/touch", str(newest)], directory=str(tmp_path))
 
     def has_started() -> bool:

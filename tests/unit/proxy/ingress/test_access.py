@@ -115,7 +115,8 @@ async def test_a_restriction_that_cannot_be_enforced_blocks_the_ingress(get: Cal
 
 
 def test_unsupported_annotations_cause_warnings() -> None:
-    kind, new = by_name("ingresses"), ingress({"proxy-body-size": "1m", "auth-url": "x", "use-regex": "true"})
+    kind = by_name("ingresses")
+    new = ingress({"proxy-body-size": "1m", "auth-url": "x", "use-regex": "true"})
     for old in (None, ingress({})):
         ignored, blocked = warnings_of(kind, new, old)
         assert "proxy-body-size is not supported" in ignored and "not served" in blocked and "auth-url" in blocked

@@ -101,7 +101,8 @@ async def test_responses() -> None:
         assert not (parsed.getheader("Content-Length") and parsed.getheader("Transfer-Encoding"))
         return parsed.status, parsed.getheader("X-Own"), parsed.read() if parsed.status < 400 else b""
 
-    request, backend = b"GET / HTTP/1.1\r\n%b\r\n" % HEADERS, free_port()
+    request = b"GET / HTTP/1.1\r\n%b\r\n" % HEADERS
+    backend = free_port()
     with nginx(f"location / {{ {forward_to(backend)} }}") as reference:
         for response in RESPONSES:
             async with raw_backend(response, backend), knarr_proxy(http_plan(0, []), backend) as port:
@@ -175,11 +176,15 @@ def test_a_redirect_to_tls_names_the_port_that_the_client_can_reach(host: str, l
 
 @pytest.mark.parametrize("seed", range(10))
 async def test_pipelined_requests_keep_their_methods_and_bodies_however_they_are_split(seed: int) -> None:
-    dice, received, sent, stream = random.Random(seed), [], [], b""
+    dice = random.Random(seed)
+    received = []
+    sent = []
+    stream = b""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
-            head, body = await reader.readuntil(b"\r\n\r\n"), b""
+            head = await reader.readuntil(b"\r\n\r\n")
+            body = b""
             if b"chunked" in head:
                 while size := int(await reader.readline(), 16):
                     body += (await reader.readexactly(size + 2))[:-2]
@@ -190,7 +195,8 @@ async def test_pipelined_requests_keep_their_methods_and_bodies_however_they_are
             writer.write(b"HTTP/1.1 204 OK\r\nConnection: close\r\n\r\n")
 
     for index in range(6):
-        method, body = dice.choice([b"LIST", b"GET", b"P"]), dice.choice([b"x", b"\r\n\r\nLIST / HTTP/1.1\r\n\r\n"])
+        method = dice.choice([b"LIST", b"GET", b"P"])
+        body = dice.choice([b"x", b"\r\n\r\nLIST / HTTP/1.1\r\n\r\n"])
         counted = b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
         chunked = b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
         connection = b"close" if index == 5 else dice.choice([b"keep-alive", b"upgrade\r\nUpgrade: h2c"])

@@ -32,7 +32,8 @@ class Site:
     """A server for ``a.test`` with one backend, implemented by ``respond``."""
 
     def __init__(self, state: ServerState, port: int) -> None:
-        self.state, self.port = state, port
+        self.state = state
+        self.port = port
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         sock = socket.socket()
@@ -56,7 +57,8 @@ async def site(respond: Respond) -> AsyncIterator[Site]:
             await respond(reader, writer)
         writer.close()
 
-    state, loop = ServerState(), asyncio.get_running_loop()
+    state = ServerState()
+    loop = asyncio.get_running_loop()
     # Since Python 3.12, "async with" would wait for the connections of a backend that never reads.
     with contextlib.closing(await asyncio.start_server(behave, "127.0.0.1", 0)) as backend:
         state.follow(http_plan(0, [backend.sockets[0].getsockname()[1]], [route("a.test")]))

@@ -186,7 +186,9 @@ async def echo(request: web.BaseRequest) -> web.StreamResponse:
 @contextlib.asynccontextmanager
 async def serving(*manifests: Any, sources: Any = ()) -> AsyncIterator[tuple[aiohttp.ClientSession, int]]:
     """Serve the Gateway's port 80 on a free port. All Services route to ``echo``."""
-    plan, port, (ours, theirs) = GatewayCluster(*manifests).plan(), free_port(), socket.socketpair()
+    plan = GatewayCluster(*manifests).plan()
+    port = free_port()
+    (ours, theirs) = socket.socketpair()
     async with RawTestServer(echo) as upstream, aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
         for target in plan["targets"].values():
             target["backends"] = [["127.0.0.1", upstream.port]]

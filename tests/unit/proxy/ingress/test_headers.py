@@ -29,7 +29,8 @@ LINES = st.tuples(
 @example(lines=[b"Host:  a\r\n"])
 @example(lines=[b"Empty: \n", b"Cookie: a\r\n"])
 def test_a_block_has_the_headers_that_the_parser_reports(parser_type: Any, start: bytes, lines: list[bytes]) -> None:
-    head, reported = b"".join((start, *lines, b"\r\n")), []
+    head = b"".join((start, *lines, b"\r\n"))
+    reported = []
     parser = parser_type(SimpleNamespace(on_header=lambda name, value: reported.append((name, value.rstrip(b" \t")))))
     parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=parser_type is HttpResponseParser)
     try:
@@ -64,7 +65,8 @@ def test_a_response_keeps_forwarded_headers() -> None:
 
 @pytest.mark.parametrize("size", [0, 126, 127, 128])
 def test_an_http2_client_decodes_headers_of_any_length(size: int) -> None:
-    name, value = b"n" * max(size, 1), b"v" * size
+    name = b"n" * max(size, 1)
+    value = b"v" * size
     headers = ResponseHeaders(b"%b: 1\r\nX-Value: %b\r\n" % (name, value))
     block = response_block(200, headers.end_to_end_fields())
     assert hpack.Decoder().decode(block, raw=True) == [(b":status", b"200"), (name, b"1"), (b"x-value", value)]

@@ -82,7 +82,8 @@ async def ingress(port: int, protocol: str = "") -> AsyncIterator[int]:
 
 @contextlib.asynccontextmanager
 async def grpc_server() -> AsyncIterator[tuple[int, Echo]]:
-    server, echo = grpc.aio.server(), Echo()
+    server = grpc.aio.server()
+    echo = Echo()
     server.add_generic_rpc_handlers((echo,))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -163,7 +164,8 @@ async def curl(*arguments: str, payload: bytes = b"") -> bytes:
 @pytest.mark.needs("curl")
 async def test_every_http_version_is_proxied_to_every_other() -> None:
     async with web_server() as port, ingress(port) as at:
-        url, version = f"http://127.0.0.1:{at}/a%20b?c", ["-w", "%{http_version} %{http_code}"]
+        url = f"http://127.0.0.1:{at}/a%20b?c"
+        version = ["-w", "%{http_version} %{http_code}"]
         for known, body in ((b"", b""), (b"--data-binary", bytes(3_000_000))):
             flags = [known.decode(), "@-"] if known else []
             output = await curl(url, "--http2-prior-knowledge", *flags, *version, payload=body)

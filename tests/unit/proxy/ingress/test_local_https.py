@@ -33,7 +33,8 @@ from knarr.proxy.ingress.issuer import Issuer
 from knarr.proxy.ingress.plan import Planner
 from knarr.proxy.ingress.server import serve
 
-HOST, PODS = "web.shop.localhost", "127.0.0.10"
+HOST = "web.shop.localhost"
+PODS = "127.0.0.10"
 
 
 class Policed(Directory):
@@ -75,7 +76,8 @@ def context_of(router: Any, ca: Path) -> ssl.SSLContext:
 def test_a_host_gets_a_certificate_unless_it_has_one(
     tls: Any, of_other: Any, subject: str, is_own: bool, tmp_path: Path
 ) -> None:
-    local, users = ensure_ca(tmp_path / "local"), ensure_ca(tmp_path / "users")
+    local = ensure_ca(tmp_path / "local")
+    users = ensure_ca(tmp_path / "users")
     secrets = {"default/own": Secret(data={"tls.crt": users.issue(subject or "x", datetime.now(UTC)).encode()})}
     ingresses = [ingress("a", rules=[rule("a.b.test", "web", 80)], tls=tls), ingress("other", tls=of_other)]
     routers = plan(tmp_path / "local", ingresses, secrets=secrets).routers
@@ -109,7 +111,8 @@ def test_a_local_listener_needs_no_certificate(hostname: str, is_served: bool, t
 
 
 def test_a_certificate_is_renewed_when_the_clock_or_the_ca_changes(tmp_path: Path) -> None:
-    directory, offset = tmp_path / "ca", [0.0]
+    directory = tmp_path / "ca"
+    offset = [0.0]
     issuer = Issuer(directory, _load, lambda: time.time() + offset[0])
     for days in (-LEAF_LIFETIME.days - 1, 400):
         offset[0] = days * 86400
@@ -160,7 +163,8 @@ def test_a_load_balancer_keeps_its_port_on_loopback() -> None:
 @asynccontextmanager
 async def serving(ca: Path, backend: int) -> AsyncIterator[int]:
     """Serve an Ingress and a name at one port of all their addresses, which become addresses of loopback."""
-    planned, port = plan(ca, [ingress("a", rules=[rule("a.test", "web", 80)])], [named()]).result(), free_port()
+    planned = plan(ca, [ingress("a", rules=[rule("a.test", "web", 80)])], [named()]).result()
+    port = free_port()
     listeners = (entry for entry in planned["listeners"] if entry["port"] == 443)
     planned["listeners"] = [
         entry | {"address": f"127.{entry['address'].partition('.')[2]}", "port": port} for entry in listeners

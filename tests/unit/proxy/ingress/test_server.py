@@ -97,7 +97,8 @@ async def test_a_request_is_forwarded_unchanged_except_for_proxy_headers(server:
 
 async def test_requests_are_redirected_to_tls_and_their_paths_replaced(server: tuple[int, SendPlan]) -> None:
     port, send_plan = server
-    tls, pem = free_port(), certificate("c.test")
+    tls = free_port()
+    pem = certificate("c.test")
     async with backend(echo) as at, aiohttp.ClientSession() as client:
         await send_plan(at, tls=tls, certificates=[[["c.test"], pem]])
         plain = f"http://127.0.0.1:{port}/shop/a%20b?c=d"
@@ -197,7 +198,9 @@ def trusting(pem: str) -> ssl.SSLContext:
 
 async def test_each_host_has_its_certificate(server: tuple[int, SendPlan]) -> None:
     _, send_plan = server
-    tls, one, other = free_port(), certificate("a.test"), certificate("x.b.test")
+    tls = free_port()
+    one = certificate("a.test")
+    other = certificate("x.b.test")
     rest = certificate("else.test")
     async with backend(echo) as at, aiohttp.ClientSession() as client:
         named = [[["a.test"], one], [["*.b.test"], other], [["bad.test"], "no PEM"]]
@@ -239,7 +242,8 @@ async def test_backends_may_speak_tls() -> None:
     """HTTP/1.1 and HTTP/2, served by a second server whose certificate names no address."""
     async with contextlib.AsyncExitStack() as stack:
         at = await stack.enter_async_context(backend(echo))
-        tls, ports = free_port(), {"https": free_port(), "h2": free_port()}
+        tls = free_port()
+        ports = {"https": free_port(), "h2": free_port()}
 
         async def start(port: int, is_tls: bool, to: int, protocol: str) -> None:
             ours, theirs = socket.socketpair()
@@ -409,7 +413,8 @@ async def test_a_running_request_outlives_a_killed_control_process() -> None:
             return probe.connect_ex(("127.0.0.1", port)) != 0
 
     ours, theirs = socket.socketpair()
-    running, port = asyncio.create_task(serve(theirs)), free_port()
+    running = asyncio.create_task(serve(theirs))
+    port = free_port()
     async with backend(slowly) as at:
         ours.sendall(json.dumps(http_plan(port, [at])).encode() + b"\n")
         await wait_until_listening(port)

@@ -30,7 +30,8 @@ async def listeners(port: int, count: int) -> None:
 async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     idle = 0.1
     monkeypatch.setattr(CpuMonitor, "idle", lambda _: idle)
-    port, woken = free_port(), asyncio.Event()
+    port = free_port()
+    woken = asyncio.Event()
     plan = http_plan(port, [])
     target = plan["targets"]["web"]
     workers = Workers(lambda address: None, woken.set, max_workers=2)

@@ -203,7 +203,9 @@ def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
         }
     )
     web, finished, host_network = (from_json(pod) for pod in PODS[:3])
-    finished.status.phase, host_network.spec.hostNetwork, host_network.status.podIP = "Succeeded", True, "192.0.2.1"
+    finished.status.phase = "Succeeded"
+    host_network.spec.hostNetwork = True
+    host_network.status.podIP = "192.0.2.1"
     isolation = isolate(
         [deny], [web, finished, host_network], map(from_json, NAMESPACES), [node], ranges.network("127.0.0.0/8")
     )

@@ -11,7 +11,9 @@ from knarr.proxy.policy.packetfilter import is_forbidden
 from knarr.proxy.policy.ruleset import ANY, Closed
 from knarr.proxy.policy.table import Table
 
-CLIENT, NODE, ELSEWHERE = "10.244.0.2", "192.0.2.1", "198.51.100.1"
+CLIENT = "10.244.0.2"
+NODE = "192.0.2.1"
+ELSEWHERE = "198.51.100.1"
 
 
 @pytest.mark.parametrize(
@@ -25,7 +27,8 @@ def test_a_node_port_is_filtered_only_at_addresses_of_nodes(server: str, port: i
 
 
 def test_a_closed_service_is_forbidden_even_to_a_pod_with_unrestricted_egress() -> None:
-    client, service = ranges.number(CLIENT), ranges.number("10.96.0.10")
+    client = ranges.number(CLIENT)
+    service = ranges.number("10.96.0.10")
     isolation = Isolation({}, {client: 0}, ((Opening(ranges.EVERYWHERE),),), hosts=())
     closed = Closed("10.96.0.10", "TCP", 80, ranges.addresses([CLIENT]))
     assert is_forbidden(Connection(client, service, 6, 80, 0, b""), isolation, [closed])
@@ -65,7 +68,8 @@ class ReadableTable(Table):
 
 def test_the_packets_of_an_isolated_pod_are_dropped_unless_an_opening_matches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ruleset, "Table", ReadableTable)
-    peers, hosts = ranges.addresses([ELSEWHERE]), ranges.addresses([NODE])
+    peers = ranges.addresses([ELSEWHERE])
+    hosts = ranges.addresses([NODE])
     isolation = Isolation({1: 0}, {2: 1}, ((Opening(peers, "TCP", 80, 81),), (Opening(peers),)), hosts)
     chains = ruleset.replace_table("t", isolation, [Closed(ANY, "TCP", 30080, peers)])
     drop, accept, proceed = ([nft.verdict(code)] for code in (nft.DROP, nft.ACCEPT, nft.RETURN))

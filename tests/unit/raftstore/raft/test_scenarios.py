@@ -51,7 +51,8 @@ def test_scenario(path: Path) -> None:
 
 def run(text: str) -> str:
     """Run the script, and return it with its actual output."""
-    cluster, blocks = Cluster(), []
+    cluster = Cluster()
+    blocks = []
     for block in re.split(r"\n\n+", text.strip()):
         head = block.split("\n----")[0]
         lines = [line for line in head.split("\n") if not line.startswith("#")]
@@ -94,7 +95,8 @@ class Cluster:
 
     def command(self, line: str) -> list[str]:
         """Run one line; returns what it prints."""
-        quiet, line = line.startswith("quiet "), line.removeprefix("quiet ")
+        quiet = line.startswith("quiet ")
+        line = line.removeprefix("quiet ")
         name, *words = line.split()
         options = dict(word.split("=", 1) for word in words if "=" in word)
         words = [word for word in words if "=" not in word]
@@ -194,7 +196,8 @@ class Cluster:
     # -- Ready and message delivery ------------------------------------------------------------------------------
 
     def do_ready(self, id: str, saves: bool = True, promises: bool = True) -> list[str]:
-        node, disk = self.nodes[int(id)], self.disks[int(id)]
+        node = self.nodes[int(id)]
+        disk = self.disks[int(id)]
         if not node.has_ready():
             return [f"{id} has nothing ready"]
         ready = node.ready()

@@ -97,7 +97,8 @@ async def test_lists(node: str) -> None:
 
 
 async def test_defaults_are_not_shared_and_results_are_copies(node: str) -> None:
-    one, two = raftos.ReplicatedDict(name="one"), raftos.ReplicatedDict(name="two")
+    one = raftos.ReplicatedDict(name="one")
+    two = raftos.ReplicatedDict(name="two")
     (await one.get())["a"] = 1
     assert await one.get() == await two.get() == {}
     assert await raftos.Replicated(name="r", default=7).get() == 7
@@ -113,7 +114,8 @@ async def test_the_wrong_kind_of_value_is_refused(node: str) -> None:
 
 
 async def test_callbacks_are_called_on_leadership_changes(addresses: Callable[[int], list[str]]) -> None:
-    led, followed = asyncio.Event(), asyncio.Event()
+    led = asyncio.Event()
+    followed = asyncio.Event()
 
     async def on_leader() -> None:
         led.set()

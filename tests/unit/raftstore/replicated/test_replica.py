@@ -34,7 +34,8 @@ async def test_every_node_reads_what_the_leader_wrote(cluster: Any) -> None:
 
 
 async def test_a_follower_refuses_to_write_and_names_the_leader(cluster: Any) -> None:
-    leader, follower = await cluster.leader(), await a_follower(cluster)
+    leader = await cluster.leader()
+    follower = await a_follower(cluster)
     await follower._known_leader()
     with pytest.raises(NotALeaderException, match=leader.address):
         await follower.write(put(1))

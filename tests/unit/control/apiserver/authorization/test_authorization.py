@@ -75,7 +75,9 @@ class Cluster:
     """An API server, and a certificate for each user."""
 
     def __init__(self, http: aiohttp.ClientSession, authority: Any, is_kubernetes: bool) -> None:
-        self.http, self.authority, self.is_kubernetes = http, authority, is_kubernetes
+        self.http = http
+        self.authority = authority
+        self.is_kubernetes = is_kubernetes
         self.contexts = {"anonymous": ssl.create_default_context(cafile=authority.ca)}
         self.contexts["anonymous"].verify_flags &= ~ssl.VERIFY_X509_STRICT
         self.uids: dict[str, str] = {}
@@ -112,7 +114,8 @@ class Cluster:
         """The object that a row describes."""
         match [*filter(None, re.split(r"[(,)]", text))] if re.fullmatch(r"[A-Z]+\(.*\)", text) else text:
             case ["CSR", user]:
-                node, key = user.rpartition(":")[2], nodecertificates.generate_key()
+                node = user.rpartition(":")[2]
+                key = nodecertificates.generate_key()
                 spec = nodecertificates.request_for(node, nodecertificates.CLIENT, key).spec
                 request = base64.b64encode(spec.request).decode()
                 csr_spec = {"request": request, "signerName": spec.signerName, "usages": [*spec.usages]}
@@ -143,7 +146,8 @@ class Cluster:
 async def cluster(
     is_kubernetes: bool, store: Any, authority: Any, make_server: Any, tmp_path: Path
 ) -> AsyncIterator[Cluster]:
-    port, tls = free_port(), authority.issue("kube-apiserver")
+    port = free_port()
+    tls = authority.issue("kube-apiserver")
     if is_kubernetes and shutil.which("kube-apiserver") is None:
         pytest.skip("kube-apiserver is not on PATH")
     async with aiohttp.ClientSession(f"https://127.0.0.1:{port}") as http:
@@ -184,7 +188,8 @@ async def prepare_kubernetes(cluster: Cluster) -> None:
             except aiohttp.ClientError:
                 pass
             await asyncio.sleep(0.2)
-    rules, roles = [], f"/apis/{RBAC}/v1/clusterroles"
+    rules = []
+    roles = f"/apis/{RBAC}/v1/clusterroles"
     for name in ("view", "edit", "admin"):
         rules += json.loads((await cluster.send("root", "GET", f"{roles}/system:aggregate-to-{name}"))[1])["rules"]
         await cluster.send("root", "PATCH", f"{roles}/{name}", {"rules": rules})

@@ -143,7 +143,8 @@ async def test_a_token_is_invalid_once_its_account_or_its_pod_is_deleted(obj, is
 
 async def test_a_token_is_valid_only_for_its_cluster_its_audience_and_its_lifetime(monkeypatch):
     registry = Registry(ACCOUNT)
-    token, for_vault = await registry.token(expirationSeconds=600), await registry.token(audiences=["vault"])
+    token = await registry.token(expirationSeconds=600)
+    for_vault = await registry.token(audiences=["vault"])
     assert await registry.accepts(token)
     assert not await Registry(ACCOUNT).accepts(token)
     assert not await registry.accepts(for_vault)

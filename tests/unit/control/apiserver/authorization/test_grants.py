@@ -35,8 +35,10 @@ from knarr.control.apiserver.requests.request import Attributes, Request
 from knarr.control.apiserver.rest.aggregation import attributes, forwarded_headers
 from knarr.protos.k8s.authorization_v1_pb2 import LocalSubjectAccessReview, SelfSubjectAccessReview, SubjectAccessReview
 
-ANN, ROOT = User("ann", ("team",)), User("root", ("system:masters",))
-RBAC, CSRS = "rbac.authorization.k8s.io", "certificates.k8s.io"
+ANN = User("ann", ("team",))
+ROOT = User("root", ("system:masters",))
+RBAC = "rbac.authorization.k8s.io"
+CSRS = "certificates.k8s.io"
 READS_SECRETS = "rules: [{verbs: [get], apiGroups: [''], resources: [secrets]}]"
 GET_SECRET = Attributes("get", "secrets", "", "a", "s")
 
@@ -84,7 +86,8 @@ def test_a_binding_and_its_role_apply_only_in_their_namespace():
 
 
 def test_a_request_in_progress_loses_its_permission_with_its_binding():
-    feed, context = feed_of(make("clusterroles", "reader", READS_SECRETS), binding("x")), Context()
+    feed = feed_of(make("clusterroles", "reader", READS_SECRETS), binding("x"))
+    context = Context()
     context.run(authorize, ANN, GET_SECRET, feed)
     context.run(reauthorize, feed)
     remove(feed, binding("x"))
@@ -94,7 +97,8 @@ def test_a_request_in_progress_loses_its_permission_with_its_binding():
 
 def test_an_aggregated_role_has_only_the_rules_of_the_roles_that_it_selects_now():
     rule = "aggregationRule: {clusterRoleSelectors: [{matchLabels: {to: view}}]}"
-    view, secrets = make("clusterroles", "view", rule), make("clusterroles", "secrets", READS_SECRETS)
+    view = make("clusterroles", "view", rule)
+    secrets = make("clusterroles", "secrets", READS_SECRETS)
     selected = make("clusterroles", "secrets", READS_SECRETS, labels={"to": "view"})
     feed = feed_of(view, secrets, binding("x", "{kind: ClusterRole, name: view}"))
     assert not is_allowed(ANN, GET_SECRET, feed)
@@ -107,7 +111,8 @@ def test_an_aggregated_role_has_only_the_rules_of_the_roles_that_it_selects_now(
 
 
 def test_only_nodes_and_the_proxy_get_the_permissions_of_a_proxy():
-    feed, request = feed_of(make("networkpolicies", "a/deny")), Attributes("list", "pods")
+    feed = feed_of(make("networkpolicies", "a/deny"))
+    request = Attributes("list", "pods")
     users = [NODE, User("system:kube-proxy"), ANN, User("system:node:n1"), User("n1", ("system:nodes",))]
     assert [is_allowed(user, request, feed) for user in users] == [True, True, False, False, False]
     assert not any(is_allowed(user, GET_SECRET, feed) for user in users)
@@ -288,7 +293,8 @@ def test_admin_access_to_devices_needs_the_label_of_the_namespace():
 
 def test_setting_an_owner_needs_the_permission_to_delete_the_object():
     owner = {"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "1"}
-    old, owned = make("secrets", "a/s"), make("secrets", "a/s", ownerReferences=[owner])
+    old = make("secrets", "a/s")
+    owned = make("secrets", "a/s", ownerReferences=[owner])
     blocking = make("secrets", "a/s", ownerReferences=[owner | {"blockOwnerDeletion": True}])
     for request, needed in (
         (request_of(owned, old), "delete - secrets"),

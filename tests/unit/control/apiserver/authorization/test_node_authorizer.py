@@ -14,7 +14,8 @@ from knarr.control.apiserver.requests.request import Attributes
 
 OBJECTS = [*map(from_json, yaml.load(Path(__file__).with_name("objects.yaml").read_text(), yaml.CSafeLoader))]
 VERBS = ("get", "list", "watch", "create", "update", "patch", "delete", "deletecollection")
-READ, TLS = "get list watch", "type=kubernetes.io/tls"
+READ = "get list watch"
+TLS = "type=kubernetes.io/tls"
 CLASSES = [
     make("ingressclasses", "knarr", "spec: {controller: knarr.dev/ingress}"),
     make("ingressclasses", "nginx", "spec: {controller: k8s.io/ingress-nginx}"),

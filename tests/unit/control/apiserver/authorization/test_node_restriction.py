@@ -60,7 +60,8 @@ def test_a_node_writes_only_the_objects_with_its_name(plural, own, others):
 
 
 def test_a_node_cannot_change_what_keeps_pods_away_from_it():
-    tainted, labeled = "spec: {taints: [{key: untrusted}]}", {"node-restriction.kubernetes.io/safe": "no"}
+    tainted = "spec: {taints: [{key: untrusted}]}"
+    labeled = {"node-restriction.kubernetes.io/safe": "no"}
     old = make("nodes", "n1", tainted, labels=labeled)
     assert may_write(make("nodes", "n1", tainted))
     assert may_write(make("nodes", "n1", tainted, labels=labeled | {"disk": "ssd"}), old)

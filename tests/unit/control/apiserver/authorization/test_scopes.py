@@ -30,7 +30,8 @@ async def test_a_role_binding_grants_an_existing_role_within_its_namespace(clien
     rule = {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"]}
     await client.create(Role(metadata={"name": "reader", "namespace": "default"}, rules=[rule]))
     for name in ("missing", "reader"):
-        metadata, subjects = {"name": name, "namespace": "default"}, [{"kind": "ServiceAccount", "name": "robot"}]
+        metadata = {"name": name, "namespace": "default"}
+        subjects = [{"kind": "ServiceAccount", "name": "robot"}]
         await client.create(RoleBinding(metadata=metadata, subjects=subjects, roleRef={"kind": "Role", "name": name}))
     await client.list(RoleBinding)  # wait for the caches to sync
     robot, namesake = ({"user": f"system:serviceaccount:{namespace}:robot"} for namespace in ("default", "other"))

@@ -104,7 +104,8 @@ async def replay(http: aiohttp.ClientSession, sequence: dict[str, Any], topic: s
             await define(http, step[2])
             continue
         code, response, warnings = await write(http, sequence, step, stored)
-        previous, (_, stored, _) = stored, await send(http, "GET", sequence["path"])
+        previous = stored
+        (_, stored, _) = await send(http, "GET", sequence["path"])
         outcome = {"step": f"{'/'.join(sequence['path'].split('/')[-2:])} {number}", "code": code}
         versions = {obj.get("metadata", {}).get("resourceVersion") for obj in (previous, stored)}
         if code < 300 and len(versions) == 1:

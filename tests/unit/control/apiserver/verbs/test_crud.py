@@ -109,7 +109,8 @@ async def test_a_cluster_scoped_object_ignores_the_namespace_in_its_manifest(cli
     metadata = {"name": "high", "namespace": "shop"}
     manifest = {"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": metadata, "value": 1}
     created = await client.create(from_json(manifest))
-    created.metadata.namespace, created.description = "shop", "new"
+    created.metadata.namespace = "shop"
+    created.description = "new"
     assert (await client.update(created)).description == "new"
     for patch_type in ("merge", "apply"):
         patch = {**manifest, "metadata": {**metadata, "labels": {patch_type: "yes"}}}

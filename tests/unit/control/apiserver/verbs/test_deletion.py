@@ -160,8 +160,10 @@ async def test_a_disruption_budget_blocks_evictions(client: Client) -> None:
         await client.evict("default", "web")
     assert caught.value.details.retry_after_seconds == 10
     assert "still being processed" in caught.value.details.causes[0].message
-    created.status.observedGeneration, created.status.disruptionsAllowed = created.metadata.generation, 1
-    created.status.currentHealthy, created.status.desiredHealthy = 2, 1
+    created.status.observedGeneration = created.metadata.generation
+    created.status.disruptionsAllowed = 1
+    created.status.currentHealthy = 2
+    created.status.desiredHealthy = 1
     await client.update_status(created)
     dry_run_request = pb.EvictRequest(namespace="default", pod="web", options=pb.DeleteOptions(dry_run=True))
     await client._call(client._stub.Evict, dry_run_request)
@@ -197,7 +199,9 @@ async def test_eviction_of_an_unready_pod_follows_the_unhealthy_pod_policy(
     if policy_:
         budget.spec.unhealthyPodEvictionPolicy = policy_
     created = await client.create(budget)
-    created.status.observedGeneration, created.status.currentHealthy, created.status.desiredHealthy = 1, healthy, 1
+    created.status.observedGeneration = 1
+    created.status.currentHealthy = healthy
+    created.status.desiredHealthy = 1
     await client.update_status(created)
     with contextlib.nullcontext() if goes else pytest.raises(errors.TooManyRequests):
         await client.evict("default", "web")

@@ -24,7 +24,8 @@ async def test_writes_record_their_field_manager(client: Client, monkeypatch: py
     [(agent, _)] = managers(await client.create(pod("anonymous")))
     assert agent in ("knarr", "Python")
     monkeypatch.setattr(client, "_field_manager", "operator")
-    created, labeled = await client.create(pod("a")), await client.create(pod("b", app="web"))
+    created = await client.create(pod("a"))
+    labeled = await client.create(pod("b", app="web"))
     assert "f:metadata" not in managedfields.read(created)[0].fields
     assert managedfields.read(labeled)[0].fields["f:metadata"] == {"f:labels": {".": {}, "f:app": {}}}
     created.status.phase = "Running"

@@ -146,7 +146,8 @@ async def test_a_pod_gets_the_zone_and_region_of_its_node(client: Client) -> Non
     topology = {"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "north"}
     await client.create(core.Node(metadata={"name": "n1", "labels": {**topology, "topology.kubernetes.io/rack": "7"}}))
     await client.create(core.Namespace(metadata={"name": "sync"}))  # returns once the caches have it, and thus the node
-    direct, scheduled = pod("direct"), pod("scheduled")
+    direct = pod("direct")
+    scheduled = pod("scheduled")
     direct.spec.nodeName = "n1"
     scheduled.metadata.labels["topology.kubernetes.io/zone"] = "forged"
     scheduled.spec.topologySpreadConstraints.add(

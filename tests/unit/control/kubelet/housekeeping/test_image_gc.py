@@ -12,8 +12,10 @@ class Node:
     """A runtime with the images a, b and c of 5 bytes each, and the signals of its disk of 100 bytes."""
 
     def __init__(self, available, containers=()):
-        self.available, self.containers = available, containers
-        self.stored, self.warnings = ["a", "b", "c"], []
+        self.available = available
+        self.containers = containers
+        self.stored = ["a", "b", "c"]
+        self.warnings = []
 
     @property
     def images(self):

@@ -35,7 +35,8 @@ def test_collection_starts_at_the_high_threshold_and_stops_at_the_low_one() -> N
 
 
 def test_a_maximum_age_counts_once_the_kubelet_is_that_old() -> None:
-    policy, images = ImagePolicy(age_max_s=100), [StoredImage("a"), StoredImage("b")]
+    policy = ImagePolicy(age_max_s=100)
+    images = [StoredImage("a"), StoredImage("b")]
     records = {"a": Record(0, 850), "b": Record(0, 950)}
     assert outdated(records, images, policy, 1000, started_at=950) == []
     assert outdated(records, images, policy, 1000, started_at=800) == [StoredImage("a")]

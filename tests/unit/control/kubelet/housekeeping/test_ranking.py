@@ -58,7 +58,8 @@ def test_order_for_disks_counts_what_is_on_that_disk() -> None:
         "writer": PodUsage({"main": ContainerUsage(layer=Space(500, 1))}),
         "talker": PodUsage({"main": ContainerUsage(logs=Space(100, 9))}),
     }
-    both, split = Disks(), Disks(has_image_disk=True)
+    both = Disks()
+    split = Disks(has_image_disk=True)
     first = [
         rank(pods, usage, threshold(signal, "1%"), disks)[0].metadata.name
         for signal, disks in [
@@ -118,8 +119,10 @@ def test_limits_of_local_storage() -> None:
 
 
 def test_a_node_under_pressure_refuses_pods_without_a_toleration() -> None:
-    burstable, best_effort = pod("a", requests={"cpu": "1"}), pod("b")
-    only_memory, disk = frozenset({"MemoryPressure"}), frozenset({"DiskPressure"})
+    burstable = pod("a", requests={"cpu": "1"})
+    best_effort = pod("b")
+    only_memory = frozenset({"MemoryPressure"})
+    disk = frozenset({"DiskPressure"})
     assert pressure_rejection(best_effort, only_memory) == "The node had condition: [MemoryPressure]. "
     assert not pressure_rejection(burstable, only_memory)
     assert pressure_rejection(burstable, disk) == "The node had condition: [DiskPressure]. "
