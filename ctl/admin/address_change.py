@@ -26,7 +26,7 @@ from knarr.ctl.local.state.components import components
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:

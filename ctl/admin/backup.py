@@ -41,7 +41,8 @@ from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.losses import check_backup_keys
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import check, node_address, resolve_settings
-from knarr.ctl.local.state.settings import Settings, flag, read_settings, write_settings
+from knarr.ctl.local.state.settings import Settings, flag
+from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.ctl.local.state.staging import check_free, staged
 from knarr.ctl.local.upstream.binaries import check_directory
 from knarr.storage.files import make_directory

@@ -16,7 +16,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.kubeadm_files import write_kubeadm_files
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 
 def renew_certificates(layout: Layout) -> None:

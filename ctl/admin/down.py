@@ -34,7 +34,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import discard_staged, exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import release
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 STOP_BEFORE_PODS = ("hollow", "controllers", "scheduler")
 """The kubelets stop before these, so that they do not restart pods."""

@@ -11,7 +11,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.clients import store_access
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")
 """With these, Docker's clients would expect TLS or use another daemon."""

@@ -30,7 +30,8 @@ from knarr.ctl.local.state.components import kubelet
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import Node, nodes
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DELETION_S = 25.0

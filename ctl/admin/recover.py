@@ -31,7 +31,8 @@ from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore.errors import StorageError
 from knarr.raftstore.snapshot import salvage

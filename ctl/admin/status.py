@@ -26,7 +26,8 @@ from knarr.ctl.local.state.addresses import is_local
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, Probe, components
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.installation.aliases import full_name
 from knarr.linux import procfs
 

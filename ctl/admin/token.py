@@ -17,7 +17,8 @@ from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.membership.cluster_info import objects
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DAY_S = 86400.0

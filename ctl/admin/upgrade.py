@@ -30,7 +30,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.installation.release import release
 from knarr.installation.stale_code import stale_code_error
 

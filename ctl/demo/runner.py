@@ -14,7 +14,8 @@ from knarr.ctl.demo.leaks import Markers
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 T = TypeVar("T")
 

@@ -23,7 +23,7 @@ from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import tcp_port
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 

@@ -30,7 +30,7 @@ from knarr.ctl.local.host.processes import Process
 from knarr.ctl.local.state.errors import Leftovers, LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import claim_network
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.storage.files import TEMP_SUFFIX, replace_file
 from knarr.storage.stored_records import from_stored
 

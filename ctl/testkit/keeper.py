@@ -105,7 +105,8 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
     from knarr.ctl.lab.cluster import Cluster
     from knarr.ctl.local.state.nodes import nodes
     from knarr.ctl.local.state.resolution import node_name_of
-    from knarr.ctl.local.state.settings import Settings, read_settings
+    from knarr.ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings_file import read_settings
     from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
     from knarr.linux.privileges import NO_CONTAINERS
 
@@ -144,7 +145,8 @@ def _restore(layout: Layout, options: Options) -> list[str]:
     """Create a stopped cluster from the snapshot, with address ranges that are free on this host. Returns warnings."""
     from knarr.ctl.local.backup import volume_archives
     from knarr.ctl.local.state.resolution import check, resolve_settings
-    from knarr.ctl.local.state.settings import Settings, write_settings
+    from knarr.ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings_file import write_settings
     from knarr.ctl.testkit.snapshots.restore import restore_objects
 
     def choose(original: Settings) -> Settings:

@@ -40,7 +40,8 @@ from knarr.ctl.local.state.lock import claim
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
 from knarr.ctl.local.state.resolution import free_network, node_address
-from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.formats.text import decode_text, reason
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS

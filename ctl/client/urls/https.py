@@ -12,7 +12,7 @@ from knarr.ctl.local.host.port_forwarder.plan import LOCALHOST
 from knarr.ctl.local.host.port_forwarder.start import forwarded_ports
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import ca_directory, dev_ports
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 SETTLE_S = 1.0
 """How long the preferred port may open later than the spare one."""

@@ -18,7 +18,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
-from knarr.ctl.local.state.settings import write_settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.installation.aliases import full_name
 from knarr.storage.files import replace_file
 

@@ -10,7 +10,7 @@ from knarr.containers import containerd
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 from knarr.rpc.serving import open_channel

@@ -12,7 +12,8 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import Node, nodes
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.linux import forwarding, nft
 from knarr.linux.firewall import kernel, ruleset
 from knarr.linux.firewall.packets import Packet, pod_packets, service_packets

@@ -15,7 +15,8 @@ from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.pki import ensure_pki, write_private
 from knarr.ctl.local.state.resolution import check
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.raftstore import errors
 from knarr.raftstore.peerclient import Report, leader_of
 

@@ -22,7 +22,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import PEER
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.pki import ensure_pki
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore import errors
 from knarr.raftstore.peerclient import Members, Report, leader_of

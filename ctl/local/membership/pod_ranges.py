@@ -9,7 +9,7 @@ from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.nodes import Node, nodes
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 TIMEOUT_S = 3.0
 

@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,8 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import STORE_CA, Layout
 from knarr.ctl.local.state.pki import has_authority, has_key
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 
 def _lost_keys(layout: Layout, settings: Settings) -> dict[str, str]:

@@ -18,7 +18,8 @@ from knarr.ctl.local.state.lock import claim_network
 from knarr.ctl.local.state.node_specs import check_node_name, spec_of
 from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
-from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings, read_settings
+from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 

@@ -1,8 +1,10 @@
-"""The settings of a cluster (names, networks, ports), chosen when it first starts and stored in X/up.json."""
+"""The settings of a cluster (names, networks, ports): their flags, and the addresses that follow from them.
 
-import json
+``resolution.py`` chooses their values for a start, and ``settings_file.py`` stores them.
+"""
+
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, asdict, dataclass, fields, replace
+from dataclasses import MISSING, dataclass, fields, replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +13,6 @@ from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.local.state import ranges as address_ranges
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.control_plane import ControlPlane
-from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
 from knarr.ctl.local.state.options import (
@@ -31,8 +32,6 @@ from knarr.ctl.local.state.options import (
     size_limit,
     switches,
 )
-from knarr.ctl.local.state.upgrade_notes import mark_current
-from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
@@ -60,10 +59,6 @@ HOLLOW_MAX = 1000
 
 GRACE_S_MIN = 15.0
 """The minimum node monitor grace period. With less, healthy nodes would also count as lost."""
-
-UPSTREAM_NODE_NAME = "kubernetes_node_name"
-"""The stored name of ``node_name`` in a cluster of ``--kubernetes``. Releases without that flag ignore unknown
-settings, and would run their own API server on Kubernetes' data, but they refuse a file without ``node_name``."""
 
 
 @dataclass(frozen=True)
@@ -470,42 +465,9 @@ def settings_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if name in names}
 
 
-def read_settings(layout: Layout) -> Settings:
-    """The stored settings of a cluster. Raises LocalClusterError if it was never up, or the file is damaged.
-
-    Settings that only a later version knows are ignored.
-    """
-    try:
-        saved = dict(json.loads(layout.settings.read_text()))
-        if UPSTREAM_NODE_NAME in saved:
-            saved["node_name"] = saved[UPSTREAM_NODE_NAME]
-        return Settings(**{field.name: saved[field.name] for field in fields(Settings) if field.name in saved})
-    except FileNotFoundError:
-        raise LocalClusterError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up'") from None
-    except (ValueError, TypeError) as err:
-        raise LocalClusterError(
-            f"{layout.settings} is damaged ({err}): correct it by hand. If the cluster has no other hosts, you can "
-            "also remove it, and run 'ctl up' with the flags that created the cluster"
-        ) from err
-
-
 def store_of(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
     """The URLs at which clients of the store reach it, and their credentials. Pure."""
     if not settings.store:
         return [f"https://{settings.store_client}"], layout.tls(STORE_CLIENT)
     tls = replace(layout.tls(ETCD), go_rules=True) if settings.store.startswith("https:") else None
     return settings.store.split(","), tls
-
-
-def write_settings(layout: Layout, settings: Settings) -> None:
-    """Store ``settings``. The file is replaced atomically, so a crash leaves the old or the new one.
-
-    Defaults are omitted: after a downgrade, the earlier version may not know all settings.
-    """
-    defaults = {field.name: field.default for field in fields(Settings)}
-    non_default = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
-    if settings.kubernetes_version:
-        non_default[UPSTREAM_NODE_NAME] = non_default.pop("node_name")
-    if not layout.settings.exists():
-        mark_current(layout)
-    replace_file(layout.settings, json.dumps(non_default, indent=2) + "\n", durable=True)

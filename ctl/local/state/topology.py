@@ -14,7 +14,8 @@ from knarr.ctl.local.state.node_specs import check_numbers
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.ranges import find_overlap, node_count
 from knarr.ctl.local.state.reservations import reserving_clusters
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 FLAGS = "--pod-network-cidr or --service-cidr"
 

@@ -27,7 +27,8 @@ from knarr.ctl.local.state.components import control_plane
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
-from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Version, check_directory
 
 SWITCHES = ("feature_gates", "runtime_config")

@@ -23,7 +23,7 @@ from knarr.ctl.local.backup.volumes import claim_directories
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import STORE_CLIENT, Layout
 from knarr.ctl.local.state.nodes import nodes
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.testkit import hollow
 from knarr.ctl.testkit.images import USER_IMAGES
 from knarr.ctl.testkit.rest import RestClient

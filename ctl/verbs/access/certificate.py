@@ -64,7 +64,7 @@ async def revoke(
     privileged = {PREFIX + node.metadata.name for node in control_planes}
     if context.is_own_cluster():
         from knarr.ctl.local.state.pki import identities
-        from knarr.ctl.local.state.settings import read_settings
+        from knarr.ctl.local.state.settings_file import read_settings
 
         privileged |= {identity.user for identity in identities(read_settings(context.layout))}
     for user in users:

@@ -26,7 +26,8 @@ from knarr.ctl.local.external_etcd.connection import health
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import ETCD, ETCD_CA
 from knarr.ctl.local.state.pki import ensure_pki
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 from knarr.raftstore.client import Client

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from support.waiting import until
 
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 COMPONENTS = ("store", "apiserver", "scheduler", "controllers", "kubelet", "cri_runtime", "proxy", "registry")
 

@@ -14,7 +14,7 @@ from knarr.ctl.lab.cluster import Cluster
 from knarr.ctl.local.host import processes
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 SERVE = "mkdir /www; echo %s >/www/index.html; httpd -p 127.0.0.1:%d -h /www; exec httpd -f -p %d -h /www"
 NODE_NAME = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from support.waiting import until
 
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 
 NODES = 2
 SERVE = """

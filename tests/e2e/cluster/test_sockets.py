@@ -16,7 +16,7 @@ import pytest
 
 from knarr.control.api.security.jointokens import TYPE as TOKEN_TYPE
 from knarr.ctl.local.state.layout import STORE_CLIENT
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.rpc.serving import TLS, open_channel
 
 REST = True

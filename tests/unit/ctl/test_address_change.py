@@ -16,7 +16,8 @@ from knarr.ctl.local.state.addresses import range_error
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.supervisor.address_watcher import RETRY_S_MIN, AddressWatcher
 
 LOST = "203.0.113.5"

@@ -10,7 +10,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.options import policy_text
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 
 @pytest.mark.parametrize(("text", "message"), [(None, "cannot read"), ("", "empty"), ("a: [", "not a valid audit")])

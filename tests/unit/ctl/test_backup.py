@@ -26,7 +26,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.pki import ensure_pki
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.local.state.staging import staged
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 from knarr.raftstore import snapshot

@@ -17,7 +17,8 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import kubelet
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 pytestmark = [
     pytest.mark.root,

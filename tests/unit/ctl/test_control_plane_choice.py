@@ -11,7 +11,8 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import apiserver
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.options import program_flag, switches
-from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.ctl.local.upstream.binaries import PROGRAMS
 from knarr.ctl.local.upstream.choice import ARGS, SWITCHES, choose, saved_on_success
 from knarr.ctl.local.upstream.feature_gates import gate_warnings

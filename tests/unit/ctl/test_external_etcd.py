@@ -24,7 +24,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.options import endpoints, key_prefix
 from knarr.ctl.local.state.pki import ensure_pki
 from knarr.ctl.local.state.resolution import check
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.processes.subprocesses import start
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc

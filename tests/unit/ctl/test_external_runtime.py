@@ -15,7 +15,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.resolution import check
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 SOCKET = "/run/containerd/containerd.sock"
 ON_CONTAINERD = Settings("a", "192.0.2.1", runtime=f"unix://{SOCKET}")

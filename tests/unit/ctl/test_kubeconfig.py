@@ -27,7 +27,8 @@ from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.host.http_api import decide
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")

@@ -13,7 +13,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.losses import check_backup_keys, loss_warnings
 from knarr.ctl.local.state.pki import ensure_key, ensure_pki, issue_user
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 SETTINGS = Settings("a", "127.0.0.1", tokens=True, encrypt=True)
 

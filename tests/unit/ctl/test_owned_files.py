@@ -8,7 +8,8 @@ from knarr.ctl.local.state import owned_files, reservations
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 USER_FILES = ["photos/1.jpg", ".profile", "notes.new", "certs.d/example.test/ca.crt", "store.txt"]
 

@@ -14,7 +14,8 @@ from knarr.ctl.local.state import reservations
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.main import run
 from knarr.linux import procfs, unmounting
 

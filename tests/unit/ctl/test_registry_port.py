@@ -10,7 +10,8 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import check, resolve_settings
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 PLAIN = Settings("node-1", "192.0.2.7")
 

@@ -7,7 +7,8 @@ import pytest
 
 from knarr.ctl.local.state import upgrade_notes
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.installation.release import VERSION
 
 

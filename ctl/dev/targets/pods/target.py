@@ -31,7 +31,7 @@ from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
 from knarr.ctl.dev.targets.status import ServiceStatus, State
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.compose.project import Project

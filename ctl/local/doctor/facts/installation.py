@@ -14,7 +14,8 @@ from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.linux import compat
 
 

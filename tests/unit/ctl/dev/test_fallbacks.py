@@ -11,7 +11,8 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.projects.build.base_images import _download
 from knarr.ctl.projects.build.named_contexts import is_image
 from knarr.ctl.projects.compose.loader import Options, load

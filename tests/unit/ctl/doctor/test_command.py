@@ -12,7 +12,8 @@ import pytest
 from knarr.ctl.admin.doctor import warn
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import PORTS, Settings, write_settings
+from knarr.ctl.local.state.settings import PORTS, Settings
+from knarr.ctl.local.state.settings_file import write_settings
 
 CTL = Path(sys.executable).with_name("ctl")
 

@@ -16,7 +16,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.ranges import NETWORKS, pod_range, service_range
-from knarr.ctl.local.state.settings import Settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.main import run
 
 PLAIN = Settings("vm", "192.0.2.1")

@@ -19,7 +19,8 @@ from knarr.ctl.local.host import processes, supervisor_client
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import Settings, read_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.supervisor import children
 from knarr.ctl.supervisor.loop import Child, Supervisor
 from knarr.ctl.supervisor.spec import ComponentSpec, Job, read_jobs, write_jobs

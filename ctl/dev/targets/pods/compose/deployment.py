@@ -35,7 +35,7 @@ from knarr.ctl.dev.targets.start_order import (
     meets_condition,
 )
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.state.settings import read_settings
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment

@@ -1,0 +1,47 @@
+"""Reads and writes X/up.json, in which a cluster's settings are stored. Other releases read this file, too."""
+
+import json
+from dataclasses import asdict, fields
+
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.upgrade_notes import mark_current
+from knarr.storage.files import replace_file
+
+UPSTREAM_NODE_NAME = "kubernetes_node_name"
+"""The stored name of ``node_name`` in a cluster of ``--kubernetes``. Releases without that flag ignore unknown
+settings, and would run their own API server on Kubernetes' data, but they refuse a file without ``node_name``."""
+
+
+def read_settings(layout: Layout) -> Settings:
+    """The stored settings of a cluster. Raises LocalClusterError if it was never up, or the file is damaged.
+
+    Settings that only a later version knows are ignored.
+    """
+    try:
+        saved = dict(json.loads(layout.settings.read_text()))
+        if UPSTREAM_NODE_NAME in saved:
+            saved["node_name"] = saved[UPSTREAM_NODE_NAME]
+        return Settings(**{field.name: saved[field.name] for field in fields(Settings) if field.name in saved})
+    except FileNotFoundError:
+        raise LocalClusterError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up'") from None
+    except (ValueError, TypeError) as err:
+        raise LocalClusterError(
+            f"{layout.settings} is damaged ({err}): correct it by hand. If the cluster has no other hosts, you can "
+            "also remove it, and run 'ctl up' with the flags that created the cluster"
+        ) from err
+
+
+def write_settings(layout: Layout, settings: Settings) -> None:
+    """Store ``settings``. The file is replaced atomically, so a crash leaves the old or the new one.
+
+    Defaults are omitted: after a downgrade, the earlier version may not know all settings.
+    """
+    defaults = {field.name: field.default for field in fields(Settings)}
+    non_default = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
+    if settings.kubernetes_version:
+        non_default[UPSTREAM_NODE_NAME] = non_default.pop("node_name")
+    if not layout.settings.exists():
+        mark_current(layout)
+    replace_file(layout.settings, json.dumps(non_default, indent=2) + "\n", durable=True)
