@@ -35,6 +35,8 @@ def enter() -> None:
         LANG="C.UTF-8",  # tests compare the messages of other programs
         XDG_RUNTIME_DIR=str(home),  # else podman's logins are read from /run
         CRI_CONFIG_FILE=str(home / "crictl.yaml"),  # else from /etc
+        # Otherwise gRPC restarts its threads in a forked child, which can crash before it executes its program.
+        GRPC_ENABLE_FORK_SUPPORT="0",
         KNARR_KUBECONFIG="no",
         KNARR_STATE_DIR=str(home / "no-cluster"),  # else a command would use the machine's default cluster
     )

@@ -27,7 +27,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.pki import ensure_key, ensure_pki, find_exposed_keys, identities, protect
 from knarr.ctl.local.state.resolution import check, free_network, node_name_of, resolve_settings
-from knarr.ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.settings_file import read_settings, write_settings
 
 OFFSETS = range(11_000, 23_000, 200)
 SETTINGS = Settings(node_name="node-1", node_ip="192.0.2.7")
@@ -231,7 +232,10 @@ def test_a_host_adopts_its_address_once_it_has_a_network(tmp_path: Path, monkeyp
 
 def test_the_first_free_network_is_taken() -> None:
     exists = {"knarr0", "knarr1"}.__contains__
-    always = lambda bridge: True
+
+    def always(bridge):
+        return True
+
     assert free_network(exists, always, lambda bridge: False) == 2
     assert free_network(exists, always, {"knarr2", "knarr3"}.__contains__) == 4  # clusters that are down keep theirs
     assert free_network(exists, always, lambda bridge: False, [IPv4Address("10.246.0.9")]) == 3  # used by the host

@@ -6,7 +6,6 @@ import secrets
 import socket
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -70,21 +69,9 @@ def node() -> Iterator[None]:
     assert _libc.unshare(CLONE_NEWNET) == 0
     with Netlink() as kernel:
         kernel.request(set_link_up(1))
-    namespace = Path("/proc/thread-self/ns/net").readlink()
     yield
     assert _libc.setns(original, CLONE_NEWNET) == 0
     os.close(original)
-    # After a fork, gRPC restarts its threads in the namespace of the forking thread. Later tests could not connect.
-    assert "event_engine" not in _threads_in(namespace), "do not fork here, as Popen does for user or preexec_fn"
-
-
-def _threads_in(namespace: Path) -> list[str]:
-    names = []
-    for thread in Path("/proc/self/task").iterdir():
-        with suppress(OSError):  # it has exited
-            if (thread / "ns/net").readlink() == namespace:
-                names.append((thread / "comm").read_text().strip())
-    return names
 
 
 @pytest.fixture
