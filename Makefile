@@ -102,7 +102,6 @@ clean:
 	rm -rf $(VENV) .cache build dist *.egg-info
 	find $(PACKAGES) -name '*_pb2*.py*' -delete
 	rm -f protos/*.tsv
-	find knarr -maxdepth 1 -type l -delete
 	find . -name __pycache__ -prune -exec rm -rf {} +
 
 # The reference programs that the tests compare with.

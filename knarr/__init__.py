@@ -5,6 +5,14 @@
 client raise ``CtlError``. They are imported on first use, so that ``import knarr`` stays fast.
 """
 
+import os
+import sys
+
+if os.path.islink(f"{__path__[0]}/ctl"):  # noqa: PTH114 - pathlib takes long to load
+    from knarr.installation.checkout import RealDirectories
+
+    sys.meta_path.insert(0, RealDirectories)
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any

@@ -105,7 +105,7 @@ def _git(*words: str) -> list[str]:
 
 
 def _below_knarr(file: Path) -> Path:
-    """The path by which Python imports a source file: the other packages are linked into ``knarr``."""
+    """The path at which mypy finds a source file: the other packages are linked into ``knarr``."""
     return file if file.parts[0] == "knarr" else "knarr" / file
 
 

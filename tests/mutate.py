@@ -80,18 +80,12 @@ def run_forked(function):
             os.killpg(pid, signal.SIGKILL)  # the servers of a test that timed out
 
 
-def imported_path(path):
-    """The path by which Python imports a source file: the other packages are linked into ``knarr``."""
-    relative = path.resolve().relative_to(ROOT)
-    return ROOT / relative if relative.parts[0] == "knarr" else ROOT / "knarr" / relative
-
-
 class Campaign:
     """A pytest plugin that replaces the loop over the tests."""
 
     def __init__(self, options):
         self.options = options
-        self.sources = [str(imported_path(path)) for path in options.sources]
+        self.sources = [str(path.resolve()) for path in options.sources]
         self.reached_by = defaultdict(set)
         self.items = []
         self.seconds = {}

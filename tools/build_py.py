@@ -30,7 +30,7 @@ resolve(__name__)
 
 
 class BuildPy(build_py):
-    """For a wheel, it copies the packages into ``knarr``. For an editable install, it links them there."""
+    """For a wheel, it copies the packages into ``knarr``. An editable install uses the links there."""
 
     def run(self) -> None:
         generate_protos()
@@ -49,13 +49,14 @@ class BuildPy(build_py):
 
 
 def generate_protos() -> None:
-    knarr.__path__.append(str(ROOT))  # knarr/protos does not exist yet
+    knarr.__path__.append(str(ROOT))  # for a source archive without the link knarr/protos
     from knarr.protos.generate import generate
 
     generate(ROOT)
 
 
 def link_packages(checkout: Path) -> None:
+    """Create the links that git tracks, because a source distribution lacks them and pip unzips them as files."""
     for name in PACKAGES:
         link = checkout / "knarr" / name
         link.unlink(missing_ok=True)

@@ -3,7 +3,8 @@
 import os
 import sys
 
-sys.path.append(os.path.abspath(f"{__file__}/../../../.."))
+ABOVE = os.path.abspath(f"{__file__}/../../..")  # a checkout, or the package knarr
+sys.path.append(os.path.dirname(ABOVE) if os.path.exists(f"{ABOVE}/__init__.py") else ABOVE)
 
 import array  # noqa: F401 -- socket.recv_fds would import it after the fork
 import json

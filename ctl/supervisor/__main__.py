@@ -1,4 +1,4 @@
-"""Start the supervisor: ``python -I -S knarr/ctl/supervisor/__main__.py RUN LOG``. ``site`` would take a fifth of its
+"""Start the supervisor: ``python -I -S .../ctl/supervisor/__main__.py RUN LOG``. ``site`` would take a fifth of its
 memory."""
 
 import os
@@ -6,7 +6,7 @@ import sys
 
 if __name__ == "__main__":
     above = os.path.abspath(f"{__file__}/../../..")  # noqa: PTH100
-    is_package = os.access(f"{above}/__init__.py", os.F_OK)  # older systemd units run this file in a checkout's ctl/
+    is_package = os.access(f"{above}/__init__.py", os.F_OK)  # or else it is a checkout
     sys.path.append(os.path.dirname(above) if is_package else above)  # noqa: PTH120
     from knarr.ctl.supervisor.loop import main
 

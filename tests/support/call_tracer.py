@@ -19,7 +19,7 @@ import pytest
 def main(list_file: Path, arguments: list[str]) -> int:
     uncalled = set(json.loads(list_file.read_text()))
     only_data = {name for name in uncalled if not re.search(r"\bdef \w+\(", Path(name).read_text())}
-    resolve = cache(lambda name: str(Path(name).resolve()))  # the packages are links
+    resolve = cache(lambda name: str(Path(name).resolve()))  # the checkout's path may have links
 
     def trace(frame: FrameType, *_: object) -> None:
         code = frame.f_code

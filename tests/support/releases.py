@@ -4,6 +4,7 @@ import fcntl
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -50,7 +51,8 @@ def _build(commit: str, directory: Path) -> None:
     subprocess.run(["tar", "-xC", directory], input=archive.stdout, check=True)
     if (directory / "knarr/installation/aliases.py").exists():
         for name in PACKAGES[1:]:
-            (directory / "knarr" / name).symlink_to(f"../{name}")
+            with suppress(FileExistsError):  # later commits track the links
+                (directory / "knarr" / name).symlink_to(f"../{name}")
         subprocess.run([sys.executable, "-m", "knarr.protos.generate"], check=True, cwd=directory)
     else:
         subprocess.run([sys.executable, directory / "protos/generate.py"], check=True, cwd=directory)

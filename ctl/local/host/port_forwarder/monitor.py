@@ -110,5 +110,7 @@ class Monitor:
 if __name__ == "__main__":
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
     os.chdir("/")
-    sys.path.append(os.path.abspath(f"{__file__}/../../../../../.."))  # noqa: PTH100 - pathlib would take memory
+    above = os.path.abspath(f"{__file__}/../../../../..")  # noqa: PTH100 - pathlib would take memory
+    is_package = os.access(f"{above}/__init__.py", os.F_OK)  # or else it is a checkout
+    sys.path.append(os.path.dirname(above) if is_package else above)  # noqa: PTH120
     Monitor(int(sys.argv[1]), *sys.argv[2:]).run()

@@ -23,5 +23,7 @@ def main(flags: int, member: int = 0) -> None:
 
 
 if __name__ == "__main__":
-    sys.path.append(os.path.abspath(f"{__file__}/../../../../../.."))  # noqa: PTH100 - pathlib would take memory
+    above = os.path.abspath(f"{__file__}/../../../../..")  # noqa: PTH100 - pathlib would take memory
+    is_package = os.access(f"{above}/__init__.py", os.F_OK)  # or else it is a checkout
+    sys.path.append(os.path.dirname(above) if is_package else above)  # noqa: PTH120
     main(*map(int, sys.argv[2:]))
