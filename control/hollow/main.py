@@ -14,7 +14,7 @@ from knarr.control.client.flags import add_client_flags, client_of
 from knarr.control.hollow.node import HollowNode, HollowReporter, ReportPacing
 from knarr.control.hollow.provisioner import HollowProvisioner
 from knarr.control.hollow.runtime import HollowRuntime, addresses_in
-from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.decisions.cri_inputs import Node
 from knarr.control.kubelet.node.machine import Machine, parse_capacity, with_capacity
 from knarr.control.kubelet.node.nodestatus import Identity
 from knarr.control.kubelet.shared_state import Services

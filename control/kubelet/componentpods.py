@@ -21,7 +21,7 @@ from knarr.control.api.pods.staticpods import MIRROR, is_mirror
 from knarr.control.client import Client, errors
 from knarr.control.kubelet import staticpods
 from knarr.control.kubelet.decisions.components import Run, component_of, static_pod, with_status
-from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.decisions.cri_inputs import Node
 from knarr.linux import compat, procfs
 from knarr.processes.subprocesses import wait_readable
 from knarr.protos.k8s import core_v1_pb2 as core

@@ -29,18 +29,10 @@ from knarr.control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from knarr.control.kubelet.decisions.cri_config import (
-    Inputs,
-    Node,
-    container_config,
-    hostname_of,
-    log_directory,
-    omitted_servers,
-    sandbox_config,
-    subpath_of,
-    volume_path,
-    wants_recursion,
-)
+from knarr.control.kubelet.decisions.cri_config import container_config, log_directory, sandbox_config
+from knarr.control.kubelet.decisions.cri_inputs import Inputs, Node
+from knarr.control.kubelet.decisions.cri_mounts import subpath_of, volume_path, wants_recursion
+from knarr.control.kubelet.decisions.dns import hostname_of, omitted_servers
 from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment
 from knarr.control.kubelet.decisions.plan import grace_of
 from knarr.control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources

@@ -31,7 +31,8 @@ from knarr.control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
 from knarr.control.kubelet.cri.pullrecords import PullRecords
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.control.kubelet.cri.workload_images import WorkloadImages
-from knarr.control.kubelet.decisions.cri_config import DNS, Node, parse_resolv_conf
+from knarr.control.kubelet.decisions.cri_inputs import Node
+from knarr.control.kubelet.decisions.dns import DNS, parse_resolv_conf
 from knarr.control.kubelet.decisions.hugepages import limits_hugepages
 from knarr.control.kubelet.devices.device_plugins import DevicePlugins
 from knarr.control.kubelet.devices.dra import Devices

@@ -19,7 +19,7 @@ from knarr.control.api.pods.references import containers_of
 from knarr.control.api.pods.waiting import FAILED_MOUNT
 from knarr.control.api.storage import claims
 from knarr.control.client import errors
-from knarr.control.kubelet.decisions.cri_config import is_projected
+from knarr.control.kubelet.decisions.cri_mounts import is_projected
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.decisions.plan import is_terminal
 from knarr.control.kubelet.fetching import fetch, fetch_claimed_volumes

@@ -12,7 +12,8 @@ from knarr.control.kubelet.config.settings import DEFAULTS, ContainerGCPolicy
 from knarr.control.kubelet.cri.cpu_weights import CpuWeights
 from knarr.control.kubelet.cri.images import Images
 from knarr.control.kubelet.cri.runtime import Runtime
-from knarr.control.kubelet.decisions.cri_config import DNS, Node
+from knarr.control.kubelet.decisions.cri_inputs import Node
+from knarr.control.kubelet.decisions.dns import DNS
 from knarr.control.kubelet.decisions.env import Sources
 from knarr.control.kubelet.decisions.plan import ephemeral_specs, specs
 from knarr.control.kubelet.decisions.state import Limits, PodRuntime

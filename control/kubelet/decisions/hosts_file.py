@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from knarr.control.kubelet.decisions.cri_config import fqdn_of
+from knarr.control.kubelet.decisions.dns import fqdn_of
 from knarr.protos.k8s import core_v1_pb2 as core
 
 NODE_HOSTS = Path("/etc/hosts")

@@ -8,17 +8,10 @@ import pytest
 
 from knarr.control.api.codec import from_json
 from knarr.control.kubelet.decisions import qos
-from knarr.control.kubelet.decisions.cri_config import (
-    DNS,
-    Inputs,
-    Node,
-    container_config,
-    dns_config,
-    hostname_of,
-    parse_resolv_conf,
-    sandbox_config,
-    subpath_of,
-)
+from knarr.control.kubelet.decisions.cri_config import container_config, sandbox_config
+from knarr.control.kubelet.decisions.cri_inputs import Inputs, Node
+from knarr.control.kubelet.decisions.cri_mounts import subpath_of
+from knarr.control.kubelet.decisions.dns import DNS, dns_config, hostname_of, parse_resolv_conf
 from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment, expand
 from knarr.control.kubelet.decisions.state import container_of
 from knarr.control.kubelet.main import own_cgroup

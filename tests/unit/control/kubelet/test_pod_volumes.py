@@ -10,7 +10,7 @@ from support.memory_client import MemoryClient
 from support.waiting import until_async
 
 from knarr.control.api import meta
-from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.decisions.cri_inputs import Node
 from knarr.control.kubelet.decisions.env import Sources
 from knarr.control.kubelet.pod_volumes import MountError, PodVolumes, affects_volumes
 from knarr.control.kubelet.shared_state import PodState

@@ -9,7 +9,7 @@ import pytest
 from grpc import StatusCode
 
 from knarr.control.kubelet.cri.runtime import RuntimeCallError
-from knarr.control.kubelet.decisions.cri_config import subpath_of
+from knarr.control.kubelet.decisions.cri_mounts import subpath_of
 from knarr.control.kubelet.decisions.env import ConfigError, expand, probe_command
 from knarr.control.kubelet.probing.probes import Prober, http_headers
 from knarr.protos.k8s import core_v1_pb2 as core

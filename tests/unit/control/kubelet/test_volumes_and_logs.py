@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from knarr.containers.crilog import Formatter, parse, stamp_ns, tail_offset
 from knarr.control.api.pods.references import containers_of
 from knarr.control.kubelet.cri import cgroups
-from knarr.control.kubelet.decisions.cri_config import Inputs, _mounts
+from knarr.control.kubelet.decisions.cri_inputs import Inputs
+from knarr.control.kubelet.decisions.cri_mounts import container_mounts
 from knarr.control.kubelet.decisions.env import ConfigError, Sources
 from knarr.control.kubelet.decisions.hosts_file import hosts_text
 from knarr.control.kubelet.logs.reader import Query, last_output, read_log
@@ -307,7 +308,8 @@ def test_host_paths_below_the_standard_directory_map_to_the_kubelet_root(tmp_pat
         container.volumeMounts.add(name=name, mountPath=target)
         (tmp_path / name).mkdir()
     paths = mount(Volumes(tmp_path / "pods"), driver, Sources({}, {}))
-    mounts = {mount.container_path: mount.host_path for mount in _mounts(driver, container, Inputs({}, paths, "i"))}
+    translated = container_mounts(driver, container, Inputs({}, paths, "i"))
+    mounts = {mount.container_path: mount.host_path for mount in translated}
     pods = str(tmp_path / "pods")
     assert mounts == {"/var/lib/kubelet/pods": pods, pods: pods, "/csi": str(tmp_path / "plugins")}
 

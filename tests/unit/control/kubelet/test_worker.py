@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 
 from knarr.control.kubelet.config.settings import ContainerGCPolicy
 from knarr.control.kubelet.decisions.actions import RemoveContainer, StartContainer
-from knarr.control.kubelet.decisions.cri_config import Node
+from knarr.control.kubelet.decisions.cri_inputs import Node
 from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.execute import Executor
 from knarr.control.kubelet.shared_state import PodState
