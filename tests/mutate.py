@@ -113,7 +113,8 @@ class Campaign:
 
     def find_functions(self):
         for path in self.sources:
-            importlib.import_module(".".join(Path(path).relative_to(ROOT).with_suffix("").parts))
+            name = ".".join(Path(path).relative_to(ROOT).with_suffix("").parts)
+            importlib.import_module(f"knarr.{name.removeprefix('knarr.')}")
         gc.unfreeze()  # get_objects() omits frozen objects
         for found in gc.get_objects():
             if type(found) is FunctionType and (code := found.__code__).co_filename in self.sources:

@@ -3,8 +3,10 @@
 import os
 import sys
 
-ABOVE = os.path.abspath(f"{__file__}/../../..")  # a checkout, or the package knarr
-sys.path.append(os.path.dirname(ABOVE) if os.path.exists(f"{ABOVE}/__init__.py") else ABOVE)
+if os.path.exists(os.path.abspath(f"{__file__}/../../../__init__.py")):  # cri_runtime is inside the package knarr
+    sys.path.append(os.path.abspath(f"{__file__}/../../../.."))
+else:  # in a checkout, it is beside that
+    sys.path.append(os.path.abspath(f"{__file__}/../../.."))
 
 import array  # noqa: F401 -- socket.recv_fds would import it after the fork
 import json

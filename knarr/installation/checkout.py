@@ -6,7 +6,11 @@ would have a second path, and tracebacks, breakpoints and coverage would use tha
 # ruff: noqa: PTH114, PTH120 -- pathlib takes long to load
 
 import os
-from importlib.machinery import ModuleSpec, PathFinder
+from _frozen_importlib_external import PathFinder  # importlib.machinery has it too, but is not loaded yet
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
 
 DIRECTORY = os.path.dirname(os.path.dirname(__file__))
 """The directory of the package ``knarr``."""
@@ -16,7 +20,7 @@ class RealDirectories:
     """An import hook that finds the linked packages beside ``knarr``. Their modules are then found there, too."""
 
     @staticmethod
-    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+    def find_spec(name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
         parent, _, package = name.rpartition(".")
         if parent != "knarr" or not os.path.islink(f"{DIRECTORY}/{package}"):
             return None
