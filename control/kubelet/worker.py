@@ -32,6 +32,7 @@ from knarr.control.kubelet.decisions.actions import (
     StartContainer,
     StopContainer,
 )
+from knarr.control.kubelet.decisions.container_statuses import IMAGE_BACKOFF_SHOWS_AFTER_S
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.decisions.plan import (
     EVICTED,
@@ -45,7 +46,7 @@ from knarr.control.kubelet.decisions.plan import (
     should_discard,
     specs,
 )
-from knarr.control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
+from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.decisions.resize import PendingResize, requests_more
 from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime
 from knarr.control.kubelet.execute import Executor

@@ -5,8 +5,8 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from pathlib import Path
 
+from knarr.control.kubelet.decisions.container_statuses import started_instances
 from knarr.control.kubelet.decisions.cri_config import log_directory
-from knarr.control.kubelet.decisions.podstatus import started_instances
 from knarr.control.kubelet.decisions.state import Container
 from knarr.control.kubelet.kubelet import Kubelet
 from knarr.control.kubelet.logs.component_log import read_component_log
