@@ -6,12 +6,11 @@ client raise ``CtlError``. They are imported on first use, so that ``import knar
 """
 
 import os
-import sys
 
 if os.path.islink(f"{__path__[0]}/ctl"):  # noqa: PTH114 - pathlib takes long to load
-    from knarr.installation.checkout import RealDirectories
+    from knarr.installation.checkout import use_real_directories
 
-    sys.meta_path.insert(0, RealDirectories)
+    use_real_directories(__path__[0])
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

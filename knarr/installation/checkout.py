@@ -6,22 +6,27 @@ would have a second path, and tracebacks, breakpoints and coverage would use tha
 # ruff: noqa: PTH114, PTH120 -- pathlib takes long to load
 
 import os
-from _frozen_importlib_external import PathFinder  # importlib.machinery has it too, but is not loaded yet
+import sys
+
+# importlib.machinery has the same classes, but is not loaded yet.
+from _frozen_importlib_external import FileFinder, PathFinder, SourceFileLoader
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
-
-DIRECTORY = os.path.dirname(os.path.dirname(__file__))
-"""The directory of the package ``knarr``."""
+    from types import ModuleType
 
 
-class RealDirectories:
-    """An import hook that finds the linked packages beside ``knarr``. Their modules are then found there, too."""
+def use_real_directories(directory: str) -> None:
+    """Replace the finder for the directory of ``knarr``. Import hooks, such as that of pytest, ask this finder too."""
+    sys.path_importer_cache[directory] = _Finder(directory, (SourceFileLoader, [".py"]))
 
-    @staticmethod
-    def find_spec(name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
-        parent, _, package = name.rpartition(".")
-        if parent != "knarr" or not os.path.islink(f"{DIRECTORY}/{package}"):
-            return None
-        return PathFinder.find_spec(name, [os.path.dirname(DIRECTORY)])
+
+class _Finder(FileFinder):
+    """Finds a linked package beside ``knarr``. The package's modules are then found there, too."""
+
+    def find_spec(self, fullname: str, target: "ModuleType | None" = None) -> "ModuleSpec | None":
+        name = fullname.rpartition(".")[2]
+        if os.path.islink(f"{self.path}/{name}"):
+            return PathFinder.find_spec(fullname, [os.path.dirname(self.path)])
+        return super().find_spec(fullname, target)

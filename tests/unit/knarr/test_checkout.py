@@ -38,6 +38,12 @@ def test_a_package_runs_in_its_own_directory(package):
     assert result.stdout.splitlines() == [f"{PROJECT}/{package}/__init__.py", f"{PROJECT}/{package}"]
 
 
+def test_pytest_gets_the_same_file_if_its_import_hook_comes_after_knarr(tmp_path):
+    (tmp_path / "test_it.py").write_text("def test_it():\n    import knarr.ctl\n    print(knarr.ctl.__file__)\n")
+    code = "import sys, knarr, pytest; pytest.main(['-s', sys.argv[1]])"
+    assert f"{PROJECT}/ctl/__init__.py" in python("-c", code, tmp_path).stdout
+
+
 @pytest.mark.parametrize("name", ["tests", "tools", "knarr"])
 def test_no_other_directory_becomes_a_package_of_knarr(name):
     assert f"No module named 'knarr.{name}'" in python("-c", f"import knarr.{name}").stderr
