@@ -3,7 +3,7 @@
 import os
 import re
 import socket
-from collections.abc import Callable, Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network, ip_address
@@ -28,58 +28,82 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
 
     Raises LocalClusterError if a name is not RFC 1123, a port would be out of range, or every network is taken.
     """
-    try:
-        settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _default_settings()
-    except PermissionError:
-        settings = _default_settings()
-        is_stored = False
-    if (requested.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
+    before, is_stored = _stored_or_default(layout)
+    changes = {name: value for name, value in requested.items() if value is not None}
+    _check_no_node_is_removed(layout, before, changes)
+    specs = changes.pop("node_specs", ())
+    if specs:  # the flag is repeatable, and an empty value only clears the stored ones
+        changes["node_specs"] = " ".join(spec for spec in specs if spec)
+        _check_resize(layout, before, changes["node_specs"])
+    changes |= _audit_changes(layout, before, changes)
+    if changes.get("network", before.network) != before.network and layout.config.exists():
         raise LocalClusterError(
-            f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')"
-        )
-    if requested.get("hollow") == 0 < settings.hollow and layout.run.exists():
-        raise LocalClusterError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
-    if specs := requested.pop("node_specs", None):
-        requested["node_specs"] = " ".join(filter(None, specs))
-        _check_resize(layout, settings, requested["node_specs"])
-    if requested.get("audit_policy"):
-        if requested.get("audit") is False:
-            raise LocalClusterError("--audit-policy turns the audit log on: omit it, or omit --no-audit-log")
-        requested["audit"] = True
-    if requested.get("audit") is False and settings.audit and layout.pid_file("apiserver").exists():
-        raise LocalClusterError("the API server writes an audit log: take the cluster down first ('ctl down')")
-    is_placed = is_stored and requested.get("port_offset") in (None, settings.port_offset)
-    if requested.get("network") not in (None, settings.network) and layout.config.exists():
-        raise LocalClusterError(
-            f"the nodes and services of this cluster have addresses of --network {settings.network}: only a new "
+            f"the nodes and services of this cluster have addresses of --network {before.network}: only a new "
             "cluster can have another"
         )
-    before = settings
-    settings = _with_current_address(layout, _apply_published(layout, settings), requested.pop("node_ip", None))
-    settings = replace(settings, **{key: value for key, value in requested.items() if value is not None})
-    if not is_placed:
+
+    requested_address = changes.pop("node_ip", None)
+    settings = _apply_published(layout, before)
+    settings = _with_current_address(layout, settings, requested_address)
+    settings = replace(settings, **changes)
+    # A cluster keeps the ports that it has, even if a neighbor appears later: its clients have stored them.
+    keeps_ports = is_stored and settings.port_offset == before.port_offset
+    if not keeps_ports:
         settings = avoid_port_collisions(settings, offsets(exclude=layout.settings))
-    settings = replace(settings, tokens=settings.tokens or settings.rest)
-    if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
+    if settings.rest:  # never turned off again, because existing pods need their tokens
+        settings = replace(settings, tokens=True)
+    has_running_node = is_stored and settings.has_node and layout.run.exists()
+    if os.geteuid() == 0 and not has_running_node:  # root in an unprivileged container cannot run pods
         settings = replace(settings, has_node=may_isolate())
+
     check(settings)
     if settings.borrowed_port:
         _check_registry_port_is_unique(layout, settings)
     if layout.config.exists():
         topology.check_unchanged(before, settings)
-    if not settings.is_guest and not layout.run.exists():
+    if not settings.is_guest and not layout.run.exists():  # a running cluster occupies its ranges itself
         topology.check_free_ranges(layout, settings)
     return settings
 
 
+def _stored_or_default(layout: Layout) -> tuple[Settings, bool]:
+    """The settings to start from, and whether they are the stored ones."""
+    with suppress(PermissionError):  # the state directory may be another user's
+        if layout.settings.exists():
+            return read_settings(layout), True
+    return _default_settings(), False
+
+
+def _check_no_node_is_removed(layout: Layout, settings: Settings, changes: Mapping[str, Any]) -> None:
+    """Raise LocalClusterError if ``changes`` would take nodes, or all hollow nodes, from a running cluster."""
+    nodes = changes.get("nodes") or settings.nodes  # check() reports --nodes 0 as out of range
+    if nodes < settings.nodes and layout.run.exists():
+        raise LocalClusterError(
+            f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')"
+        )
+    if changes.get("hollow") == 0 and settings.hollow > 0 and layout.run.exists():
+        raise LocalClusterError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
+
+
+def _audit_changes(layout: Layout, settings: Settings, changes: Mapping[str, Any]) -> dict[str, bool]:
+    """What the audit flags among ``changes`` imply. Raises LocalClusterError if the log cannot be turned off."""
+    is_turned_off = changes.get("audit") is False
+    if changes.get("audit_policy"):
+        if is_turned_off:
+            raise LocalClusterError("--audit-policy turns the audit log on: omit it, or omit --no-audit-log")
+        return {"audit": True}
+    if is_turned_off and settings.audit and layout.pid_file("apiserver").exists():
+        raise LocalClusterError("the API server writes an audit log: take the cluster down first ('ctl down')")
+    return {}
+
+
 def _check_resize(layout: Layout, settings: Settings, specs: str) -> None:
     """Raise LocalClusterError if ``specs`` would change a node that is running."""
-    if layout.pid_file("kubelet").exists():
-        for number in range(1, settings.nodes + 1):
-            if spec_of(specs.split(), number) != spec_of(settings.node_specs.split(), number):
-                raise LocalClusterError(
-                    f"--node-spec would change node {number}: take the cluster down first ('ctl down')"
-                )
+    if not layout.pid_file("kubelet").exists():
+        return
+    for number in range(1, settings.nodes + 1):
+        if spec_of(specs.split(), number) != settings.spec_of(number):
+            raise LocalClusterError(f"--node-spec would change node {number}: take the cluster down first ('ctl down')")
 
 
 def _apply_published(layout: Layout, settings: Settings) -> Settings:
@@ -88,37 +112,50 @@ def _apply_published(layout: Layout, settings: Settings) -> Settings:
         settings = replace(settings, lan=layout.lan.read_text())
     if settings.joined and not settings.is_guest and not layout.run.exists():  # running components read the file
         with suppress(OSError):
-            settings = replace(settings, joined=",".join(layout.servers.read_text().split()) or settings.joined)
+            servers = layout.servers.read_text().split()
+            if servers:
+                settings = replace(settings, joined=",".join(servers))
     return settings
 
 
 def _with_current_address(layout: Layout, settings: Settings, requested: str | None) -> Settings:
     """The settings with the address that this host has now, or with ``requested``."""
-    before = settings.node_ip
-    has_others = bool(settings.joined) or layout.servers.exists()
-    address = requested or _current_address(settings, has_others, layout.run.exists())
-    updated = replace(settings, node_ip=address, card=interface_of(address) or settings.card)
-    if address == before:
+    has_other_hosts = bool(settings.joined) or layout.servers.exists()
+    address = requested or _current_address(settings, has_other_hosts, is_running=layout.run.exists())
+    interface = interface_of(address) or settings.card
+    updated = replace(settings, node_ip=address, card=interface)
+    if address == settings.node_ip:
         return updated
-    former = [previous for previous in settings.addresses if previous != address]
+
+    # The host has moved. Its entry in the store's NAME=URL list contains its address.
     members = settings.members.replace(f"={settings.store_peer}", f"={updated.store_peer}")
-    return replace(updated, members=members, moved_from=",".join(former) if has_others else "")
+    moved_from = ""
+    if has_other_hosts:  # they may still know it by any earlier address, if it has moved more than once
+        moved_from = ",".join(previous for previous in settings.addresses if previous != address)
+    return replace(updated, members=members, moved_from=moved_from)
 
 
-def _current_address(settings: Settings, has_others: bool, is_running: bool) -> str:
+def _current_address(settings: Settings, has_other_hosts: bool, is_running: bool) -> str:
     """The stored address while the host has it, or otherwise the next one of its interface.
 
     Other hosts may not reach another interface, so only a single-host cluster falls back to the default route.
     """
-    if ip_address(settings.node_ip).is_loopback:  # it had no network; a running cluster keeps the address
+    stored = ip_address(settings.node_ip)
+    if stored.is_loopback:  # it had no network; a running cluster keeps the address
         return settings.node_ip if is_running else node_address()
     if is_local(settings.node_ip):
         return settings.node_ip
+
     on_interface = [address for address, name in interfaces().items() if name == settings.card]
-    if on_interface:
-        return str(max(on_interface, key=lambda address: ip_address(settings.node_ip) in address.network).ip)
+    in_same_subnet = [address for address in on_interface if stored in address.network]
+    candidates = in_same_subnet or on_interface
+    if candidates:
+        return str(candidates[0].ip)
+
     has_interface = any(name == settings.card for _, name in socket.if_nameindex())
-    return settings.node_ip if has_others and has_interface else source_for(settings.node_ip)
+    if has_other_hosts and has_interface:  # it has no address yet, as before its DHCP lease
+        return settings.node_ip
+    return source_for(settings.node_ip)
 
 
 def avoid_port_collisions(settings: Settings, others: Container[int]) -> Settings:
@@ -127,10 +164,10 @@ def avoid_port_collisions(settings: Settings, others: Container[int]) -> Setting
     The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
     """
     distance = PORTS["apiserver"] - PORTS["rest"]
-    own = settings.port_offset
-    return replace(
-        settings, rest_step=1 if own - distance in others else 0, api_step=2 if own + distance in others else 0
-    )
+    # The gRPC API of the cluster below has this one's HTTP port, and the HTTP API of the one above has its gRPC port.
+    is_rest_taken = settings.port_offset - distance in others
+    is_api_taken = settings.port_offset + distance in others
+    return replace(settings, rest_step=1 if is_rest_taken else 0, api_step=2 if is_api_taken else 0)
 
 
 def check(settings: Settings) -> Settings:
@@ -139,14 +176,7 @@ def check(settings: Settings) -> Settings:
         check_node_name(settings.node_name)
     except ValueError as err:
         raise LocalClusterError(str(err)) from err
-    if settings.api_port > 65535:
-        raise LocalClusterError(f"--apiserver-port {settings.api_port} is out of range: 1 to 65535")
-    _check_registry_port(settings)
-    for listener in PORTS:
-        if listener != "registry-borrowed" and not 1 <= settings.port(listener) <= 65535:
-            raise LocalClusterError(
-                f"--port-offset {settings.port_offset} puts the {listener} on port {settings.port(listener)}"
-            )
+    _check_ports(settings)
     if settings.store_prefix and not settings.store:
         raise LocalClusterError("--store-prefix is for an external etcd cluster: specify it with --store-endpoints")
     if not settings.has_node and (settings.nodes > 1 or not settings.is_founding_host):
@@ -167,10 +197,8 @@ def check(settings: Settings) -> Settings:
         raise LocalClusterError("--runtime-endpoint is for a host with one node: several nodes need a runtime each")
     if settings.nodes > 1 and not settings.is_founding_host:
         raise LocalClusterError("this host has joined a cluster as a single node: --nodes is not supported")
-    try:
-        IPv4Network(settings.lan or "192.0.2.0/24")
-    except ValueError as err:
-        raise LocalClusterError(f"--load-balancer-range {settings.lan} is not a valid address range: {err}") from err
+    if settings.lan:
+        _check_load_balancer_range(settings.lan)
     if not 1 <= settings.nodes <= NODES_MAX:
         raise LocalClusterError(f"--nodes {settings.nodes} is out of range: 1 to {NODES_MAX}")
     topology.check(settings)
@@ -183,14 +211,38 @@ def check(settings: Settings) -> Settings:
     return settings
 
 
+def _check_load_balancer_range(cidr: str) -> None:
+    try:
+        IPv4Network(cidr)
+    except ValueError as err:
+        raise LocalClusterError(f"--load-balancer-range {cidr} is not a valid address range: {err}") from err
+
+
+def _check_ports(settings: Settings) -> None:
+    """Raise LocalClusterError if a port is out of range. Pure."""
+    # The ports with a flag of their own come first, so that the error does not blame --port-offset for them.
+    if settings.api_port > 65535:
+        raise LocalClusterError(f"--apiserver-port {settings.api_port} is out of range: 1 to 65535")
+    _check_registry_port(settings)
+    for listener in PORTS:
+        if listener == "registry-borrowed":  # it is optional, and 0 means none
+            continue
+        port = settings.port(listener)
+        if not 1 <= port <= 65535:
+            raise LocalClusterError(f"--port-offset {settings.port_offset} puts the {listener} on port {port}")
+
+
 def _check_registry_port(settings: Settings) -> None:
     """Raise LocalClusterError if the registry cannot borrow the port of ``--registry-port``. Pure."""
-    if not (port := settings.registry_port):
+    port = settings.registry_port
+    if not port:
         return
     if not 1024 <= port <= 65535:
         raise LocalClusterError(f"--registry-port {port} is out of range: 1024 to 65535, or 0 for none")
+    if not settings.has_node:  # the registry itself then listens on that port
+        return
     for listener in PORTS.keys() - {"registry-borrowed"}:
-        if settings.has_node and settings.port(listener) == port:
+        if settings.port(listener) == port:
             raise LocalClusterError(f"--registry-port {port} is already the port of the {listener}: choose another")
 
 
@@ -202,9 +254,11 @@ def _check_registry_port_is_unique(layout: Layout, settings: Settings) -> None:
             theirs = read_settings(other)
         except (LocalClusterError, OSError):
             continue
-        # With the same offset all ports conflict, and that error has the better remedy.
-        is_shared = theirs.borrowed_port == settings.borrowed_port and theirs.port_offset != settings.port_offset
-        if is_shared and other.run.exists() and directory.resolve() != layout.state_dir.resolve():
+        if theirs.borrowed_port != settings.borrowed_port:
+            continue
+        if theirs.port_offset == settings.port_offset:  # all ports conflict, and that error has the better remedy
+            continue
+        if other.run.exists() and directory.resolve() != layout.state_dir.resolve():
             raise LocalClusterError(
                 f"port {settings.borrowed_port} leads to the registry of the cluster in {directory}: choose another "
                 "with --registry-port, or 0 for none"
@@ -228,9 +282,13 @@ _claimed: dict[str, object] = {}
 
 def _claim(bridge: str) -> bool:
     """Reserve ``bridge`` until this process exits. It may be called more than once."""
-    if bridge not in _claimed and (reservation := claim_network(f"bridge {bridge}")):
-        _claimed[bridge] = reservation
-    return bridge in _claimed
+    if bridge in _claimed:
+        return True
+    reservation = claim_network(f"bridge {bridge}")
+    if not reservation:
+        return False
+    _claimed[bridge] = reservation  # the claim lasts as long as this object
+    return True
 
 
 def free_network(
@@ -246,18 +304,24 @@ def free_network(
     Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``, or
     overlap ``avoided`` or the ranges that the user has chosen for another cluster.
     """
-    bridges = {network: Settings("", "", network=network).bridge for network in networks}
-    taken = dict.fromkeys((*map(IPv4Network, needed), *avoided, *topology.chosen_ranges()), "")
+    candidates = {network: Settings(node_name="", node_ip="", network=network) for network in networks}
+    needed_ranges = [IPv4Network(address) for address in needed]
+    taken = dict.fromkeys([*needed_ranges, *avoided, *topology.chosen_ranges()], "")
 
-    def hides(network: int) -> bool:
-        return bool(find_overlap(Settings("", "", network=network).ranges, taken))
+    def drawbacks(network: int) -> tuple[bool, bool]:
+        candidate = candidates[network]
+        overlaps = bool(find_overlap(candidate.ranges, taken))
+        return overlaps, is_reserved(candidate.bridge)
 
-    for network in sorted(bridges, key=lambda network: (hides(network), is_reserved(bridges[network]))):
-        bridge = bridges[network]
-        if not exists(bridge) and claim(bridge) and not exists(bridge):
+    for network in sorted(candidates, key=drawbacks):
+        bridge = candidates[network].bridge
+        if exists(bridge) or not claim(bridge):
+            continue
+        # Between the check and the claim, another process may have created the bridge and given up its own claim.
+        if not exists(bridge):
             return network
     raise LocalClusterError(
-        f"all {len(bridges)} networks are taken by other clusters: stop one with 'ctl --state-dir DIR down'"
+        f"all {len(candidates)} networks are taken by other clusters: stop one with 'ctl --state-dir DIR down'"
     )
 
 
