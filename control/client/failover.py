@@ -60,17 +60,19 @@ class Failover:
             raise AttributeError(name)
         if name in STREAMS:
             return lambda **options: Duplex(self, name, options)
-        if name in ("Watch", "Log"):
-            stream = Watch if name == "Watch" else Log
-            return lambda request, **options: stream(self, request, options)
+        if name == "Watch":
+            return lambda request, **options: Watch(self, request, options)
+        if name == "Log":
+            return lambda request, **options: Log(self, request, options)
 
         async def call(request: "Message | None", timeout: float | None = None, **options: Any) -> Any:
             attempt = Attempt(self, timeout)
             while True:
                 try:
-                    return await getattr(attempt.stub(), name)(request, timeout=attempt.left_s, **options)
+                    method = getattr(attempt.stub(), name)
+                    return await method(request, timeout=attempt.left_s, **options)
                 except Exception as err:
-                    await attempt.failed(err, name in READS)
+                    await attempt.failed(err, is_repeatable=name in READS)
 
         return call
 
@@ -78,7 +80,7 @@ class Failover:
         """Use the next server from now on, unless that has happened already."""
         if self._reload_servers is not None:
             self._reload_servers()
-        if server == self._current:
+        if server == self._current:  # calls that fail together must not skip one server each
             self._current = (server + 1) % len(self._stubs)
 
 
@@ -86,7 +88,8 @@ class BlockingFailover(Failover):
     """Failover with blocking calls. It connects to a server on first use."""
 
     def __init__(self, servers: Sequence[str], methods: Mapping[str, Method], tls: TLS | None) -> None:
-        super().__init__([partial(self._service, server) for server in servers], None)
+        stubs = [partial(self._service, server) for server in servers]
+        super().__init__(stubs, pause=None)
         self._methods = methods
         self._tls = tls
         self._services: dict[str, Service] = {}
@@ -121,7 +124,8 @@ class Attempt:
         """The time that the call has left."""
         if self._timeout_s is None:
             return None
-        return max(self._timeout_s - (time.monotonic() - self._started_at), 0.001)
+        elapsed_s = time.monotonic() - self._started_at
+        return max(self._timeout_s - elapsed_s, 0.001)  # never 0, so that the call itself reports the timeout
 
     def stub(self) -> Any:
         """The methods of the server to call."""
@@ -133,24 +137,43 @@ class Attempt:
         failure = getattr(err, "failure", None) or failure_of(err)  # the first is that of an HTTP request
         if failure is None or not _is_lost(failure):
             raise err
-        self._servers.leave(self._server)
+        self._servers.leave(self._server)  # even if this call is not retried, the next one should avoid that server
+
         now = time.monotonic()
-        self._failures, self._failed_at = self._failures + 1, self._failed_at or now
-        if not (is_repeatable or failure.is_unsent) or failure.code == "DEADLINE_EXCEEDED":
+        if self._failures == 0:
+            self._failed_at = now
+        self._failures += 1
+        if not is_repeatable and not failure.is_unsent:  # the server may have carried it out
             raise err
-        if self._failures % len(self._servers._stubs):
+        if failure.code == "DEADLINE_EXCEEDED":
+            raise err
+
+        # The servers are tried in rounds, with a pause only after each of them has failed.
+        is_round_complete = self._failures % len(self._servers._stubs) == 0
+        if not is_round_complete:
             return
-        left_s = min(RETRY_TIMEOUT_S - (now - self._failed_at), self.left_s or RETRY_TIMEOUT_S)
-        if self._servers._pause is None or left_s < PAUSE_S:
+        pause = self._servers._pause
+        if pause is None or self._retry_left_s(now) < PAUSE_S:
             raise err
-        await self._servers._pause(PAUSE_S)
+        await pause(PAUSE_S)
+
+    def _retry_left_s(self, now: float) -> float:
+        """The time until ``RETRY_TIMEOUT_S`` after the first failure, or until the call's timeout if that is sooner."""
+        retry_left_s = RETRY_TIMEOUT_S - (now - self._failed_at)
+        call_left_s = self.left_s
+        if call_left_s is None:
+            return retry_left_s
+        return min(retry_left_s, call_left_s)
 
 
 def _is_lost(failure: CallFailed) -> bool:
     """Whether another server may succeed, because this one is unreachable or cannot use its store."""
-    if DETAILS in failure.metadata:
-        return failure.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
-    return failure.code in CONNECTION_LOST_CODES or failure.code == "DEADLINE_EXCEEDED"
+    if failure.code == "DEADLINE_EXCEEDED":
+        return True
+    is_from_server = DETAILS in failure.metadata  # only an API server adds these details to an error
+    if is_from_server:
+        return failure.code == "UNAVAILABLE"
+    return failure.code in CONNECTION_LOST_CODES
 
 
 class Stream:
@@ -177,21 +200,27 @@ class Log(Stream):
         attempt = Attempt(self._servers, self._timeout_s)
         request = LogRequest()
         request.CopyFrom(self._request)
-        is_repeatable = True
+        is_repeatable = True  # nothing has been delivered yet
         while True:
             try:
                 self._call = attempt.stub().Log(request, timeout=attempt.left_s, **self._options)
                 async for chunk in self._call:
                     attempt.restart()
+                    # Another server continues by time, and would count a limit of bytes from the start again.
                     is_repeatable = request.follow and not request.limit_bytes and chunk.last_time_ns > 0
                     if is_repeatable:
-                        request.since_time_ns = chunk.last_time_ns + 1
-                        request.since_seconds = 0
-                        request.ClearField("tail_lines")
+                        _continue_after(request, chunk.last_time_ns)
                     yield chunk
                 return
             except Exception as err:
                 await attempt.failed(err, is_repeatable)
+
+
+def _continue_after(request: LogRequest, time_ns: int) -> None:
+    """Change ``request`` to ask for all lines after ``time_ns``, wherever the log began originally."""
+    request.since_time_ns = time_ns + 1
+    request.since_seconds = 0
+    request.ClearField("tail_lines")
 
 
 class Duplex:
@@ -208,25 +237,30 @@ class Duplex:
 
     async def write(self, message: "Message") -> None:
         """Send a message. The first call of this method or of ``read`` starts the stream."""
-        await (await self._ensure_started()).write(message)
+        call = await self._ensure_started()
+        await call.write(message)
 
     async def read(self) -> Any:
         """The next message."""
-        return await (await self._ensure_started()).read()
+        call = await self._ensure_started()
+        return await call.read()
 
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
         """The messages."""
-        async for message in await self._ensure_started():
+        call = await self._ensure_started()
+        async for message in call:
             yield message
 
     async def _ensure_started(self) -> Any:
-        if self._call is None:
-            metadata = self._options.get("metadata", ())
-            await self._servers.Version(pb.VersionRequest(), timeout=RETRY_TIMEOUT_S, metadata=metadata)
-            # Another task may have started the stream in the meantime.
-            self._call = self._call or getattr(self._servers._stubs[self._servers._current](), self._name)(
-                **self._options
-            )
+        if self._call is not None:
+            return self._call
+        # The stream cannot fail over, so a read that can does it first: afterwards the current server is a live one.
+        metadata = self._options.get("metadata", ())
+        await self._servers.Version(pb.VersionRequest(), timeout=RETRY_TIMEOUT_S, metadata=metadata)
+        if self._call is None:  # another task may have started the stream in the meantime
+            stub = self._servers._stubs[self._servers._current]()
+            method = getattr(stub, self._name)
+            self._call = method(**self._options)
         return self._call
 
     def cancel(self) -> None:
@@ -246,39 +280,58 @@ class Watch(Stream):
 
     async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent, None]:
         """The events, each once. Raises what a call raises."""
-        request = pb.WatchRequest()
-        original = self._request
-        request.CopyFrom(original)
-        # Initial events are not ordered by version, so the watch can resume only from the bookmark that follows them.
-        can_resume = original.resource_version not in ("", "0") and not original.send_initial_events
-        request.allow_bookmarks = True
-        request.send_initial_events = not can_resume
-        # Delivered events that share the resume version. A resumed watch repeats them (see ``Reader._follow``).
-        delivered = 0
+        position = _WatchPosition(self._request)
         attempt = Attempt(self._servers, self._timeout_s)
         while True:
             try:
-                self._call = attempt.stub().Watch(request, timeout=attempt.left_s, **self._options)
-                to_skip = delivered
+                self._call = attempt.stub().Watch(position.request, timeout=attempt.left_s, **self._options)
+                to_skip = position.repeated
                 async for event in self._call:
                     attempt.restart()
                     if to_skip:
                         to_skip -= 1
                         continue
-                    can_resume = can_resume or event.initial_events_end
-                    if can_resume:
-                        is_same = event.resource_version == request.resource_version and event.type != BOOKMARK
-                        delivered = delivered + 1 if is_same else 0
-                        request.resource_version = event.resource_version
-                        request.send_initial_events = False
-                    if _was_requested(event, original):
+                    position.advance(event)
+                    if _was_requested(event, self._request):
                         yield event
                 return
             except Exception as err:
-                await attempt.failed(err, is_repeatable=can_resume)
+                await attempt.failed(err, is_repeatable=position.can_resume)
+
+
+class _WatchPosition:
+    """How far a watch has come. ``request`` continues it from there on any server, if ``can_resume`` is true."""
+
+    def __init__(self, original: pb.WatchRequest) -> None:
+        # Initial events are not ordered by version, so the watch can resume only from the bookmark that follows them.
+        has_initial_events = original.resource_version in ("", "0") or original.send_initial_events
+        self.can_resume = not has_initial_events
+        self.request = pb.WatchRequest()
+        self.request.CopyFrom(original)
+        # These two ask for that bookmark, and for later ones, even if the caller does not want any.
+        self.request.allow_bookmarks = True
+        self.request.send_initial_events = has_initial_events
+        self.repeated = 0
+        """Delivered events that share the resume version. A resumed watch repeats them (see ``Reader._follow``)."""
+
+    def advance(self, event: pb.WatchEvent) -> None:
+        """Move past ``event``."""
+        if event.initial_events_end:
+            self.can_resume = True
+        if not self.can_resume:
+            return
+        if event.type != BOOKMARK and event.resource_version == self.request.resource_version:
+            self.repeated += 1
+        else:
+            self.repeated = 0
+        self.request.resource_version = event.resource_version
+        self.request.send_initial_events = False
 
 
 def _was_requested(event: pb.WatchEvent, request: pb.WatchRequest) -> bool:
+    """Whether the caller's own ``request`` asks for ``event``. Other bookmarks only serve to resume the watch."""
     if event.type != BOOKMARK:
         return True
-    return request.send_initial_events if event.initial_events_end else request.allow_bookmarks
+    if event.initial_events_end:
+        return request.send_initial_events
+    return request.allow_bookmarks
