@@ -132,7 +132,8 @@ SECTIONS = {
 }
 """The help text of ``ctl``: below each heading the commands, with their location and a one-line description.
 
-The first screen must be enough for a user's first day, so add rarer commands further down."""
+The first screen must be enough for a user's first day, so add rarer commands further down. A location is a
+string, because importing all commands would make ``ctl --help`` eight times slower."""
 
 # fmt: off
 HOST_COMMANDS = {

@@ -21,7 +21,8 @@ class Ticker:
         With 1, a delayed member does not mistake its own delay for silence of the others. With lease reads the leader
         needs all ticks, or it would underestimate the age of its lease.
 
-        While ``is_idle`` returns True, there are no ticks. Call :meth:`resume` when its result may have changed.
+        While ``is_idle`` returns True, there are no ticks, so an idle store does not wake up. Call :meth:`resume`
+        when its result may have changed.
         """
         self._interval_s = interval_s
         self._tick = tick

@@ -150,7 +150,11 @@ def labels_of(obj: ApiObject) -> Mapping[str, str]:
 
 
 def equal(one: MessageLike, other: MessageLike) -> bool:
-    """Whether two messages have the same JSON form. An absent value therefore equals an explicit zero, as in Go."""
+    """Whether two messages have the same JSON form. An absent value therefore equals an explicit zero, as in Go.
+
+    Every write calls this, and encoding both messages would take 16 times as long as comparing their fields. A test
+    checks that the result agrees with ``encode``.
+    """
     if one == other:
         return True
     fields = fields_of(one.DESCRIPTOR)

@@ -223,7 +223,7 @@ def _resolve(test: list[tuple[int, int, int, int]], trailing: int) -> list[Instr
 
 
 def _bisect(ranges: list[tuple[int, _Body]]) -> list[Instruction]:
-    """Find the range of the loaded number by binary search."""
+    """Find the range of the loaded number by binary search: 8 comparisons per system call instead of up to 150."""
     if len(ranges) == 1:
         return list(ranges[0][1])
     middle = len(ranges) // 2

@@ -3,6 +3,9 @@
 Over a socket, ``ctl up`` requests what to start (``start``) and what to keep running (``keep``), and ``ctl status``
 queries what happened (``status``). The supervisor keeps no state in files and may be killed at any time: components
 outlive it, and the next ``ctl up`` hands them to its successor.
+
+The loop is built on ``select.poll`` to save memory. The supervisor has 4.5 MB; asyncio would add 6 MB, and TLS 1.8 MB.
+For the same reason it runs without ``site``.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 ``python -P -m knarr.processes.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard
 input, a socket of type SOCK_SEQPACKET. Forked programs share the memory of the modules, and start without loading them.
 A request can import more modules, so the first programs need not wait for the modules of the others.
+These modules must start no threads when they are imported, because a fork has only the thread that created it.
 
 A program runs like a new interpreter with the same command line: in its own session, with its output in its log.
 ``PADDING`` is an argument at least as long as the longest command line. The kernel reads a process's arguments from

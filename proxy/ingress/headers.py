@@ -104,7 +104,10 @@ class Headers:
         return self._forwardable
 
     def end_to_end_fields(self) -> list[tuple[bytes, bytes]]:
-        """Return :meth:`end_to_end` as HTTP/2 has it: names in lower case, and values."""
+        """Return :meth:`end_to_end` as HTTP/2 has it: names in lower case, and values.
+
+        They come straight from the block if it has not been split yet, which is faster. A test compares both ways.
+        """
         if self._entries is None:
             return [(name.lower(), value) for name, value in _LINE.findall(self.end_to_end_text())]
         return [(name, value) for _, value, name in self.end_to_end()]

@@ -54,7 +54,7 @@ class Upstream(asyncio.Protocol):
         self._reason = b""
         self._headers = ResponseHeaders()
         self._head = b""  # what has been received since the start of the current head
-        self._parser: Any = HttpResponseParser(self)
+        self._parser: Any = HttpResponseParser(self)  # one for all responses, which saves creating it each time
         self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)  # CGI scripts end lines with LF
 
     # -- the request ---------------------------------------------------------------------------------------------

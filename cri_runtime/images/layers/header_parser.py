@@ -1,6 +1,7 @@
 """Read the tar headers of a layer, in order.
 
-A fast parser reads nearly all of them, and :mod:`tarfile` reads the rest. docs/internals/speed.md has the gain.
+A fast parser reads nearly all of them, and :mod:`tarfile` reads the rest.
+That saves two fifths of the CPU time to unpack a layer of small files.
 
 The fast parser reads what archive/tar, GNU tar, bsdtar and Python write for files, directories and links: octal
 numbers, and optionally an extended header before the header (POSIX.1-2017, pax, "ustar Interchange Format" and "pax

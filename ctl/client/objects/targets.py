@@ -1,4 +1,7 @@
-"""Finds the objects of a command: by name, file, labels, or all of a kind."""
+"""Finds the objects of a command: by name, file, labels, or all of a kind.
+
+Manifests, kustomize and selectors are imported where they are used, so that a command for named objects starts faster.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple, TypedDict

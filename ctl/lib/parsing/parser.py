@@ -1,4 +1,8 @@
-"""Parses command lines, by the rules of Go's flag library, which kubectl, docker and crictl use."""
+"""Parses command lines, by the rules of Go's flag library, which kubectl, docker and crictl use.
+
+click does not know Go's forms of flags (``-o=json``, ``--wait=false``), and loading it would take up to a fifth of a
+short command's time. Only help pages and password prompts load it.
+"""
 
 from __future__ import annotations
 
