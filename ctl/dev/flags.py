@@ -91,10 +91,7 @@ def _check_actions(flags: Flags) -> None:
             fail(f"--local needs a command, such as: {example}")
         program = flags.services[0]
         if not shutil.which(program):
-            fail(
-                f"cannot run {program}: this host has no such program. "
-                "Check its name, and your PATH"
-            )
+            fail(f"cannot run {program}: this host has no such program. Check its name, and your PATH")
     if flags.yes and flags.reset is None:
         fail("--yes needs --reset")
     if flags.reset is not None:

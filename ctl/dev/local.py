@@ -66,9 +66,7 @@ class LocalService:
             if self._process is not None:
                 _stop(self._process)
             if self._has_placeholder and not self._is_over:
-                report_progress(
-                    f"{self._name} has no image yet: the next 'ctl dev' builds and starts it."
-                )
+                report_progress(f"{self._name} has no image yet: the next 'ctl dev' builds and starts it.")
 
     @property
     def running(self) -> str:
@@ -82,16 +80,11 @@ class LocalService:
         choice = choose(application, self._name)
         self._choice = choice
         if choice.is_shared:
-            warn(
-                f"other containers need the image of {choice.name}, "
-                "so it is built, and a build restarts the program"
-            )
+            warn(f"other containers need the image of {choice.name}, so it is built, and a build restarts the program")
             return application
         if not choice.service:
             return application
-        adapted = without_build(
-            application, choice.service, self._find_earlier, self._build_context
-        )
+        adapted = without_build(application, choice.service, self._find_earlier, self._build_context)
         image = adapted.project.image_of(choice.service)
         self._has_placeholder = image.startswith(f"{PLACEHOLDER}/")
         return adapted

@@ -76,9 +76,7 @@ def develop(
     request = Request(selection, origin.directory, placement, release, context.namespace)
     local_service = None
     if local:
-        local_service = LocalService(
-            context, loop, owner, local.service, local.command, local.host_ports
-        )
+        local_service = LocalService(context, loop, owner, local.service, local.command, local.host_ports)
         request = replace(request, adapt=local_service.adapt)
     target: Target
     if project and placement.runs_on == ENGINE:
@@ -140,9 +138,7 @@ def _poll_local(local: LocalService, target: Target, dashboard: Dashboard) -> No
     dashboard.refresh()
 
 
-def _place(
-    context: Context, client: Client, origin: Origin, project: Project | None, run_on: str
-) -> Placement:
+def _place(context: Context, client: Client, origin: Origin, project: Project | None, run_on: str) -> Placement:
     """Choose where the application runs, and report that if the place or the reason is unusual."""
     if project is None:
         if run_on == ENGINE:

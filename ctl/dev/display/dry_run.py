@@ -46,9 +46,7 @@ _FORWARD = "local port {localPort} to |port {port} of |{resource} ({reason})"
 _HOOK = "{phase}| of {service}|: {command}"
 
 
-def print_plan(
-    selection: Selection, namespace: str, is_explicit: bool, run_on: str, as_json: bool
-) -> None:
+def print_plan(selection: Selection, namespace: str, is_explicit: bool, run_on: str, as_json: bool) -> None:
     """Print the plan for the current directory. Raises CtlError.
 
     The namespace ``is_explicit`` if it is from ``-n``.
@@ -69,9 +67,7 @@ def print_plan(
         cli.echo(printable(text))
 
 
-def _describe_plan(
-    selection: Selection, release: Release, namespace: str | None, run_on: str
-) -> dict[str, Any]:
+def _describe_plan(selection: Selection, release: Release, namespace: str | None, run_on: str) -> dict[str, Any]:
     directory = Path.cwd()
     sources: set[Path] = set()
     selection, choice = settle_files(selection, directory, release)

@@ -63,15 +63,9 @@ def read_answers(directory: Path) -> Answers:
     try:
         stored = json.loads(path.read_bytes())
         if stored["version"] > VERSION:
-            fail(
-                f"a newer version of knarr has written the answers in {path}: "
-                "upgrade knarr, or delete that file"
-            )
+            fail(f"a newer version of knarr has written the answers in {path}: upgrade knarr, or delete that file")
         if stored["directory"] != _identify(directory):
-            warn(
-                "the earlier answers for this path are not used, "
-                "because another directory was there then"
-            )
+            warn("the earlier answers for this path are not used, because another directory was there then")
             return Answers()
         choices = {key: _parse_choices(item) for key, item in stored["choices"].items()}
         objects = stored.get("object_values", {})  # version 0.3 did not write them
@@ -90,10 +84,7 @@ def write_answers(directory: Path, answers: Answers) -> None:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(path, json.dumps(stored, indent=2), 0o600, shared=True)
     except OSError as err:
-        warn(
-            f"cannot remember the answers in {path}: {err.strerror}. "
-            "XDG_STATE_HOME chooses another directory"
-        )
+        warn(f"cannot remember the answers in {path}: {err.strerror}. XDG_STATE_HOME chooses another directory")
 
 
 def _identify(directory: Path) -> str:

@@ -34,9 +34,7 @@ class WebPort(NamedTuple):
         return DevName(f"{self.label}.{domain}", self.port, self.scheme)
 
 
-def choose_domain(
-    directory: Path, namespace: str, suffix: str, own: Collection[str], taken: Collection[str]
-) -> str:
+def choose_domain(directory: Path, namespace: str, suffix: str, own: Collection[str], taken: Collection[str]) -> str:
     """The domain of a project: its directory's name, with ``suffix`` if another project has that.
 
     ``own`` are the domains of the project's names now. A project keeps the long domain when the

@@ -61,10 +61,7 @@ def _choose_workload(application: Application, name: str) -> Choice:
     workloads = {key_of(item).name: item for item in application.documents if template_of(item)}
     name = find_service(name, workloads)
     if workloads[name]["kind"] == "CronJob":
-        fail(
-            f"{name} is a CronJob, which has no container between its runs: "
-            "intercept one of its Jobs instead"
-        )
+        fail(f"{name} is a CronJob, which has no container between its runs: intercept one of its Jobs instead")
     container = _main_container(application, name, workloads[name])
     service = application.service_of(container) or ""
     if "build" not in project.services.get(service, {}):

@@ -70,9 +70,7 @@ def choose_placement(
     return placement._replace(warning=warning)
 
 
-def _apply_rules(
-    requested: str, presence: Mapping[str, Presence], differences: Sequence[str]
-) -> Placement:
+def _apply_rules(requested: str, presence: Mapping[str, Presence], differences: Sequence[str]) -> Placement:
     """The result of the first of the module's rules that applies. Raises CtlError."""
     if requested:
         return Placement(requested, f"of --run-on {requested}", differences)
@@ -83,8 +81,7 @@ def _apply_rules(
         return Placement(place, "the project exists there", differences)
     if presence[PODS]:
         fail(
-            "the project has data both on pods and on the Compose engine: "
-            "choose with --run-on pods or --run-on engine"
+            "the project has data both on pods and on the Compose engine: choose with --run-on pods or --run-on engine"
         )
     if not differences:
         return Placement(PODS, "the project behaves there as it does with Compose", differences)

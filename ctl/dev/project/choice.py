@@ -184,8 +184,7 @@ def _classify(files: Sequence[str], reason: str) -> Choice:
     if skaffold_files:
         if len(files) > 1:
             fail(
-                f"{skaffold_files[0]} cannot be combined with other files: "
-                "list them in it, under manifests or requires"
+                f"{skaffold_files[0]} cannot be combined with other files: list them in it, under manifests or requires"
             )
         return Choice(reason, skaffold_file=skaffold_files[0])
     for name in files:
@@ -196,9 +195,7 @@ def _classify(files: Sequence[str], reason: str) -> Choice:
     return Choice(reason, compose_files, manifests)
 
 
-def _find_in_usual_places(
-    selection: Selection, directory: Path, sources: set[Path]
-) -> Choice | None:
+def _find_in_usual_places(selection: Selection, directory: Path, sources: set[Path]) -> Choice | None:
     skaffold = None
     if selection.may_use_skaffold:
         skaffold = first_file(directory, SKAFFOLD_NAMES, warn)
@@ -256,10 +253,7 @@ def _fail_without_application(directory: Path) -> NoReturn:
             '  services: {app: {build: ., ports: ["8080:8080"]}}'
         )
     else:
-        remedy = (
-            "change to the application's directory, "
-            "or specify its manifests or its Helm chart with -f or -k"
-        )
+        remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
     places = ", ".join(MANIFEST_DIRECTORIES)
     fail(f"{directory} has no compose.yaml, and no manifests in it or in {places}: {remedy}")
 

@@ -48,9 +48,7 @@ _CODE = re.compile(r"\.(py|[cm]?[jt]sx?|rb|php|go|rs|java|kt|cs|exs?|pl|lua|html
 _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
 
 
-def find_offers(
-    application: Application, choice: Choice, selection: Selection, directory: Path
-) -> list[Question]:
+def find_offers(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     """The first question's answer may make the others needless."""
     if not application.is_converted:
         questions = _for_objects(application, choice, selection, directory)
@@ -158,9 +156,7 @@ def _building_profiles(project: Project) -> list[Option]:
     return [option_for(("--profile", name)) for name in dict.fromkeys(profiles)]
 
 
-def _building_images(
-    project: Project, dockerfiles: Sequence[Path], directory: Path
-) -> tuple[list[Option], bool]:
+def _building_images(project: Project, dockerfiles: Sequence[Path], directory: Path) -> tuple[list[Option], bool]:
     """``_build_options`` for the images that may be the project's own."""
     files: list[Flag] = []
     if project.directory != directory:
@@ -173,9 +169,7 @@ def _building_images(
 # -- manifests, charts and Skaffold ---------------------------------------------------------------
 
 
-def _for_objects(
-    application: Application, choice: Choice, selection: Selection, directory: Path
-) -> list[Question]:
+def _for_objects(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     images = images_of(application.documents)
     if not images and not application.pipeline:
         return offer_alternatives(NO_WORKLOAD, choice, selection, directory)
@@ -214,16 +208,12 @@ def _unused_dockerfiles(project: Project, directory: Path) -> list[Path]:
     return [path for path in find_dockerfiles(directory) if path not in used]
 
 
-def offer_alternatives(
-    fault: str, choice: Choice, selection: Selection, directory: Path
-) -> list[Question]:
+def offer_alternatives(fault: str, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     """Offer the other candidates, if the chosen files have a ``fault`` and are not the user's."""
     if selection.files:
         return []
     chosen = [relpath(name) for name in choice.files or NAMES]
-    manifest_directories = [
-        str(Path(name).parent) for name in chosen if Path(name).is_file() and not choice.is_compose
-    ]
+    manifest_directories = [str(Path(name).parent) for name in chosen if Path(name).is_file() and not choice.is_compose]
     others = []
     for candidate in find_candidates(directory):
         is_usable = candidate.is_combined or not candidate.doubt

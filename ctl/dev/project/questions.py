@@ -95,9 +95,7 @@ def option_for(*flags: Flag, note: str = "") -> Option:
     return Option(label, flags)
 
 
-def format_command(
-    flags: Sequence[Flag], arguments: Sequence[str] = (), assignments: Sequence[str] = ()
-) -> str:
+def format_command(flags: Sequence[Flag], arguments: Sequence[str] = (), assignments: Sequence[str] = ()) -> str:
     """The shell command with ``arguments`` and then ``flags``, after variable ``assignments``."""
     prefix = ""
     words = [*assignments, "ctl", "dev", *arguments]

@@ -30,9 +30,7 @@ _IMAGE = re.compile(
     rf"{_COMPONENT}(?:/{_COMPONENT})*"
     r"(?::\w[\w.-]*)?"  # the tag
 )
-_IMAGE_NAME = re.compile(
-    r"(?P<stem>.*(?:image|img))(?:s|name|ref|reference|repository|repo)?|relatedimage.+"
-)
+_IMAGE_NAME = re.compile(r"(?P<stem>.*(?:image|img))(?:s|name|ref|reference|repository|repo)?|relatedimage.+")
 """For a name in lower case, without separators."""
 _VERSION = re.compile(r"latest|v\d+|v?\d+\.\d+.*")
 _ASSIGNMENT = re.compile(
@@ -126,9 +124,7 @@ def replace_references(document: Document, build_of: Callable[[str], str | None]
     return inserted
 
 
-def _walk(
-    value: object, parent: str, containers: set[int], visited: set[int]
-) -> Iterator[Reference]:
+def _walk(value: object, parent: str, containers: set[int], visited: set[int]) -> Iterator[Reference]:
     """The references in and below a value. ``containers`` and ``visited`` hold object ids."""
     if id(value) in visited:  # through a YAML alias
         return
@@ -181,9 +177,7 @@ def _in_fields(fields: Mapping[str, _Field], parent: str) -> Iterator[Reference]
             yield from _in_string(name, field, siblings, parent)
 
 
-def _in_string(
-    name: str, field: _Field, siblings: Mapping[str, _Field], parent: str
-) -> Iterator[Reference]:
+def _in_string(name: str, field: _Field, siblings: Mapping[str, _Field], parent: str) -> Iterator[Reference]:
     text = field.get()
     if not _IMAGE.fullmatch(text):
         yield from _in_text(field)
@@ -227,9 +221,7 @@ def _classify_unnamed(name: str, value: str) -> Certainty | None:
     return None
 
 
-def _with_siblings(
-    name: str, field: _Field, siblings: Mapping[str, _Field], stem: str
-) -> Reference:
+def _with_siblings(name: str, field: _Field, siblings: Mapping[str, _Field], stem: str) -> Reference:
     def find(word: str) -> _Field | None:
         return siblings.get(stem + word) or siblings.get(f"image{word}") or siblings.get(word)
 

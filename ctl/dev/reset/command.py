@@ -45,15 +45,10 @@ def reset(service: EngineService | PodService, name: str, is_confirmed: bool) ->
         if not prompts.confirm(f"Delete {question}?", default=False):
             fail("nothing was deleted")
     if plan_reset(service.find_volumes()) != plan:
-        fail(
-            f"the volumes of {name} have changed meanwhile, so nothing was deleted: "
-            "run the command again"
-        )
+        fail(f"the volumes of {name} have changed meanwhile, so nothing was deleted: run the command again")
     with details_hidden():
         service.reset(plan.deleted)
-    report_progress(
-        f"Deleted {question}. The service starts again; run your migrations, if it needs them."
-    )
+    report_progress(f"Deleted {question}. The service starts again; run your migrations, if it needs them.")
 
 
 def _find(
@@ -75,14 +70,10 @@ def _find_workload(objects: Objects, origin: Origin, name: str) -> PodService:
     workloads = [obj for obj in own if isinstance(obj, RESETTABLE)]
     if not workloads:
         fail(
-            "'ctl dev' has deployed no service from this directory "
-            f"in the namespace {origin.namespace}: start it first"
+            f"'ctl dev' has deployed no service from this directory in the namespace {origin.namespace}: start it first"
         )
     name = find_service(name, {obj.metadata.name for obj in workloads})
     matches = [obj for obj in workloads if obj.metadata.name == name]
     if len(matches) > 1:
-        fail(
-            f"several workloads are named {name}: "
-            "rename one, or delete all data with 'ctl dev --down --volumes'"
-        )
+        fail(f"several workloads are named {name}: rename one, or delete all data with 'ctl dev --down --volumes'")
     return PodService(objects, matches[0], own)

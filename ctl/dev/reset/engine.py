@@ -21,9 +21,7 @@ class EngineService:
     ``project`` has their ``pre_stop`` hooks.
     """
 
-    def __init__(
-        self, resources: Resources, containers: Sequence[Container], project: Project | None
-    ) -> None:
+    def __init__(self, resources: Resources, containers: Sequence[Container], project: Project | None) -> None:
         self._resources = resources
         self._client = resources.client
         self._containers = containers

@@ -106,8 +106,7 @@ def run_in_service(
         containers += engine.composed(project)
     if not containers and not pods:
         fail(
-            f"this directory's application is not running in the namespace {origin.namespace}: "
-            "start it with 'ctl dev'"
+            f"this directory's application is not running in the namespace {origin.namespace}: start it with 'ctl dev'"
         )
     name = find_service(name, _service_names(containers, pods, project))
     for container in containers:
@@ -124,9 +123,7 @@ def run_in_service(
     raise Failure(code)
 
 
-def _service_names(
-    containers: Sequence[Container], pods: Sequence[Pod], project: Project | None
-) -> set[str]:
+def _service_names(containers: Sequence[Container], pods: Sequence[Pod], project: Project | None) -> set[str]:
     """The services that exist or are defined, as the engine names them if it has any."""
     defined = set(project.services) if project else set()
     if containers:
@@ -139,10 +136,7 @@ def _newest_running_pod(pods: Sequence[Pod], name: str) -> Pod:
     """During a rollout, the older pods still run the previous version. Raises CtlError."""
     running = [pod for pod in pods if workload_name(pod) == name and _is_running(pod)]
     if not running:
-        fail(
-            f"the service {name} has no running container: "
-            "'ctl dev' starts it, or shows why it cannot"
-        )
+        fail(f"the service {name} has no running container: 'ctl dev' starts it, or shows why it cannot")
     return max(running, key=lambda pod: pod.metadata.creationTimestamp.seconds)
 
 
@@ -158,9 +152,7 @@ def _run_in_pod(context: Context, pod: Pod, command: Sequence[str], tty: bool) -
     return codes[0]
 
 
-def _synced_paths(
-    selection: Selection, project: Project | None, name: str, container: str = ""
-) -> list[SyncedPath]:
+def _synced_paths(selection: Selection, project: Project | None, name: str, container: str = "") -> list[SyncedPath]:
     """The synced paths of a Compose service, or of a workload's container."""
     directory = Path.cwd()
     try:
@@ -176,16 +168,11 @@ def _synced_paths(
             application = load_application(selection, directory, set())
             return _synced_paths_of_container(application, name, container)
     except (CtlError, OSError) as err:
-        warn(
-            "generated files will not be copied to the host, "
-            f"because the project cannot be read: {err}"
-        )
+        warn(f"generated files will not be copied to the host, because the project cannot be read: {err}")
         return []
 
 
-def _synced_paths_of_container(
-    application: Application, workload: str, container: str
-) -> list[SyncedPath]:
+def _synced_paths_of_container(application: Application, workload: str, container: str) -> list[SyncedPath]:
     paths: list[SyncedPath] = []
     for document in application.documents:
         if key_of(document).name != workload:

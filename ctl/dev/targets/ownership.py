@@ -94,9 +94,7 @@ def decide(mark: Mark, origin: Origin, identities: Identities) -> Decision:
     return Decision(Verdict.FOREIGN, "that directory is gone")
 
 
-def plan_takeover(
-    marks: Collection[Mark], origin: Origin, identities: Identities, requested: Path | None
-) -> Plan:
+def plan_takeover(marks: Collection[Mark], origin: Origin, identities: Identities, requested: Path | None) -> Plan:
     """``requested`` is the directory of ``--take-over``."""
     decisions = {mark: decide(mark, origin, identities) for mark in sorted(marks)}
     adopted = {mark for mark in marks if decisions[mark].verdict is Verdict.MOVED}

@@ -153,9 +153,7 @@ def with_builds(
     return [_with_build(status, builds, delays) for status in statuses]
 
 
-def _with_build(
-    status: ServiceStatus, builds: Mapping[str, Build], delays: Mapping[str, Delay]
-) -> ServiceStatus:
+def _with_build(status: ServiceStatus, builds: Mapping[str, Build], delays: Mapping[str, Delay]) -> ServiceStatus:
     """A service that lacks a saved change is not ready."""
     own = [builds[name] for name in (*status.images, status.name) if name in builds]
     build = max(own, key=_rank_build, default=Build())

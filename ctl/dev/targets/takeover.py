@@ -72,6 +72,4 @@ def _report_adopted(plan: Plan, origin: Origin, requested: Path | None) -> None:
     if requested in directories:
         report_progress(f"Taking over the objects and data that were deployed from {requested}.")
     elif requested:
-        report_progress(
-            f"Nothing to take over: the namespace {origin.namespace} has nothing from {requested}."
-        )
+        report_progress(f"Nothing to take over: the namespace {origin.namespace} has nothing from {requested}.")

@@ -163,9 +163,7 @@ def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
 def has_favorite(candidates: Sequence[Candidate]) -> bool:
     """Whether the first of ``find_candidates`` has no equal, and may be for development. Pure."""
     first, *others = candidates
-    is_suitable = first.is_combined or not (
-        first.doubt or _has_word(first.paths[-1], _OTHER_PURPOSE)
-    )
+    is_suitable = first.is_combined or not (first.doubt or _has_word(first.paths[-1], _OTHER_PURPOSE))
     return is_suitable and all(other.rank != first.rank for other in others)
 
 
@@ -177,9 +175,7 @@ def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str
     return "".join(f"\n  {line}" for line in lines)
 
 
-def require_choice(
-    problem: str, options: Sequence[Option], prompt: str, has_default: bool = False
-) -> NoReturn:
+def require_choice(problem: str, options: Sequence[Option], prompt: str, has_default: bool = False) -> NoReturn:
     """Raise UnansweredError. Its message lists the commands of the options after ``problem``."""
     commands = format_commands([option.label for option in options])
     has_default = has_default or len(options) == 1

@@ -17,9 +17,7 @@ from knarr.formats import yaml_reader
 DEPTH_MAX = 5
 DIRECTORIES_MAX = 5000
 """A search that was started in the wrong place, such as a home directory, ends soon."""
-_SKIPPED = re.compile(
-    r"\.(?!docker$|k8s$|helm$|deploy$).*|node_modules|vendor|venv|third_party|testdata|__pycache__"
-)
+_SKIPPED = re.compile(r"\.(?!docker$|k8s$|helm$|deploy$).*|node_modules|vendor|venv|third_party|testdata|__pycache__")
 _COMPOSE_NAME = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
 _TOOL_VERSION = re.compile(
     r"(skaffold|kind\.(x-k8s|sigs\.k8s)\.io|k3d\.io|(ctlptl|tilt|kpt|score|kuttl)\.dev|eksctl\.io"

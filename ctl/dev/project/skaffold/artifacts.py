@@ -75,10 +75,7 @@ def find_artifacts(config: Config, flags: Sequence[str], root: Path) -> dict[str
         if images.count(image) > 1:
             fail(f"{module.file}: several artifacts build {image}: remove or rename one")
         if "kaniko" in item:
-            warn(
-                f"{module.file}: {image} is built from its Dockerfile without kaniko: "
-                "to confirm that, use 'docker'"
-            )
+            warn(f"{module.file}: {image} is built from its Dockerfile without kaniko: to confirm that, use 'docker'")
         declared = _declared_source(item, module)
         name = object_name(base_name(image))
         if name in artifacts:
@@ -210,9 +207,7 @@ def _build_arguments(artifact: Artifact, config: Config) -> dict[str, str]:
     return arguments
 
 
-def _required_services(
-    artifact: Artifact, artifacts: dict[str, Artifact], chain: list[str]
-) -> list[_Requirement]:
+def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain: list[str]) -> list[_Requirement]:
     """The direct requirements of an artifact. ``chain`` are the services that lead to it."""
     services = {repository(other.image): name for name, other in artifacts.items()}
     required = []

@@ -315,9 +315,7 @@ class _Reader:
             return not config.findings.errors
         return False
 
-    def _apply_profiles(
-        self, document: Document, requested: Sequence[str], where: str
-    ) -> tuple[Document, set[str]]:
+    def _apply_profiles(self, document: Document, requested: Sequence[str], where: str) -> tuple[Document, set[str]]:
         """The document with its active profiles applied, and their names."""
         written = document.pop("profiles", None) or []
         profiles = check(written, [PROFILE], f"{where} profiles", Findings())
@@ -328,16 +326,13 @@ class _Reader:
             self.config.profiles[name] = self.config.profiles.get(name) or is_active
             if not requested and not is_active and is_for_local_clusters(profile):
                 self.config.findings.warnings.append(
-                    "a profile for other local clusters is not active: "
-                    f"to use it, specify --profile {name}"
+                    f"a profile for other local clusters is not active: to use it, specify --profile {name}"
                 )
         for profile in active:
             document = apply_profile(document, profile, where)
         return document, {profile["name"] for profile in active}
 
-    def _read_module(
-        self, file: Path, directory: Path, document: Document, active: set[str], is_used: bool
-    ) -> None:
+    def _read_module(self, file: Path, directory: Path, document: Document, active: set[str], is_used: bool) -> None:
         where = f"{relpath(file)}:"
         # These findings are discarded: the module may not be selected, and --image may replace its
         # builders.
@@ -365,9 +360,7 @@ class _Reader:
                 for builder in BUILDERS:
                     written.pop(builder, None)
 
-    def _read_dependency(
-        self, item: Document, file: Path, directory: Path, active: set[str], is_used: bool
-    ) -> None:
+    def _read_dependency(self, item: Document, file: Path, directory: Path, active: set[str], is_used: bool) -> None:
         required = _required_file(item, file)
         if required != file:
             directory = required.parent

@@ -107,9 +107,7 @@ def _expand_ko_settings(artifact: Artifact, config: Config) -> Document:
     return settings
 
 
-def _hooks(
-    section: Document, step: str, service: str, module: Module, config: Config
-) -> Iterator[Hook]:
+def _hooks(section: Document, step: str, service: str, module: Module, config: Config) -> Iterator[Hook]:
     for time, items in section.get("hooks", {}).items():
         for item in filter(None, items):
             hook = item.get("host") or item.get("container") or item

@@ -81,10 +81,7 @@ def _is_met(condition: Document, profile_name: str, environment: Mapping[str, st
     assignment = condition.get("env") or "="
     variable, separator, pattern = assignment.partition("=")
     if not separator:
-        fail(
-            f"the activation of the profile {profile_name} has 'env: {variable}': "
-            f"write {variable}=VALUE"
-        )
+        fail(f"the activation of the profile {profile_name} has 'env: {variable}': write {variable}=VALUE")
     if not _matches(condition.get("command", ""), "dev"):
         return False
     if not _matches(condition.get("kubeContext", ""), KUBE_CONTEXT):

@@ -71,9 +71,7 @@ def jib_outputs(context: Path) -> list[str]:
     return sorted(outputs)
 
 
-def jib_command(
-    artifact: Document, context: Path, image: str, archive: Path, bases: Mapping[str, str]
-) -> Command:
+def jib_command(artifact: Document, context: Path, image: str, archive: Path, bases: Mapping[str, str]) -> Command:
     """Build ``image`` into ``archive``.
 
     ``bases`` are the images of the required artifacts, by their aliases.

@@ -45,17 +45,11 @@ _LOCAL = NoEffect("images are built on this host, for its platform, and are not 
 _CACHE = NoEffect("builds use the local cache")
 _STATUS = NoEffect("ctl dev reports the state of each service until you stop it")
 _UPDATED = NoEffect("whatever has changed is updated")
-_REMOTE_BUILD = Ignored(
-    "images are built on this host; to build them elsewhere, use 'skaffold build'"
-)
+_REMOTE_BUILD = Ignored("images are built on this host; to build them elsewhere, use 'skaffold build'")
 _CONTAINERS = Unsupported("describe the containers in a compose.yaml")
 _REMOTE = Unsupported("copy it into the project, and refer to it by its path")
-_RENDER = Unsupported(
-    "save the output of 'skaffold render' in a file, and list that under manifests.rawYaml"
-)
-_BUILDER = Unsupported(
-    "to build from a Dockerfile, replace this builder with 'docker: {}' or specify --image NAME=DIR"
-)
+_RENDER = Unsupported("save the output of 'skaffold render' in a file, and list that under manifests.rawYaml")
+_BUILDER = Unsupported("to build from a Dockerfile, replace this builder with 'docker: {}' or specify --image NAME=DIR")
 BUILDERS = (
     "bazel",
     "buildpack",
@@ -125,9 +119,7 @@ _ARTIFACT = {
         "manual": [{REQUIRED: ["src", "dest"], "src": str, "dest": str, "strip": str}],
         "infer": [str],
         "hooks": _HOOKS,
-        ANY_KEY: Ignored(
-            "changes rebuild the image; to copy files instead, use sync.manual or sync.infer"
-        ),
+        ANY_KEY: Ignored("changes rebuild the image; to copy files instead, use sync.manual or sync.infer"),
     },
     "hooks": _BUILD_HOOKS,
     "platforms": _LOCAL,
@@ -202,9 +194,7 @@ PIPELINE = {
         "kpt": _RENDER,
         "docker": _CONTAINERS,
         "cloudrun": _CONTAINERS,
-        "kubeContext": Ignored(
-            "ctl dev deploys only to the local cluster; for another one, use Skaffold"
-        ),
+        "kubeContext": Ignored("ctl dev deploys only to the local cluster; for another one, use Skaffold"),
         "statusCheck": _STATUS,
         "statusCheckDeadlineSeconds": _STATUS,
         "tolerateFailuresUntilDeadline": _STATUS,
@@ -221,9 +211,7 @@ PIPELINE = {
             "address": str,
         }
     ],
-    "resourceSelector": Ignored(
-        "built images are inserted into objects of all kinds; --dry-run shows where"
-    ),
+    "resourceSelector": Ignored("built images are inserted into objects of all kinds; --dry-run shows where"),
     "test": Ignored("run the tests with 'skaffold test'"),
     "verify": Ignored("run the tests with 'skaffold verify'"),
     "customActions": Ignored("run them with 'skaffold exec'"),
@@ -298,9 +286,7 @@ def _check_list(items: list[Any], item_schema: Any, where: str, findings: Findin
     return result
 
 
-def _check_mapping(
-    value: dict[str, Any], schema: dict[str, Any], where: str, findings: Findings
-) -> dict[str, Any]:
+def _check_mapping(value: dict[str, Any], schema: dict[str, Any], where: str, findings: Findings) -> dict[str, Any]:
     separator = " " if where.endswith(":") else "."
     result: dict[str, Any] = {}
     for key, item in value.items():

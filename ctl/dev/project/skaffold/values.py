@@ -21,9 +21,7 @@ class _ImageParts(NamedTuple):
     tag: str
 
 
-def value_flags(
-    release: Document, module: Module, config: Config, images: Sequence[str]
-) -> Iterator[str]:
+def value_flags(release: Document, module: Module, config: Config, images: Sequence[str]) -> Iterator[str]:
     """The flags for an item of ``releases``. ``images`` are the artifacts. Raises CtlError."""
     variables = _image_variables(images)
     for template in release.get("valuesFiles", ()):

@@ -78,9 +78,7 @@ def _manual_rules(context: Rule, items: Iterable[Mapping[str, Any]]) -> Iterator
         yield replace(context, path=context.path / name, target=target)
 
 
-def _inferred_rules(
-    application: Application, context: Rule, patterns: Iterable[str]
-) -> Iterator[Rule]:
+def _inferred_rules(application: Application, context: Rule, patterns: Iterable[str]) -> Iterator[Rule]:
     """The rules for Skaffold's ``sync.infer``, whose targets are those of the Dockerfile."""
     build = application.project.services[context.service]["build"]
     args = {key: value for key, value in build.get("args", {}).items() if value is not None}

@@ -204,10 +204,7 @@ def _merge(file: _File, before: Version | None) -> None:
             change = "new" if host is None else "changed"
             report_progress(f"Copied to the host: {name} ({change})")
         elif action is Action.CONFLICT:
-            warn(
-                f"{name} is kept, because it was also changed on the host. "
-                f"The container's version is {file.source}"
-            )
+            warn(f"{name} is kept, because it was also changed on the host. The container's version is {file.source}")
     except OSError as err:
         warn(f"cannot copy {file.source} to {name}: {err.strerror}")
 

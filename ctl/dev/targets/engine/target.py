@@ -51,9 +51,7 @@ class _Inputs(NamedTuple):
 class _Step(threading.Thread):
     """Runs a function, keeps its result or error, and calls ``on_done``."""
 
-    def __init__(
-        self, work: Callable[[], object], on_done: Callable[[], object], is_pull: bool = False
-    ) -> None:
+    def __init__(self, work: Callable[[], object], on_done: Callable[[], object], is_pull: bool = False) -> None:
         super().__init__(daemon=True)
         self._work = work
         self._on_done = on_done
@@ -76,9 +74,7 @@ class _Step(threading.Thread):
 class Engine(Containers):
     """A ``Target``."""
 
-    def __init__(
-        self, context: Context, cluster: Client, resources: Resources, request: Request, loop: Loop
-    ) -> None:
+    def __init__(self, context: Context, cluster: Client, resources: Resources, request: Request, loop: Loop) -> None:
         self.logs = ServiceLogs()
         logs = Logs(resources.client, follow=True)
         logs.lines = self.logs
@@ -119,9 +115,7 @@ class Engine(Containers):
             self.logs.add_source(name)
         return plan.project
 
-    def deploy(
-        self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]
-    ) -> None:
+    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """See ``Target``. It only records what ``poll`` has to do."""
         project = self.project
         if rebuilt is None:
@@ -323,10 +317,7 @@ class Engine(Containers):
             if not use["required"] and (is_hopeless or has_ended):
                 warn(f"the optional dependency {name} failed to start")
             elif is_hopeless:
-                fail(
-                    f"it waits for {name} to be healthy: "
-                    f"give {name} a healthcheck, or change the condition"
-                )
+                fail(f"it waits for {name} to be healthy: give {name} a healthcheck, or change the condition")
             else:
                 unmet.append(f"{name} {GOALS.get(condition, 'to start')}")
         return f"waiting for {', '.join(unmet)}" if unmet else ""

@@ -91,10 +91,8 @@ def has_failed(pod: Pod) -> bool:
     """Whether one of its containers has exited with an error, or cannot start."""
     if pod.status.phase == "Failed":
         return True
-    for status in all_statuses(pod):
-        if status.state.terminated.exitCode or start_failure(status.state.waiting):
-            return True
-    return False
+    states = [status.state for status in all_statuses(pod)]
+    return any(state.terminated.exitCode or start_failure(state.waiting) for state in states)
 
 
 def all_statuses(pod: Pod) -> list[ContainerStatus]:

@@ -25,9 +25,7 @@ from knarr.protos.k8s.core_v1_pb2 import ContainerPort, Pod
 FIRST_RUN_S = 0.5
 """An interpreter reports a syntax error within this time."""
 UNCHECKED = " (nothing was checked: it has no readiness probe or port)"
-UNKNOWN_PORTS = (
-    " (nothing was checked: it has no readiness probe, and its ports cannot be seen from this host)"
-)
+UNKNOWN_PORTS = " (nothing was checked: it has no readiness probe, and its ports cannot be seen from this host)"
 
 
 class Verdict(NamedTuple):
@@ -38,9 +36,7 @@ class Verdict(NamedTuple):
     closed_ports: str = ""
 
 
-def judge(
-    pod: Pod, observed: Observation, running_s: float, follows_failure: bool, must_serve: bool
-) -> Verdict:
+def judge(pod: Pod, observed: Observation, running_s: float, follows_failure: bool, must_serve: bool) -> Verdict:
     """Apply the table to a pod that Kubernetes has called ready for ``running_s``.
 
     ``must_serve`` means that its host ports must be open.

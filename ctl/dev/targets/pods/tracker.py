@@ -105,9 +105,7 @@ class Pods:
         """Run a function with the client of the other thread, and wait for it."""
         self._run(function(self._client))
 
-    def execute(
-        self, pod: Pod, container: str, command: Sequence[str], stdin: bytes | None = None
-    ) -> ExecResult:
+    def execute(self, pod: Pod, container: str, command: Sequence[str], stdin: bytes | None = None) -> ExecResult:
         """Run a command in a container, and wait for it."""
         input_file = None if stdin is None else io.BytesIO(stdin)
         output_file = io.BytesIO()
@@ -173,9 +171,7 @@ class Pods:
             self._logs[container_id] = asyncio.create_task(work)
         self._on_change()
 
-    async def _print_log(
-        self, client: Client, container: PodContainer, container_id: str, is_old: bool
-    ) -> None:
+    async def _print_log(self, client: Client, container: PodContainer, container_id: str, is_old: bool) -> None:
         """Print one container's log until it exits.
 
         After a lost connection, it continues after the last line.
@@ -186,9 +182,7 @@ class Pods:
             name += f"/{container.name}"
         self.lines.add_source(name)
         metadata = pod.metadata
-        target = ContainerRef(
-            namespace=metadata.namespace, pod=metadata.name, container=container.name
-        )
+        target = ContainerRef(namespace=metadata.namespace, pod=metadata.name, container=container.name)
         request = LogRequest(target=target, follow=True, tail_lines=OLD_LINES if is_old else None)
         rest = b""
         while True:

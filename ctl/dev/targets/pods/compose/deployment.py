@@ -100,9 +100,7 @@ class ComposeDeployment:
                 self._pin_to_node(template)
                 self._record_mounted_files(template)
 
-    def hold(
-        self, documents: Sequence[Document], workloads: Sequence[Workload], unbuilt: Collection[Key]
-    ) -> None:
+    def hold(self, documents: Sequence[Document], workloads: Sequence[Workload], unbuilt: Collection[Key]) -> None:
         """Pause the workloads that wait for others. The ``unbuilt`` ones will not be applied."""
         self._workloads = {workload.key.name: workload for workload in workloads}
         applied = [workload for workload in workloads if workload.key not in unbuilt]
@@ -183,9 +181,7 @@ class ComposeDeployment:
                     await self._check_deployment(key)
 
     async def _check_ports(self, documents: Sequence[Document]) -> None:
-        taken = await ports.find_taken(
-            self._context, self._client, documents, self._project, self._node
-        )
+        taken = await ports.find_taken(self._context, self._client, documents, self._project, self._node)
         for request, cause in taken.items():
             if self._taken.get(request) != cause:
                 name = request.workload
@@ -203,8 +199,7 @@ class ComposeDeployment:
         if node != self._node:
             self._remote_claims.add(key.name)
             warn(
-                f"the volume {key.name} is on node {node}, so its services run there, "
-                "and their ports are on that node"
+                f"the volume {key.name} is on node {node}, so its services run there, and their ports are on that node"
             )
 
     async def _check_job(self, key: Key) -> None:
@@ -212,9 +207,7 @@ class ComposeDeployment:
         job = await self._client.get(Job, key.name, key.namespace)
         is_own = job.metadata.labels.get(PROJECT) == self._project
         if is_own and job.status.failed and not job.status.active:
-            await self._client.delete(
-                Job, key.name, key.namespace, propagation="Background", uid=job.metadata.uid
-            )
+            await self._client.delete(Job, key.name, key.namespace, propagation="Background", uid=job.metadata.uid)
         else:
             self._volumes.observe(key.name, job.spec.template.metadata.annotations)
 

@@ -75,9 +75,7 @@ Taken = dict[PortRequest, str]
 """Why each of these ports is not available, and the remedy."""
 
 
-async def find_taken(
-    context: Context, client: Client, documents: Sequence[Document], project: str, node: str
-) -> Taken:
+async def find_taken(context: Context, client: Client, documents: Sequence[Document], project: str, node: str) -> Taken:
     """The host ports of ``documents`` that others hold, or that two of them request."""
     requests = []
     for document in documents:
@@ -144,9 +142,7 @@ async def _list_users(client: Client, node: str) -> list[_PortUser]:
     return users
 
 
-def _find_other_holder(
-    context: Context, port: HostPort, users: Sequence[_PortUser], project: str
-) -> str:
+def _find_other_holder(context: Context, port: HostPort, users: Sequence[_PortUser], project: str) -> str:
     """Why the project cannot have a port; empty if it can."""
     holders = [user.obj for user in users if user.holds(port)]
     for obj in holders:

@@ -38,9 +38,7 @@ class ServiceVolumes:
         if FILL_VOLUMES not in annotations:
             self._old_revisions[name] = annotations.get(REVISION, "")
 
-    def add_to(
-        self, documents: list[Document], project: Project, versions: Mapping[str, Version]
-    ) -> None:
+    def add_to(self, documents: list[Document], project: Project, versions: Mapping[str, Version]) -> None:
         """Change the workloads in place, and add their claims. Raises CtlError."""
         workloads = {key_of(item).name: item for item in documents if template_of(item)}
         services = project.services
@@ -62,9 +60,7 @@ class ServiceVolumes:
             if self._keeps_id and workload_name not in self._old_revisions:
                 self._name_peers(project, name, workload, versions)
 
-    def _name_peers(
-        self, project: Project, name: str, workload: Document, versions: Mapping[str, Version]
-    ) -> None:
+    def _name_peers(self, project: Project, name: str, workload: Document, versions: Mapping[str, Version]) -> None:
         """Give the pods the mapping of IDs of the services that share their volumes."""
 
         def user_of(other: str) -> str:
@@ -105,9 +101,7 @@ class ServiceVolumes:
         """Whether a workload was applied without knowing its image, which exists now."""
         return name in self._missing and bool(self._images.find(self._missing[name]))
 
-    def _change(
-        self, project: Project, name: str, workload: Document, image: Document
-    ) -> list[Document]:
+    def _change(self, project: Project, name: str, workload: Document, image: Document) -> list[Document]:
         """Change a workload in place, and return its new claims."""
         service = project.services[name]
         paths = continuity.unnamed_volumes(service, workload, image)

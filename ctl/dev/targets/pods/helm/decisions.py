@@ -39,9 +39,7 @@ class Action(Enum):
     """helm would change or replace the object of another owner now."""
 
 
-def is_of_release(
-    live: Any, project: str, release: tuple[str, str], hooks: Collection[Key]
-) -> bool:
+def is_of_release(live: Any, project: str, release: tuple[str, str], hooks: Collection[Key]) -> bool:
     """Whether an object is missing, or belongs to one of the project's releases.
 
     ``hooks`` have run for that release. An object has no label if the user ran helm. Then helm's
@@ -56,9 +54,7 @@ def is_of_release(
     return HOOK in live.metadata.annotations and key_of_object(live) in hooks
 
 
-def plan_object(
-    document: Document, live: Any, is_own: bool, is_deployed: bool, is_upgrade: bool
-) -> Action:
+def plan_object(document: Document, live: Any, is_own: bool, is_deployed: bool, is_upgrade: bool) -> Action:
     """Decide what becomes of an object or hook.
 
     ``is_own`` is the result of ``is_of_release``, and ``is_deployed`` whether the last revision has

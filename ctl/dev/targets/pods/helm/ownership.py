@@ -145,9 +145,7 @@ def _is_free(document: Document, live: Any) -> bool:
     return was_in_chart or has_shared_kind
 
 
-async def record_applied(
-    history: History, objects: Objects, release: Release, previews: Sequence[Document]
-) -> bool:
+async def record_applied(history: History, objects: Objects, release: Release, previews: Sequence[Document]) -> bool:
     """Record a complete installation of version 0.2 as the first revision.
 
     Returns whether there is one.
@@ -169,9 +167,7 @@ async def record_applied(
     for live in applied:
         patch = {"metadata": {"annotations": {LAST_APPLIED: None}}}
         await history.client.patch(type(live), live.metadata.name, patch, live.metadata.namespace)
-    report_progress(
-        f"The existing objects of {release.chart} are now the Helm release {release.name}."
-    )
+    report_progress(f"The existing objects of {release.chart} are now the Helm release {release.name}.")
     return True
 
 
@@ -220,9 +216,7 @@ async def disown(history: History, revision: Secret, spared: Collection[Key]) ->
         await history.rewrite(revision, rest)
 
 
-async def uninstall(
-    client: Client, objects: Objects, kubeconfig: Path, found: Sequence[Any]
-) -> None:
+async def uninstall(client: Client, objects: Objects, kubeconfig: Path, found: Sequence[Any]) -> None:
     """Uninstall the releases among a project's objects.
 
     The caller deletes what is left, also after a failure.
@@ -243,10 +237,7 @@ async def uninstall(
             run_helm(["uninstall", f"--namespace={namespace}", hook_flag, "--", name], kubeconfig)
             report_progress(f"Helm release {name} uninstalled")
         except CtlError as err:
-            warn(
-                f"cannot uninstall the Helm release {name}, "
-                f"so its objects are deleted directly: {err}"
-            )
+            warn(f"cannot uninstall the Helm release {name}, so its objects are deleted directly: {err}")
 
 
 async def _find_spared(history: History, objects: Objects, record: Record) -> set[Key]:
@@ -259,10 +250,7 @@ async def _find_spared(history: History, objects: Objects, record: Record) -> se
         if decisions.is_spared(document, live, is_own(live)):
             spared.add(key)
         if hook_events(document) & DELETE_EVENTS and not is_own(live):
-            warn(
-                f"the delete hook {key} is skipped, "
-                "because it would replace an object that it did not create"
-            )
+            warn(f"the delete hook {key} is skipped, because it would replace an object that it did not create")
     return spared
 
 

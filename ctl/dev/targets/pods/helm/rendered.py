@@ -21,9 +21,7 @@ HOOK_TIMEOUT = "1h"
 """A hook's state is reported while it runs, and the next change interrupts it."""
 
 
-_WORD = re.compile(
-    r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z][\w./:-]*", re.IGNORECASE | re.ASCII
-)
+_WORD = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z][\w./:-]*", re.IGNORECASE | re.ASCII)
 
 
 class _Dumper(yaml.SafeDumper):
@@ -90,9 +88,7 @@ def write_chart(directory: Path, record: Record, documents: Sequence[Document]) 
         (directory / name).write_text(text, encoding="utf-8")
 
 
-def deploy_arguments(
-    directory: Path, release: Release, project: str, is_upgrade: bool
-) -> list[str]:
+def deploy_arguments(directory: Path, release: Release, project: str, is_upgrade: bool) -> list[str]:
     """helm's arguments to deploy what ``write_chart`` has written."""
     flags = [
         f"--values={directory}/values.yaml",

@@ -87,9 +87,7 @@ class Applier:
             if key not in unselected:
                 self._applied.setdefault(key, _Applied(type(obj), None))
 
-    async def apply(
-        self, documents: Sequence[Document], is_converted: bool, checks_all: bool
-    ) -> None:
+    async def apply(self, documents: Sequence[Document], is_converted: bool, checks_all: bool) -> None:
         """Apply the changed documents, or all, and delete the objects whose documents were removed.
 
         ``is_converted`` means that the user has not chosen the names, so an object of another

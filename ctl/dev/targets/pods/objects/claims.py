@@ -12,9 +12,7 @@ from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 
-def with_marked_claims(
-    document: Document, live: StatefulSet | None, project: str, origin: str
-) -> Document:
+def with_marked_claims(document: Document, live: StatefulSet | None, project: str, origin: str) -> Document:
     """A StatefulSet whose claims get the project's label.
 
     The templates of ``live`` are immutable, so they keep their marks.

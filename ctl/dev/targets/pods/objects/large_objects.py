@@ -52,9 +52,7 @@ async def apply_any_size(client: Client, manifest: Manifest, live: Any) -> str:
     patch = patch_between(last, document, live)
     patch.body["metadata"]["annotations"][LAST_APPLIED] = applied_text(recorded)
     metadata = live.metadata
-    stored = await client.patch(
-        type(live), metadata.name, patch.body, metadata.namespace, patch.type
-    )
+    stored = await client.patch(type(live), metadata.name, patch.body, metadata.namespace, patch.type)
     if stored.metadata.resourceVersion == metadata.resourceVersion:
         return "unchanged"
     return "configured"

@@ -192,10 +192,7 @@ class Objects:
             except errors.NotFound:
                 continue
             except errors.InternalError as err:  # a conversion webhook may be down
-                warn(
-                    f"cannot list {kind.resource}, so those of earlier runs are not deleted: "
-                    f"{err.message}"
-                )
+                warn(f"cannot list {kind.resource}, so those of earlier runs are not deleted: {err.message}")
                 continue
             found += page.items
         return found
@@ -260,10 +257,7 @@ class Objects:
         mark = claims.mark_of(live)
         target = f"{key} -n {key.namespace}" if key.namespace else str(key)
         if is_hook and key.kind != CLAIM:
-            remedy = (
-                "The chart's hook would delete it: rename or disable the hook, "
-                f"or run 'ctl delete {target}'."
-            )
+            remedy = f"The chart's hook would delete it: rename or disable the hook, or run 'ctl delete {target}'."
         elif has_data(live) or key.kind == "Secret":
             command = f"ctl label {target} {PROJECT}={self.project} --overwrite"
             remedy = f"To take it over with its data: {command}"

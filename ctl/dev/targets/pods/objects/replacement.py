@@ -51,9 +51,7 @@ async def make_way(
             await _make_way_for(objects, document, deployed[key], is_overlooked=False)
 
 
-async def _make_way_for(
-    objects: Objects, document: Document, last: Document | None, is_overlooked: bool
-) -> None:
+async def _make_way_for(objects: Objects, document: Document, last: Document | None, is_overlooked: bool) -> None:
     key = key_of(document)
     live = await objects.find(document)
     if not objects.owns(live):
@@ -88,9 +86,7 @@ async def _try_patch(
     key = key_of(document)
     patch = patch_between(last or last_applied(live), document, live)
     is_needed = is_overlooked and _helm_misses(patch.body, document, live)
-    await objects.client.patch(
-        type(live), key.name, patch.body, key.namespace, patch.type, dry_run=not is_needed
-    )
+    await objects.client.patch(type(live), key.name, patch.body, key.namespace, patch.type, dry_run=not is_needed)
 
 
 def _helm_misses(patch: Document, document: Document, live: Any) -> bool:
@@ -102,9 +98,7 @@ def _helm_misses(patch: Document, document: Document, live: Any) -> bool:
     return patch != patch_between({}, document, live).body
 
 
-async def free_allocations(
-    objects: Objects, lives: Iterable[Any], documents: Sequence[Document]
-) -> set[Key]:
+async def free_allocations(objects: Objects, lives: Iterable[Any], documents: Sequence[Document]) -> set[Key]:
     """Delete the project's Services whose port or address another needs, and return their keys.
 
     Two Services may swap them, which no order of updates allows. Raises CtlError or ApiError before
@@ -151,9 +145,7 @@ def _is_service(document: Document) -> bool:
     return (document["apiVersion"], document["kind"]) == ("v1", "Service")
 
 
-async def needs_replacement(
-    objects: Objects, document: Document, live: Any, update_error: errors.Invalid
-) -> bool:
+async def needs_replacement(objects: Objects, document: Document, live: Any, update_error: errors.Invalid) -> bool:
     """Whether a document that is invalid as an update of ``live`` is valid for a new object.
 
     Raises CtlError if a Service requests an address or a port that it cannot get.

@@ -57,10 +57,7 @@ class Forwarder:
             server = await _listen(client, forward, requested_ports)
             host, port = server.sockets[0].getsockname()[:2]
             if forward.local_port not in (0, port):
-                warn(
-                    f"port {forward.local_port} is not available, "
-                    f"so {forward.resource} gets port {port}"
-                )
+                warn(f"port {forward.local_port} is not available, so {forward.resource} gets port {port}")
             url = _format_url(host, port)
             self._listeners[forward] = _Listener(server, url)
             report_progress(f"Forwarding {url} to port {forward.port} of {forward.resource}")
@@ -85,15 +82,10 @@ async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -
             cause = os.strerror(err.errno) if err.errno and err.errno > 0 else str(err)
             if err.errno not in (errno.EADDRINUSE, errno.EACCES):
                 break
-    fail(
-        f"cannot listen on {forward.address} for {forward.resource} ({cause}): "
-        "correct the address in portForward"
-    )
+    fail(f"cannot listen on {forward.address} for {forward.resource} ({cause}): correct the address in portForward")
 
 
-async def _serve(
-    client: Client, forward: Forward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-) -> None:
+async def _serve(client: Client, forward: Forward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """A connection that breaks is not reported, because every rebuild breaks some."""
     with closing(writer), suppress(*_CONNECTION_ERRORS):
         try:

@@ -158,10 +158,7 @@ class SkaffoldSteps(Extension):
         if result.exit_code:
             fail(f"{program} exited with code {result.exit_code}")
         if not archive.is_file():
-            fail(
-                f"{program} has built no image for {name}: "
-                "check the artifact's project and arguments"
-            )
+            fail(f"{program} has built no image for {name}: check the artifact's project and arguments")
 
     @contextmanager
     def syncing(self, name: str, changes: Sequence[Change]) -> Iterator[None]:
@@ -209,9 +206,7 @@ class SkaffoldSteps(Extension):
         self._builders.close()
         self._pods.call(partial(self._forwarder.update, ()))
 
-    def run_render_hooks(
-        self, pipeline: Pipeline, phase: str, modules: Sequence[Sequence[Document]]
-    ) -> None:
+    def run_render_hooks(self, pipeline: Pipeline, phase: str, modules: Sequence[Sequence[Document]]) -> None:
         """See ``HookRunner``. Raises CtlError."""
         for hook in pipeline.hooks_of(phase):
             manifests = format_manifests(modules[hook.module], pipeline) if modules else ""
@@ -231,17 +226,13 @@ class SkaffoldSteps(Extension):
             config = json.loads(built.config).get("config") or {}
             self._workdirs[name] = config.get("WorkingDir") or "/"
 
-    def _run_hooks(
-        self, phase: str, service: str = "", variables: Mapping[str, str] | None = None
-    ) -> None:
+    def _run_hooks(self, phase: str, service: str = "", variables: Mapping[str, str] | None = None) -> None:
         """Run the hooks of a phase, up to the first that fails. Raises CtlError."""
         pipeline = self._pipeline
         for hook in pipeline.hooks_of(phase, service):
             self._run_hook(pipeline, hook, variables or {})
 
-    def _run_hook(
-        self, pipeline: Pipeline, hook: Hook, variables: Mapping[str, str], stdin: str = ""
-    ) -> None:
+    def _run_hook(self, pipeline: Pipeline, hook: Hook, variables: Mapping[str, str], stdin: str = "") -> None:
         owner = f" of {hook.service}" if hook.service else ""
         report_progress(f"Running the hook {hook.phase}{owner}: {shlex.join(hook.command)}")
         if hook.directory:
