@@ -38,8 +38,10 @@ FIRST = (
 )
 SECTIONS = [*dict.fromkeys((*FIRST, *sorted(path.stem[8:] for path in Path(__file__).parent.glob("section_*.py"))))]
 """Each is a module ``section_NAME`` with a function ``run(rounds, seconds)``."""
-SECTION_TIMEOUT_S = 120
-"""For the setup, and again for each round and second of load."""
+ROUND_TIMEOUT_S = 600
+"""For the setup, and for each round. It only ends a section that hangs: some rounds do minutes of fixed work."""
+LOAD_TIMEOUT_S = 120
+"""Added to a round for each second of load, because a round has many loads."""
 
 
 def main() -> None:
@@ -102,7 +104,8 @@ def compile_sources() -> None:
 def measure(name: str, rounds: int, seconds: float) -> Section:
     """Run one section, or record why it could not be measured."""
     os.sync()  # otherwise this section's syncs would wait for the previous section's files
-    signal.alarm(round(SECTION_TIMEOUT_S * (1 + rounds * max(seconds, 1))))
+    round_timeout_s = ROUND_TIMEOUT_S + LOAD_TIMEOUT_S * seconds
+    signal.alarm(round(ROUND_TIMEOUT_S + rounds * round_timeout_s))
     try:
         section: Section = importlib.import_module(f"bench.section_{name}").run(rounds, seconds)
         return section
