@@ -13,13 +13,17 @@ from pathlib import Path
 
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.first_run.cluster import needs_start, start_cluster
 from knarr.ctl.dev.first_run.interview import Interview
 from knarr.ctl.dev.flags import Flags, to_selection
+from knarr.ctl.dev.plan.needs import API, find_needs
+from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.questions import UnansweredError
 from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.supplies import check_needs, report_apis
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import tcp_port
@@ -54,9 +58,7 @@ def dev(
         metavar="KEY=VALUE",
         help="Set a value of the Helm chart; repeatable.",
     ),
-    release: str = cli.option(
-        "--release", default="", metavar="NAME", help="The release name [the chart's name]."
-    ),
+    release: str = cli.option("--release", default="", metavar="NAME", help="The release name [the chart's name]."),
     images: Sequence[str] = cli.option(
         "--image",
         multiple=True,
@@ -112,24 +114,14 @@ def dev(
         help="Delete the data of this service after asking, start it again, and exit.",
     ),
     yes: bool = cli.option("-y", "--yes", help="With --reset: do not ask."),
-    ask: bool = cli.option(
-        "--ask", help="Forget your answers for this directory, and ask the questions again."
-    ),
-    verbose: bool = cli.option(
-        "--verbose", help="Show the output of all builds, and each object that is applied."
-    ),
+    ask: bool = cli.option("--ask", help="Forget your answers for this directory, and ask the questions again."),
+    verbose: bool = cli.option("--verbose", help="Show the output of all builds, and each object that is applied."),
     dry_run: bool = cli.option(
         "--dry-run", help="Print what would be built, deployed, watched and forwarded, and why."
     ),
-    output: str | None = cli.option(
-        "-o", "--output", type=cli.choice("json"), help="With --dry-run: the format."
-    ),
-    down: bool = cli.option(
-        "--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."
-    ),
-    volumes: bool = cli.option(
-        "--volumes", help="With --down: also delete their volumes, and the data in them."
-    ),
+    output: str | None = cli.option("-o", "--output", type=cli.choice("json"), help="With --dry-run: the format."),
+    down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
+    volumes: bool = cli.option("--volumes", help="With --down: also delete their volumes, and the data in them."),
     take_over: str | None = cli.option(
         "--take-over",
         metavar="DIRECTORY",
@@ -228,9 +220,7 @@ def _remedy_arguments(context: Context, flags: Flags, selection: Selection) -> l
     return arguments
 
 
-def _run_action(
-    context: Context, flags: Flags, interview: Interview, objects: Objects, origin: Origin
-) -> None:
+def _run_action(context: Context, flags: Flags, interview: Interview, objects: Objects, origin: Origin) -> None:
     """Run ``--exec``, ``--reset`` or ``--down``, or else the edit loop."""
     selection = interview.selection
     if flags.exec_service is not None:
@@ -254,12 +244,24 @@ def _run_action(
 
 
 def _prepare(context: Context, interview: Interview) -> None:
-    """The questions come first, so that no cluster is started for a project that cannot run."""
+    """The questions come first, so that no cluster is started for a project that cannot run.
+
+    Only a project with custom resources needs the cluster earlier, to look up their CRDs.
+    """
     is_stopped = needs_start(context)
     if not is_stopped:
         _require_local_cluster(context)
-    interview.complete(is_final=is_stopped)
-    if is_stopped:
+
+    def check_apis(plan: Plan) -> None:
+        if all(need.key.kind != API for need in find_needs(plan, {})):
+            return
+        if needs_start(context):
+            start_cluster(context)
+        with KindDiscovery(context):
+            report_apis(plan)
+
+    interview.complete(is_final=is_stopped, check_plan=check_apis)
+    if is_stopped and needs_start(context):
         start_cluster(context)
 
 
@@ -270,7 +272,6 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
     then fetched.
     """
     from knarr.ctl.dev.session import Display, Local, develop
-    from knarr.ctl.dev.targets.pods.supplies import check_needs
 
     has_node_files = read_settings(context.layout).node_files
     interview.ask_for_values(lambda plan: run_blocking(check_needs(objects, has_node_files, plan)))
@@ -280,9 +281,7 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
     run_on = flags.run_on or ""
     while True:
         try:
-            develop(
-                context, objects, interview.selection, run_on, display, interview.remember, local
-            )
+            develop(context, objects, interview.selection, run_on, display, interview.remember, local)
             return
         except UnansweredError as err:
             if not interview.answer(err):
@@ -304,9 +303,7 @@ def _namespace_of(context: Context) -> str:
         return "default"
 
 
-def _settle_ownership(
-    context: Context, objects: Objects, origin: Origin, take_over: str | None, deploys: bool
-) -> None:
+def _settle_ownership(context: Context, objects: Objects, origin: Origin, take_over: str | None, deploys: bool) -> None:
     from knarr.ctl.dev.targets.existing import find_engine
     from knarr.ctl.dev.targets.takeover import settle_ownership
 
@@ -350,9 +347,7 @@ def _take_down(
         uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
         was_on_pods = run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not was_on_pods:
-        report_progress(
-            "No objects were created by 'ctl dev' from this directory in this namespace."
-        )
+        report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
     # Pods and the engine share one image store, so the users in both places count, whatever
     # --run-on is.
     used = run_blocking(objects.images_in_use())
@@ -375,10 +370,7 @@ def _exclusive(state_dir: Path, project: str, place: str = "this directory") -> 
         except OSError as err:
             if err.errno != errno.EADDRINUSE:
                 raise
-            fail(
-                f"'ctl dev' is already running in {place}: "
-                "stop it, or use another namespace with -n"
-            )
+            fail(f"'ctl dev' is already running in {place}: stop it, or use another namespace with -n")
         yield
 
 

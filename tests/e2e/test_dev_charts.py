@@ -106,6 +106,27 @@ def test_hooks_and_tests_run_the_built_image_and_a_failed_install_is_repeated(sh
     assert ":dev-" in shop.get("pod/check", "..image") and shop.get("secret/login", ".data") == password
 
 
+@mainly_with(4)
+def test_optional_objects_are_omitted_until_their_kind_is_installed(shop: Shop) -> None:
+    monitor = "apiVersion: monitoring.coreos.com/v1\nkind: ServiceMonitor\nmetadata: {name: web}\n"
+    shop.template("app", workload("web"))
+    shop.template("monitor", monitor)
+    shop.save("extra/monitor.yaml", monitor.replace("web", "other"))
+    command = f"{shop.dev} -f chart -f extra"
+    with shop.running(command) as output:
+        output.expect("runs without servicemonitor/other, servicemonitor/web, because")
+        output.expect("deployment/web is ready")
+        assert output.path.read_text().count("runs without") == 1
+    definition = charts.definition("monitoring.coreos.com")
+    shop.save("crd.yaml", definition.replace("Note", "ServiceMonitor").replace("notes", "servicemonitors"))
+    shop.sh("ctl apply -f crd.yaml && ctl wait --for=condition=Established -f crd.yaml")
+    with shop.running(command) as output:
+        output.expect("Helm release shop upgraded")
+        assert "runs without" not in output.path.read_text()
+    assert shop.get("servicemonitors", ".items[*].metadata.name") == "other web"
+    shop.sh(f"{shop.dev} --down && ctl delete -f crd.yaml")
+
+
 @mainly_with(3)
 def test_the_release_is_what_helm_installs(shop: Shop) -> None:
     texts = ["{{ .Values }} {{{", "a\n---\nb\n\n", "no", "y", "1e3", "0o17", "\U0001f600\x85\t ", "1_0", "wait...\n"]

@@ -12,6 +12,7 @@ from pathlib import Path
 from knarr.ctl.dev.display.screen import Screen, is_interactive
 from knarr.ctl.dev.display.summary import error_lines, summary_lines, table
 from knarr.ctl.dev.display.web_status import WebStatus, to_document
+from knarr.ctl.dev.targets.remedies import advise_on_build
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.projects.names import object_name
@@ -56,6 +57,7 @@ class Dashboard:
         self._digit = ""
         self._digit_at = 0.0
         self._statuses: list[ServiceStatus] = []
+        self._build_errors: set[str] = set()
         self._screen = Screen() if owns_terminal and is_interactive() else None
         self.local = ""
         """The service that a program of the host serves."""
@@ -91,6 +93,7 @@ class Dashboard:
             if status.name == self.local and status.state in (State.READY, State.STARTING):
                 status.state = State.LOCAL
                 status.build = Build()  # at most its placeholder was built
+        self._advise_on_builds()
         if self._target.is_deployed:
             self._on_deployed(all(item.is_settled for item in self._statuses if item.has_build))
         if workloads and not self._selected:
@@ -99,6 +102,14 @@ class Dashboard:
         self._web.publish(to_document(self._project, loop.error, self._statuses))
         for name in self._web.take_rebuild_requests():
             loop.call_soon(partial(self._rebuild, name))
+
+    def _advise_on_builds(self) -> None:
+        errors = {status.build.error for status in self._statuses}
+        for error in errors - self._build_errors:
+            advice = advise_on_build(error)
+            if advice:
+                report_progress(advice)
+        self._build_errors = errors
 
     def _warn_of_unknown_logs(self, names: list[str]) -> None:
         known = {object_name(name) for name in names}

@@ -5,6 +5,7 @@ import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 
+from knarr.ctl.dev.targets.remedies import find_cause, find_error_line
 from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
@@ -15,32 +16,49 @@ ERROR_LINES = 3
 def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -> list[str]:
     """Each service with its number, its state, and its problem or URLs.
 
-    If ``lines`` are too few, they share lines.
+    If ``lines`` are too few, they share lines. A long problem continues on the spare ones.
     """
     if len(statuses) <= lines:
-        return _separate_lines(statuses, columns)
+        return _separate_lines(statuses, columns, lines - len(statuses))
     return _shared_lines(statuses, columns)
 
 
 def error_lines(error: str, directory: Path, columns: int) -> list[str]:
     """A few lines with the project's error, whose cause often follows a path or a line break."""
     text = " ".join(error.replace(f"{directory}/", "").split())
-    return textwrap.wrap(
-        text, columns, max_lines=ERROR_LINES, placeholder=" ...", break_on_hyphens=False
-    )
+    return textwrap.wrap(text, columns, max_lines=ERROR_LINES, placeholder=" ...", break_on_hyphens=False)
 
 
-def _separate_lines(statuses: Sequence[ServiceStatus], columns: int) -> list[str]:
+def _separate_lines(statuses: Sequence[ServiceStatus], columns: int, spare: int) -> list[str]:
     width = max((len(status.name) for status in statuses), default=0)
     digits = len(str(len(statuses)))
     rows = []
     for number, status in enumerate(statuses, 1):
         row = f"{number:{digits}} {status.name:{width}}  {status.state:9}  "
-        # The row already names the service, and the project's error has its own lines.
-        cause = re.sub(r"^Pod \S+ |(?<=^not deployed): .*", "", _cause(status))
-        row += cause or _whole_urls(status.urls, columns - len(row))
-        rows.append(row.rstrip())
+        # The project's error has its own lines.
+        cause = re.sub(r"(?<=^not deployed): .*", "", _cause(status))
+        if not cause:
+            row += _whole_urls(status.urls, columns - len(row))
+            rows.append(row.rstrip())
+            continue
+        wrapped = _wrap(row + cause, columns, min(ERROR_LINES, spare + 1))
+        spare -= len(wrapped) - 1
+        rows += wrapped
     return rows
+
+
+def _wrap(row: str, columns: int, lines: int) -> list[str]:
+    """The screen cuts a single line, which keeps more of it than a break between words."""
+    if lines == 1 or columns < 20:
+        return [row]
+    return textwrap.wrap(
+        row,
+        columns,
+        subsequent_indent="    ",
+        max_lines=lines,
+        placeholder=" ...",
+        break_on_hyphens=False,
+    )
 
 
 def _whole_urls(urls: Sequence[str], columns: int) -> str:
@@ -80,9 +98,12 @@ def _problem_or_urls(status: ServiceStatus) -> str:
 
 
 def _cause(status: ServiceStatus) -> str:
-    """A build's error comes after its output, and a workload's before its details."""
-    lines = status.error.splitlines() or [""]
-    return lines[-1] if status.build.error else lines[0]
+    """A build's error comes after its output, and may begin with the path of its Dockerfile."""
+    if not status.build.error or not status.error:
+        return find_cause(status.error)
+    lines = status.error.splitlines()
+    line = find_error_line(lines) or lines[-1]
+    return re.sub(r"^error: /\S*/", "error: ", line)
 
 
 def _last_build(build: Build, now: float) -> str:

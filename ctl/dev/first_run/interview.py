@@ -10,7 +10,6 @@ A typed value is stored at once, because data may come to depend on it. A choice
 import io
 import os
 import re
-import secrets
 import shlex
 import stat
 from collections.abc import Callable, Iterator, Sequence
@@ -23,12 +22,13 @@ from knarr.ctl.client.objects.charts import NO_CLUSTER, ChartError, Release
 from knarr.ctl.dev import prompts
 from knarr.ctl.dev.first_run.answers import Choices, read_answers, write_answers
 from knarr.ctl.dev.plan.images import link_references
-from knarr.ctl.dev.plan.needs import Need
+from knarr.ctl.dev.plan.needs import Need, is_password
 from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Plan, Request, plan_for_pods
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import OTHER_TOOLS, Selection, choose_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
+from knarr.ctl.dev.project.documents import images_of
 from knarr.ctl.dev.project.offers import NO_OWN_CODE, find_offers, offer_alternatives
 from knarr.ctl.dev.project.questions import (
     CHANGE_DIRECTORY,
@@ -42,18 +42,12 @@ from knarr.ctl.dev.project.questions import (
     format_problems,
 )
 from knarr.ctl.dev.project.startup import settle_files
-from knarr.ctl.dev.targets.pods.supplies import can_supply
+from knarr.ctl.dev.targets.pods.supplies import can_supply, generate_password
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
 
-_PUBLIC_VARIABLE = re.compile(
-    r"(.*[_.])?(port|host|name|user|username|tag|version|dir|path|domain)", re.IGNORECASE
-)
+_PUBLIC_VARIABLE = re.compile(r"(.*[_.])?(port|host|name|user|username|tag|version|dir|path|domain)", re.IGNORECASE)
 """The values of all other variables are not shown while they are typed."""
-_PASSWORD = re.compile(
-    r".*(pass(wd|word)?|pwd|secret.?key(.?base)?|(jwt|session|cookie).?secret)", re.IGNORECASE
-)
-"""Any random text will do for these keys, unlike for a token that another party issues."""
 _KEY = re.compile(r"[-.\w]+", re.ASCII)
 
 
@@ -112,10 +106,11 @@ class Interview:
     def _has_answers(self) -> bool:
         return bool(self._choices.flags or self._choices.chart_values or self._answers.variables)
 
-    def complete(self, is_final: bool) -> None:
+    def complete(self, is_final: bool, check_plan: Callable[[Plan], None] | None = None) -> None:
         """Ask all questions in a terminal, and otherwise print the offers. Raises CtlError.
 
         Unless it ``is_final``, a load with the cluster follows, which may lack less than this one.
+        ``check_plan`` is called before the offers, so that no question is answered in vain.
         """
         for name, note in OTHER_TOOLS.items():
             if not self._typed.files and Path(name).is_file():
@@ -133,6 +128,8 @@ class Interview:
                 if is_final:
                     raise
                 break
+            if check_plan and self._plan and images_of(self._plan.application.documents):
+                check_plan(self._plan)
             open_offers = [offer for offer in offers if offer.prompt not in self._choices.refused]
             if not self._ask(open_offers, is_offer=True):
                 self._print(offers)
@@ -256,9 +253,7 @@ class Interview:
         files = {item for item in option.flags if item[0] in ("-f", "-k")}
         earlier = {item for item in self._choices.flags if item[0] in ("-f", "-k")}
         if files and not earlier <= files:  # the earlier choices were for files that these replace
-            self._choices.flags = [
-                item for item in self._choices.flags if item[0] == CHANGE_DIRECTORY
-            ]
+            self._choices.flags = [item for item in self._choices.flags if item[0] == CHANGE_DIRECTORY]
         new_flags = [flag for flag in option.flags if flag not in self._choices.flags]
         self._choices.flags += new_flags
         self._enter_directory()
@@ -324,10 +319,7 @@ class Interview:
         try:
             os.chdir(self._directory / subdirectory)
         except OSError as err:
-            fail(
-                f"cannot use the directory {subdirectory} that you chose: {err.strerror}. "
-                "Run: ctl dev --ask"
-            )
+            fail(f"cannot use the directory {subdirectory} that you chose: {err.strerror}. Run: ctl dev --ask")
 
 
 def _enter_values(need: Need, known: dict[str, str]) -> dict[str, str]:
@@ -350,12 +342,12 @@ def _enter_values(need: Need, known: dict[str, str]) -> dict[str, str]:
 
 
 def _enter_value(need: Need, name: str) -> str:
-    is_password = bool(_PASSWORD.fullmatch(name))
+    may_generate = is_password(name)
     is_secret = need.key.kind == "Secret" and not _PUBLIC_VARIABLE.fullmatch(name)
-    hint = "Enter generates one" if is_password else "Enter skips"
+    hint = "Enter generates one" if may_generate else "Enter skips"
     value = prompts.enter(f"  {name} ({hint}):", is_secret=is_secret)
-    if is_password and not value:
-        return secrets.token_hex(16)  # it needs no quoting in a URL or a shell
+    if may_generate and not value:
+        return generate_password()
     return value
 
 

@@ -1,7 +1,7 @@
 """Lists what a plan's objects refer to, and neither the project nor the cluster has. Pure.
 
 ``find_needs`` with an empty cluster lists what to look up, and with the results, what is missing.
-No need stops a deployment, because a hook or an operator may still satisfy it.
+Only a missing API can stop a deployment: a hook or an operator may still satisfy another need.
 """
 
 import json
@@ -12,17 +12,20 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from knarr.control.api.groups import SERVED
-from knarr.control.api.groups.addons import missing_crd_hint
 from knarr.control.api.networking.ingress import LEGACY_CLASS
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import is_auxiliary
 from knarr.ctl.dev.plan.plan import Plan
+from knarr.ctl.dev.project.addons import describe_migration, install_command, is_optional
 from knarr.ctl.dev.project.documents import (
+    OMITTED,
     SETTINGS,
     UNKNOWN_KIND,
     Key,
+    chart_of,
     containers_of,
     defined_by,
+    group_of,
     is_custom,
     key_of,
     settings_in,
@@ -43,6 +46,7 @@ CREATED = {
 _BUILT_IN = {(kind.api_version, kind.kind) for kind in SERVED}
 _CREATES_NOTHING = re.compile(r".*(Monitor|Rule|Route|Gateway|Policy)")
 """Common custom kinds whose operators create no objects for the application."""
+_PASSWORD = re.compile(r".*(pass(wd|word)?|pwd|secret.?key(.?base)?|(jwt|session|cookie).?secret)", re.IGNORECASE)
 
 
 class Found(NamedTuple):
@@ -51,6 +55,8 @@ class Found(NamedTuple):
     fields: frozenset[str] = frozenset()
     is_supplied: bool = False
     """Whether ``ctl dev`` has created it for this project, and so may add keys."""
+    other_versions: tuple[str, ...] = ()
+    """For an API, the apiVersions that the cluster has in place of the needed one."""
 
 
 @dataclass(frozen=True)
@@ -69,11 +75,25 @@ class Need:
     api_version: str = ""
     switch: str = ""
     """For a missing API, these are its version and the chart's value that turns its user off."""
+    other_versions: tuple[str, ...] = ()
+    omitted: tuple[Key, ...] = ()
+    """The objects of a missing API, if the rest is deployed without them."""
+    is_in_chart: bool = False
+
+    @property
+    def is_fatal(self) -> bool:
+        """Whether nothing can be deployed. A chart's need makes only its release fail."""
+        return self.key.kind == API and not self.omitted and not self.is_in_chart
 
     @property
     def takes_values(self) -> bool:
         """Whether the user can type what is missing. That is not so for the content of files."""
         return self.key.kind in SETTINGS and not self.is_mounted and not self.has_other_owner
+
+
+def is_password(name: str) -> bool:
+    """Whether any random text will do for a key, unlike for a token that another party issues."""
+    return bool(_PASSWORD.fullmatch(name))
 
 
 def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
@@ -88,18 +108,31 @@ def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
             continue
         for need in _references(document, defined):
             needs[need.key] = _merge(needs.get(need.key, need), need)
+    omitted = {user for need in needs.values() if need.key not in existing for user in need.omitted}
+    deployed = [document for document in defined if key_of(document) not in omitted]
     missing = []
     for key, need in needs.items():
         found = existing.get(key)
         if found is None:
-            if not _is_created_later(key, plan):
+            if not _is_created_later(key, plan, deployed):
                 missing.append(need)
             continue
+        if found.other_versions:
+            missing.append(replace(need, other_versions=found.other_versions, omitted=()))
         fields = tuple(name for name in need.fields if name not in found.fields)
         if fields:
             partial = replace(need, fields=fields, has_open_fields=False)
             missing.append(replace(partial, has_other_owner=not found.is_supplied))
     return sorted(missing, key=lambda need: need.key.kind != "Namespace")
+
+
+def join_omissions(needs: Sequence[Need]) -> list[Need]:
+    """The needs, with one for all omitted objects of an API group, which have the same remedy."""
+    joined: dict[object, Need] = {}
+    for need in needs:
+        identity = group_of(need.api_version) if need.omitted else need.key
+        joined[identity] = _merge(joined[identity], need) if identity in joined else need
+    return list(joined.values())
 
 
 def describe(need: Need) -> str:
@@ -142,22 +175,39 @@ def _source_flags(need: Need) -> list[str]:
 
 
 def _describe_api(need: Need) -> str:
-    kind = need.user.kind
-    group = need.api_version.rpartition("/")[0]
-    if is_custom(need.api_version):
-        hint = missing_crd_hint(f"{kind.lower()}.{group}")
-        remedy = hint or "install its CustomResourceDefinition before you deploy"
-    else:
-        current = sorted(version for version, name in _BUILT_IN if name == kind)
-        remedy = f"use apiVersion {' or '.join(current)}" if current else "remove the object"
-    switch = f"\nTo run without it, add: --set {need.switch}=false" if need.switch else ""
-    return f"the cluster has no {need.key.name}, which {need.user} needs: {remedy}{switch}"
+    group = group_of(need.api_version)
+    if need.omitted:
+        names = ", ".join(map(str, need.omitted))
+        return (
+            f"the application runs without {names}, because the cluster lacks the "
+            f"CustomResourceDefinitions of {group}. To change that, run this, and start 'ctl dev' "
+            f"again:\n  {install_command(group)}"
+        )
+    lines = [f"the cluster has no {need.key.name}, which {need.user} needs: {_api_remedy(need)}"]
+    if not is_custom(need.api_version):
+        lines.append(describe_migration(need.user.kind))
+    if need.switch:
+        lines.append(f"To run without it, add: --set {need.switch}=false")
+    return "\n".join(filter(None, lines))
+
+
+def _api_remedy(need: Need) -> str:
+    versions = list(need.other_versions)
+    if not is_custom(need.api_version):
+        versions = sorted(version for version, kind in _BUILT_IN if kind == need.user.kind)
+    elif not versions:
+        command = install_command(group_of(need.api_version))
+        return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
+    return f"use apiVersion {' or '.join(versions)}" if versions else "remove the object"
 
 
 def _merge(first: Need, other: Need) -> Need:
+    omitted = tuple(dict.fromkeys(first.omitted + other.omitted))
     return replace(
         first,
         fields=tuple(dict.fromkeys(first.fields + other.fields)),
+        omitted=omitted if first.omitted and other.omitted else (),
+        is_in_chart=first.is_in_chart or other.is_in_chart,
         is_mounted=first.is_mounted or other.is_mounted,
         has_open_fields=first.has_open_fields or other.has_open_fields,
     )
@@ -181,7 +231,7 @@ def _provided_by(documents: Sequence[Document]) -> dict[Key, Found]:
     return provided
 
 
-def _is_created_later(key: Key, plan: Plan) -> bool:
+def _is_created_later(key: Key, plan: Plan, deployed: Sequence[Document]) -> bool:
     """Whether the cluster, an operator, a Job or a hook probably creates an object."""
     if (key.kind, key.name) in (("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")):
         return True
@@ -189,7 +239,7 @@ def _is_created_later(key: Key, plan: Plan) -> bool:
         return False
     pipeline = plan.application.pipeline
     scripts = [" ".join(hook.command) for hook in pipeline.hooks] if pipeline else []
-    for document in (*plan.defined_objects, *plan.unknown_objects):
+    for document in deployed:
         kind, _, name = key_of(document)
         template = template_of(document)
         if kind == "StatefulSet" and key.kind == CLAIM:
@@ -212,9 +262,8 @@ def _references(document: Document, defined: Sequence[Document]) -> Iterator[Nee
         yield Need(Key("Namespace", "", user.namespace), user)
     annotations = document["metadata"].get("annotations") or {}
     version = document["apiVersion"]
-    if (version, user.kind) not in _BUILT_IN and not defined_by(defined)(document):
-        api = Key(API, "", f"{user.kind} of {version}")
-        yield Need(api, user, api_version=version, switch=annotations.get(UNKNOWN_KIND, ""))
+    if (version, user.kind) not in _BUILT_IN and not _is_defined(document, defined):
+        yield _of_api(document)
     if user.kind == "Ingress":
         name = value_at(document, "spec", "ingressClassName") or annotations.get(LEGACY_CLASS)
         if name:
@@ -230,6 +279,30 @@ def _references(document: Document, defined: Sequence[Document]) -> Iterator[Nee
     if template:
         replaced = [value_at(claim, "metadata", "name") for claim in claim_templates]
         yield from _of_pod(template["spec"], replaced, user)
+
+
+def _is_defined(document: Document, defined: Sequence[Document]) -> bool:
+    """Whether the project has an object's CRD in time. Manifests are read before the charts."""
+    is_omitted = bool(value_at(document, "metadata", "annotations", OMITTED))
+    if is_omitted and not chart_of(document):
+        return False
+    return defined_by(defined)(document)
+
+
+def _of_api(document: Document) -> Need:
+    user = key_of(document)
+    version = document["apiVersion"]
+    annotations = document["metadata"].get("annotations") or {}
+    is_in_chart = bool(chart_of(document))
+    may_omit = OMITTED in annotations if is_in_chart else is_optional(group_of(version), user.kind)
+    return Need(
+        Key(API, "", f"{user.kind} of {version}"),
+        user,
+        api_version=version,
+        switch=annotations.get(UNKNOWN_KIND, ""),
+        omitted=(user,) if may_omit else (),
+        is_in_chart=is_in_chart,
+    )
 
 
 def _of_pod(spec: Document, replaced: Sequence[str], user: Key) -> Iterator[Need]:

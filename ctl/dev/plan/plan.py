@@ -55,7 +55,7 @@ class Plan:
     defined_services: Collection[str] = ()
     """These two include what is not selected, which is neither deployed nor deleted."""
     unknown_objects: Sequence[Document] = ()
-    """The objects of charts whose kinds the cluster lacks. The other fields omit them."""
+    """The objects whose kinds the cluster may lack. The other fields omit them."""
 
     @property
     def project(self) -> Project:
@@ -72,9 +72,7 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
         return _plan_for_engine(request, sources)
     selection = request.selection
     release = request.release
-    application = load_application(
-        selection, request.directory, sources, release, request.namespace, run_hooks
-    )
+    application = load_application(selection, request.directory, sources, release, request.namespace, run_hooks)
     return plan_for_pods(application, request)
 
 

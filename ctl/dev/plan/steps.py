@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.plan.exposure import default_forwards, exposed_objects
-from knarr.ctl.dev.plan.needs import HOST_PATH, Found, describe, find_needs
+from knarr.ctl.dev.plan.needs import HOST_PATH, Found, describe, find_needs, join_omissions
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name, repository
@@ -42,9 +42,7 @@ def list_builds(application: Application, image_flags: Sequence[str]) -> Iterato
         build = services[name]["build"]
         dockerfile = _describe_dockerfile(name, services[name])
         bases = set(bases_of(project, name).values())
-        reason = application.build_reasons.get(name) or _compose_reason(
-            project.image_of(name), image_flags
-        )
+        reason = application.build_reasons.get(name) or _compose_reason(project.image_of(name), image_flags)
         yield {
             "service": name,
             "image": project.image_of(name),
@@ -88,7 +86,8 @@ def list_needs(plan: Plan) -> Iterator[Step]:
     keys = [Key("Namespace", "", name) for name in namespaces]
     keys.append(Key("IngressClass", "", default_objects.ingress_class().metadata.name))
     keys.append(Key("StorageClass", "", default_objects.storage_class().metadata.name))
-    for need in find_needs(plan, dict.fromkeys(keys, Found())):
+    needs = find_needs(plan, dict.fromkeys(keys, Found()))
+    for need in join_omissions(needs):
         if need.key.kind != HOST_PATH or not lexists(need.key.name):
             yield {**need.key._asdict(), "keys": list(need.fields), "message": describe(need)}
 

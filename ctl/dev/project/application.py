@@ -147,9 +147,7 @@ def _load(
     return _load_manifests(choice, selection, directory, sources, release)
 
 
-def load_compose_project(
-    selection: Selection, directory: Path, sources: set[Path], name: str = ""
-) -> Project | None:
+def load_compose_project(selection: Selection, directory: Path, sources: set[Path], name: str = "") -> Project | None:
     """The Compose project, if it is itself the application. Raises CtlError.
 
     ``name`` replaces its own.
@@ -220,9 +218,7 @@ def _alternatives(directory: Path, chosen: Sequence[str]) -> str:
 # -- Skaffold -------------------------------------------------------------------------------------
 
 
-def _load_pipeline(
-    choice: Choice, selection: Selection, directory: Path, sources: set[Path]
-) -> Pipeline:
+def _load_pipeline(choice: Choice, selection: Selection, directory: Path, sources: set[Path]) -> Pipeline:
     file = (directory / choice.skaffold_file).resolve()
     images = selection.images
     config = load_config(file, directory, selection.profiles, selection.modules, images, sources)
@@ -245,10 +241,7 @@ def _render(
         run_hooks(pipeline, "before render", ())
     releases = find_releases(config, _artifact_images(pipeline), base, namespace)
     if base.name or (base.flags and not releases):
-        fail(
-            "a Skaffold configuration names its Helm releases: "
-            "omit --release, and --values and --set if it has none"
-        )
+        fail("a Skaffold configuration names its Helm releases: omit --release, and --values and --set if it has none")
     try:
         modules = read_modules(config, namespace, sources)
         documents = merge_modules(modules)
@@ -310,10 +303,7 @@ def _with_artifacts(pipeline: Pipeline, objects: Objects, directory: Path) -> Ap
     is_referenced = any(repository_of(image) in builders for image in referenced)
     if artifacts and images and not services_by_image and not is_referenced:
         names = ", ".join(_artifact_images(pipeline))
-        warn(
-            f"no container runs an image that is built ({names}): "
-            "use the same names in the manifests or values"
-        )
+        warn(f"no container runs an image that is built ({names}): use the same names in the manifests or values")
     environment = pipeline.config.environment
     for image in filter(is_placeholder, images.keys() - services_by_image.keys()):
         warn(f"the image {image} is a placeholder: replace it with the name of an artifact")
@@ -412,12 +402,11 @@ def _name_flags(keys: Sequence[str]) -> str:
     return " ".join(f"--set {key}=NAME" for key in keys)
 
 
-def _ask_about_placeholder(
-    image: str, keys: Sequence[str], guessed: Sequence[Flag], directory: Path
-) -> list[Question]:
+def _ask_about_placeholder(image: str, keys: Sequence[str], guessed: Sequence[Flag], directory: Path) -> list[Question]:
     """Ask for a Dockerfile, or else for the chart's values ``keys``."""
     problem = f"the image {image} is a placeholder"
-    pairs, has_default = rank_pairs([image], find_dockerfiles(directory), directory)
+    dockerfiles = find_dockerfiles(directory, may_be_unrelated=True)
+    pairs, has_default = rank_pairs([image], dockerfiles, directory)
     options = [option_for(*guessed, image_flag(image, path, directory)) for _, path in pairs]
     if keys:
         problem += f". To give it a name, specify {_name_flags(keys)}"

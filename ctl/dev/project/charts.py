@@ -21,16 +21,19 @@ from knarr.ctl.client.objects.charts import (
     with_name,
 )
 from knarr.ctl.client.objects.manifests import Rendered, read_manifests
+from knarr.ctl.dev.project.addons import is_optional
 from knarr.ctl.dev.project.chart_dependencies import DEPENDENCY_FILES, LOCK_FILES
 from knarr.ctl.dev.project.documents import (
     CHART,
+    OMITTED,
     UNKNOWN_KIND,
     add_metadata,
+    group_of,
     key_of,
     name_empty_images,
 )
 from knarr.ctl.dev.project.examples import file_not_found
-from knarr.ctl.dev.project.placeholders import find_switch
+from knarr.ctl.dev.project.placeholders import find_own_templates, find_switch
 from knarr.ctl.dev.project.subcharts import completed_copy, local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
@@ -38,6 +41,14 @@ from knarr.ctl.projects.watch.rules import ALL_FILES
 
 CHART_FILES = (*DEPENDENCY_FILES, *LOCK_FILES, "values.yaml", "values.schema.json", ".helmignore")
 CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")
+
+
+class PreviewError(ChartError):
+    """The release in ``namespace`` cannot be rendered."""
+
+    def __init__(self, message: str, namespace: str) -> None:
+        super().__init__(message)
+        self.namespace = namespace
 
 
 class Objects(NamedTuple):
@@ -74,7 +85,7 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
             missing = [file for file in release.files() if not os.path.lexists(file)]
             if missing:
                 raise err from file_not_found(missing[0])
-            raise
+            raise PreviewError(str(err), release.namespace) from err
         documents += definitions + objects + unknown
     return Objects(documents, named)
 
@@ -98,10 +109,7 @@ def _with_subcharts(release: Release) -> Iterator[Release]:
 def _require_unique_name(release: Release, later: Sequence[Release]) -> None:
     for other in later:
         if other.namespace == release.namespace and other.name == release.name:
-            fail(
-                f"two Helm releases are named {release.name}: "
-                "omit --release, or give each chart its own name"
-            )
+            fail(f"two Helm releases are named {release.name}: omit --release, or give each chart its own name")
 
 
 def preview_objects(release: Release, number: str) -> Preview:
@@ -118,6 +126,10 @@ def preview_objects(release: Release, number: str) -> Preview:
     unknown = [document for document in objects if not in_namespace([document], release.namespace)]
     for document in unknown:
         add_metadata(document, "annotations", UNKNOWN_KIND, find_switch(release.chart, document))
+    for document in objects:
+        may_omit = is_optional(group_of(document["apiVersion"]), document["kind"])
+        if may_omit and find_own_templates(release.chart, document):
+            add_metadata(document, "annotations", OMITTED, "true")
     return Preview(definitions, in_namespace(objects, release.namespace), unknown)
 
 

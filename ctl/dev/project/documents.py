@@ -17,7 +17,9 @@ SKAFFOLD = "knarr.dev/skaffold"
 CHART = "knarr.dev/chart"
 """An annotation of a Helm release's objects: its position among all releases, from 1."""
 UNKNOWN_KIND = "knarr.dev/unknown-kind"
-"""An annotation of a chart's objects of unknown kinds: the value that enables it, if any."""
+"""An annotation of the objects of unknown kinds: the chart's value that enables it, if any."""
+OMITTED = "knarr.dev/omitted"
+"""An annotation of the objects without which the rest is deployed, if their kind is unknown."""
 SUPPLIED = "knarr.dev/supplied"
 """An annotation of the Secrets and ConfigMaps that were created from the user's answers."""
 SETTINGS = ("ConfigMap", "Secret")
@@ -71,9 +73,14 @@ def value_at(value: Any, *keys: str) -> Any:
     return value
 
 
+def group_of(api_version: str) -> str:
+    """The API group; empty for the core group."""
+    return api_version.rpartition("/")[0]
+
+
 def is_custom(api_version: str) -> bool:
     """Whether a group is not one of those that Kubernetes has, or once had."""
-    return api_version.rpartition("/")[0] not in _BUILT_IN_GROUPS
+    return group_of(api_version) not in _BUILT_IN_GROUPS
 
 
 def settings_in(value: object, namespace: str) -> Iterator[tuple[Key, str, Document]]:

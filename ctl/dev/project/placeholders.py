@@ -22,6 +22,8 @@ _REQUIRED = re.compile(
     r"|\.Values\.([\w.]+)\s*\|\s*required\b"  # in a pipeline
 )
 _SWITCH = re.compile(r"\s*\{\{-?\s*if\s+\$?\.Values\.([\w.]+)\s*-?\}\}")
+_KIND = re.compile(r"""^kind: +["']?([^\s"']+)""", re.MULTILINE)
+_DEFINITION = re.compile(r"\{\{-?\s*define\b")
 
 
 class _TemplateFailure(NamedTuple):
@@ -48,7 +50,7 @@ def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:
         for file in (Path(release.chart, "values.yaml"), *release.files()):
             values.update(_leaves(peek_mapping(file), ""))
     invalid = []
-    empty = []
+    empty: dict[str, str] = {}
     unset = []
     for key, value in values.items():
         last_part = key.rpartition(".")[2]
@@ -56,25 +58,49 @@ def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:
             continue
         if value and value in image and is_placeholder(value):
             invalid.append(key)
-        if not value and key.endswith("repository") and image.startswith(":"):
-            empty.append(key)
+        if not value and _is_empty_part(last_part, image):
+            empty.setdefault(last_part, key)
         if not value and last_part.lower().endswith("image") and re.fullmatch("<[^/]+>", image):
             unset.append(key)
     # Of several unset images, only that of the workload's name is known to be this one.
     if len(unset) > 1:
         unset = [key for key in unset if set(words_of(key)) & set(words_of(image))]
-    return invalid or empty[:1] or unset
+    return invalid or list(empty.values()) or unset
+
+
+def _is_empty_part(name: str, image: str) -> bool:
+    """Whether an image such as ``/:1.0`` lacks the part that a value of this name sets."""
+    if name.lower().endswith("registry"):
+        return image.startswith("/")
+    return name.lower().endswith("repository") and bool(re.search(r"(^|/)(:|$)", image))
 
 
 def find_switch(chart: str, document: Document) -> str:
     """The value with whose ``if`` the templates of an object's kind begin; empty if in doubt."""
     switches = set()
+    for text in _read_templates(chart, document["kind"]).values():
+        match = _SWITCH.match(text)
+        switches.add(match[1] if match else "")
+    return switches.pop() if len(switches) == 1 else ""
+
+
+def find_own_templates(chart: str, document: Document) -> list[Path]:
+    """The templates of an object's kind; none if one of them also has something else."""
+    templates = _read_templates(chart, document["kind"])
+    for text in templates.values():
+        if set(_KIND.findall(text)) != {document["kind"]} or _DEFINITION.search(text):
+            return []
+    return list(templates)
+
+
+def _read_templates(chart: str, kind: str) -> dict[Path, str]:
+    """The templates that have an object of a kind."""
+    templates = {}
     for path in Path(chart).glob("templates/**/*.y*ml"):
         text = read_text(path) if path.is_file() else ""
-        if re.search(rf"^kind: +{re.escape(document['kind'])}\s", text, re.MULTILINE):
-            match = _SWITCH.match(text)
-            switches.add(match[1] if match else "")
-    return switches.pop() if len(switches) == 1 else ""
+        if kind in _KIND.findall(text):
+            templates[path] = text
+    return templates
 
 
 def set_flag(key: str, value: str) -> str:

@@ -13,9 +13,9 @@ from knarr.ctl.client.objects.manifests import (
     Kustomization,
     has_objects,
     manifest_paths,
-    read_manifests,
 )
 from knarr.ctl.dev.project.charts import Objects, read_releases
+from knarr.ctl.dev.project.custom_kinds import read_objects
 from knarr.ctl.dev.project.discovery.candidates import require_choice
 from knarr.ctl.dev.project.discovery.files import is_manifest, is_other_configuration
 from knarr.ctl.dev.project.documents import name_empty_images
@@ -60,10 +60,7 @@ def _files_with_objects(directory: Path) -> list[Path]:
     for path in paths:
         may_be_manifest = path.suffix.lower() in SUFFIXES and path.is_file()
         if may_be_manifest and not os.access(path, os.R_OK, effective_ids=True):
-            fail(
-                f"cannot read {path}, which may be a manifest: "
-                "change its permissions, or select the files with -f"
-            )
+            fail(f"cannot read {path}, which may be a manifest: change its permissions, or select the files with -f")
     return [path for path in paths if is_manifest(path)]
 
 
@@ -101,7 +98,7 @@ def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -
         fail(f"no objects in {', '.join(names)}")
     documents: list[Document] = []
     if files:
-        documents = [manifest.document for manifest in read_manifests(files, sources=sources)]
+        documents = read_objects(files, sources)
         name_empty_images(documents)
     releases = [replace(release, chart=chart) for chart in charts]
     try:
@@ -173,8 +170,5 @@ def _is_data(path: Path) -> bool:
     size = path.stat().st_size if path.is_file() else 0
     is_data = size > MANIFEST_BYTES_MAX or (size > HEAD_BYTES and not has_objects(path))
     if is_data:
-        warn(
-            f"{path} is skipped, because it is too large for a manifest. "
-            "To deploy it, specify it with -f"
-        )
+        warn(f"{path} is skipped, because it is too large for a manifest. To deploy it, specify it with -f")
     return is_data

@@ -13,7 +13,7 @@ import shlex
 import shutil
 import tarfile
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import chdir, contextmanager
 from os.path import relpath
 from pathlib import Path
@@ -30,6 +30,12 @@ from knarr.ctl.dev.project.chart_dependencies import (
 )
 from knarr.ctl.dev.project.discovery.files import peek_mapping
 from knarr.ctl.projects.progress import report_progress, warn
+
+_CHECK_TIMEOUT_S = 20
+_MOVED_REPOSITORIES = {
+    "https://kubernetes-charts.storage.googleapis.com": "https://charts.helm.sh/stable",
+    "https://kubernetes-charts-incubator.storage.googleapis.com": "https://charts.helm.sh/incubator",
+}
 
 
 def local_subcharts(chart: Path) -> list[Path]:
@@ -91,10 +97,7 @@ def refresh_subcharts(chart: Path, may_change: bool) -> None:
         if dependencies:
             _download(directory, may_change)
         for archive in _unlisted_archives(directory, dependencies):
-            warn(
-                f"{relpath(archive)} is still deployed, although {CHART_FILE} no longer lists it: "
-                "delete that file"
-            )
+            warn(f"{relpath(archive)} is still deployed, although {CHART_FILE} no longer lists it: delete that file")
 
 
 def _direct_subcharts(chart: Path) -> list[Path]:
@@ -109,9 +112,7 @@ def _direct_subcharts(chart: Path) -> list[Path]:
     return directories
 
 
-def _package(
-    chart: Path, dependency: Dependency, may_change: bool, replaces_versions: bool
-) -> None:
+def _package(chart: Path, dependency: Dependency, may_change: bool, replaces_versions: bool) -> None:
     """Package a local dependency, as ``helm dependency build`` would."""
     source = dependency.directory(chart)
     existing = _archives_of(chart, dependency.name)
@@ -157,11 +158,42 @@ def _download(chart: Path, may_change: bool) -> None:
     try:
         _build(chart)
     except HelmError as err:
-        remedy = f"Fix that, and run: {_command('build', chart)}"
+        cause = _explain_download(chart, outdated, err)
         if is_missing:
-            text = f"the dependencies of {relpath(chart)} are missing: {err}\n{remedy}"
-            raise ChartError(text) from err
-        warn(f"{problem}, so the one that is there is deployed: {err}\n{remedy}")
+            raise ChartError(f"the dependencies of {relpath(chart)} are missing: {cause}") from err
+        warn(f"{problem}, so the one that is there is deployed: {cause}")
+
+
+def _explain_download(chart: Path, names: Collection[str], error: HelmError) -> str:
+    """Why a download has failed, and the next step.
+
+    If helm cannot read a repository, its error names only the cache file that it then lacks. So the
+    repositories are read again.
+    """
+    files = [chart / name for name in DEPENDENCY_FILES if read_dependencies(chart, [name])]
+    file = relpath(files[0])
+    for name, _, url in read_dependencies(chart, DEPENDENCY_FILES):
+        cause = _check_repository(url, name) if name in names else ""
+        if not cause:
+            continue
+        problem = f"the repository {url} of {name} cannot be read: {cause}"
+        successor = _MOVED_REPOSITORIES.get(url.rstrip("/"))
+        if successor:
+            return f"{problem}\nIt has moved. In {file}, replace its URL with {successor}"
+        charts = relpath(chart / "charts")
+        return f"{problem}\nCorrect its URL in {file}, or put the chart {name} into {charts}."
+    return f"{error}\nCheck the dependencies in {file}, and run: {_command('update', chart)}"
+
+
+def _check_repository(url: str, name: str) -> str:
+    """Why the index of an HTTP repository cannot be read; empty if it can."""
+    if not url.startswith("http"):
+        return ""
+    try:
+        run_helm(["show", "chart", f"--repo={url}", "--", name], NO_CLUSTER, _CHECK_TIMEOUT_S)
+    except HelmError as err:
+        return str(err).partition("or cannot be reached: ")[2]
+    return ""
 
 
 def _build(chart: Path) -> None:

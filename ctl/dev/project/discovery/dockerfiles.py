@@ -17,9 +17,7 @@ from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.build.inputs import read_inputs
 from knarr.ctl.projects.progress import warn
 
-_DOCKERFILE = re.compile(
-    r"(?:(.+)[._-])?(?:docker|container)file(?:[._-](?!.*(?:dockerignore|\.md)$)(.+))?", re.I
-)
+_DOCKERFILE = re.compile(r"(?:(.+)[._-])?(?:docker|container)file(?:[._-](?!.*(?:dockerignore|\.md)$)(.+))?", re.I)
 _PACKAGING = re.compile(
     r"\.?docker|dockerfiles?|build|package|packaging|deploy|deployments?|images?|containers?|k8s",
     re.IGNORECASE,
@@ -84,9 +82,7 @@ def buildable(images: Collection[str]) -> list[str]:
     return own or [image for image in images if base_name(image) in _STAND_INS]
 
 
-def rank_pairs(
-    images: Sequence[str], dockerfiles: Sequence[Path], root: Path
-) -> tuple[list[tuple[str, Path]], bool]:
+def rank_pairs(images: Sequence[str], dockerfiles: Sequence[Path], root: Path) -> tuple[list[tuple[str, Path]], bool]:
     """Each pair of an image and a Dockerfile, by the words that their names share. Pure.
 
     The second result is whether the first pair shares more than any other.
@@ -103,7 +99,8 @@ def rank_pairs(
 
 def image_flag(image: str, dockerfile: Path, root: Path) -> Flag:
     """The flag that builds an image from a Dockerfile."""
-    return "--image", f"{repository(image) or image}={relpath(dockerfile, root)}"
+    name = repository(image) if base_name(image) else image
+    return "--image", f"{name}={relpath(dockerfile, root)}"
 
 
 def dev_name(image: str) -> str:
@@ -115,14 +112,12 @@ def dev_name(image: str) -> str:
     return f"{name}:dev" if name == repository(image) else f"{name}-dev"
 
 
-def sources_of_flags(
-    flags: Sequence[str], images: Sequence[str], root: Path
-) -> dict[str, ImageSource]:
+def sources_of_flags(flags: Sequence[str], images: Sequence[str], root: Path) -> dict[str, ImageSource]:
     """The images that ``--image`` selects. Raises CtlError."""
     sources: dict[str, ImageSource] = {}
     for flag in flags:
         name, _, location = flag.partition("=")
-        matching = [image for image in images if _is_called(image, name)]
+        matching = _select_images(images, name)
         if not matching:
             known = ", ".join(images) or "none"
             fail(f"--image {flag}: no container has that image; the manifests have {known}")
@@ -155,9 +150,7 @@ def guess_sources(images: Mapping[str, Collection[str]], root: Path) -> dict[str
     return _with_contexts(found, root)
 
 
-def match_by_name(
-    images: Sequence[str], root: Path, known: Mapping[str, ImageSource]
-) -> dict[str, ImageSource]:
+def match_by_name(images: Sequence[str], root: Path, known: Mapping[str, ImageSource]) -> dict[str, ImageSource]:
     """Those of ``images`` that are named after a Dockerfile which no ``known`` image uses."""
     if not images:
         return {}
@@ -166,13 +159,15 @@ def match_by_name(
     return _with_contexts(found, root)
 
 
-def find_dockerfiles(root: Path) -> list[Path]:
-    """The project's Dockerfiles. Of Dockerfile and Dockerfile.dev side by side, only the first."""
-    paths = []
-    for path in project_files(root):
-        top_name = path.relative_to(root).parts[0]
-        if _DOCKERFILE.fullmatch(path.name) and not _UNRELATED.fullmatch(top_name):
-            paths.append(path)
+def find_dockerfiles(root: Path, may_be_unrelated: bool = False) -> list[Path]:
+    """The project's Dockerfiles. Of Dockerfile and Dockerfile.dev side by side, only the first.
+
+    Those of examples and tests count only if they ``may_be_unrelated``, and there are no others.
+    """
+    found = [path for path in project_files(root) if _DOCKERFILE.fullmatch(path.name)]
+    paths = [path for path in found if not _UNRELATED.fullmatch(path.relative_to(root).parts[0])]
+    if not paths and may_be_unrelated:
+        paths = found
     # The last entry for a directory wins, so the preferred variant must come last.
     preferred = {}
     for variant in reversed(_VARIANTS):
@@ -180,6 +175,15 @@ def find_dockerfiles(root: Path) -> list[Path]:
             if _affix(path) == variant:
                 preferred[path.parent] = path
     return [path for path in paths if _names_image(path) or preferred[path.parent] == path]
+
+
+def _select_images(images: Sequence[str], name: str) -> list[str]:
+    """Any name selects an image such as ``/:1.0``, which has none, if no other one can be meant."""
+    matching = [image for image in images if _is_called(image, name)]
+    own = [image for image in images if not is_public(image)]
+    if not matching and len(own) == 1 and not base_name(own[0]):
+        return own
+    return matching
 
 
 def _is_called(image: str, name: str) -> bool:
@@ -242,18 +246,14 @@ def _match_directories(images: Iterable[str], root: Path) -> dict[str, _Match]:
     return found
 
 
-def _match_names(
-    images: Mapping[str, Collection[str]], dockerfiles: Sequence[Path], root: Path
-) -> dict[str, _Match]:
+def _match_names(images: Mapping[str, Collection[str]], dockerfiles: Sequence[Path], root: Path) -> dict[str, _Match]:
     """Equal names come first, so that shop/api does not lose its Dockerfile to shop/admin-api."""
     found = _match_equal_names(images, dockerfiles, root)
     unmatched = {image: workloads for image, workloads in images.items() if image not in found}
     return found | _match_partial_names(unmatched, _unused(dockerfiles, found), root)
 
 
-def _match_equal_names(
-    images: Iterable[str], dockerfiles: Sequence[Path], root: Path
-) -> dict[str, _Match]:
+def _match_equal_names(images: Iterable[str], dockerfiles: Sequence[Path], root: Path) -> dict[str, _Match]:
     found = {}
     for image in images:
         name = _letters(base_name(image))
@@ -315,10 +315,7 @@ def _single(image: str, paths: Sequence[Path], root: Path) -> Path | None:
     builders = [path for path in paths if not _is_based_on(path, image)]
     if len(builders) > 1:
         commands = format_commands([_command(image, path, root) for path in builders])
-        warn(
-            f"{image} is not built, because several Dockerfiles have its name. "
-            f"Choose one:{commands}"
-        )
+        warn(f"{image} is not built, because several Dockerfiles have its name. Choose one:{commands}")
     return builders[0] if len(builders) == 1 else None
 
 
@@ -328,9 +325,7 @@ def _is_based_on(dockerfile: Path, image: str) -> bool:
     return any(repository(base) == repository(image) for base in bases)
 
 
-def _match_only_dockerfile(
-    images: Sequence[str], paths: Sequence[Path], root: Path
-) -> dict[str, _Match]:
+def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: Path) -> dict[str, _Match]:
     own = [image for image in images if not is_public(image)]
     if len(paths) == 1 and _have_one_repository(own):
         [dockerfile] = paths
@@ -342,6 +337,9 @@ def _match_only_dockerfile(
     main = find_dockerfile(root, None)
     if main.is_file() and buildable(images):
         _ask_for_image(main, buildable(images), root)
+    if not all(map(base_name, images)):  # the load asks what builds an image without a name
+        return {}
+    paths = paths or find_dockerfiles(root, may_be_unrelated=True)
     if paths and own:
         names = ", ".join(relpath(path, root) for path in paths)
         warn(
@@ -349,18 +347,13 @@ def _match_only_dockerfile(
             f"Specify --image NAME=PATH for each; the project has {names}"
         )
     elif not paths:
-        warn(
-            f"no image is built, because {root} has no Dockerfile: "
-            "specify one with --image NAME=DIR"
-        )
+        warn(f"no image is built, because {root} has no Dockerfile: specify one with --image NAME=DIR")
     return {}
 
 
 def _ask_for_image(dockerfile: Path, images: Sequence[str], root: Path) -> NoReturn:
     """Raise UnansweredError."""
-    problem = (
-        f"which image does the Dockerfile build? Specify one with --image: {', '.join(images)}"
-    )
+    problem = f"which image does the Dockerfile build? Specify one with --image: {', '.join(images)}"
     pairs, has_default = rank_pairs(images, [dockerfile], root)
     flags = dict.fromkeys(image_flag(image, dockerfile, root) for image, _ in pairs)
     options = [option_for(flag) for flag in flags]

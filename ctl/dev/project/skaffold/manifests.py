@@ -12,7 +12,8 @@ from pathlib import Path
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import Release, is_chart
-from knarr.ctl.client.objects.manifests import Kustomization, read_manifests
+from knarr.ctl.client.objects.manifests import Kustomization
+from knarr.ctl.dev.project.custom_kinds import read_objects
 from knarr.ctl.dev.project.discovery.files import is_other_configuration
 from knarr.ctl.dev.project.documents import chart_of, key_of
 from knarr.ctl.dev.project.examples import file_not_found
@@ -67,15 +68,13 @@ def add_rendered_releases(
     return result
 
 
-def _read_objects(
-    module: Module, config: Config, namespace: str | None, sources: set[Path]
-) -> list[Document]:
+def _read_objects(module: Module, config: Config, namespace: str | None, sources: set[Path]) -> list[Document]:
     files = [*_raw_files(module, sources), *_kustomizations(module, config)]
     deployer = module.section("deploy", "kustomize") | module.section("deploy", "kubectl")
     default = "" if namespace else config.expand(deployer.get("defaultNamespace", ""))
     if not files:
         return []
-    documents = [manifest.document for manifest in read_manifests(files, sources=sources)]
+    documents = read_objects(files, sources)
     defaults = {"namespace": default} if default else {}
     for document in documents:
         metadata = document.get("metadata") or {}
@@ -143,9 +142,7 @@ def _kustomizations(module: Module, config: Config) -> Iterator[Kustomization]:
             yield Kustomization(module.directory / config.expand(path))
 
 
-def find_releases(
-    config: Config, images: Sequence[str], base: Release, namespace: str | None
-) -> list[Release]:
+def find_releases(config: Config, images: Sequence[str], base: Release, namespace: str | None) -> list[Release]:
     """The releases in the order of installation. Raises CtlError.
 
     The flags of ``base`` override their values.
@@ -199,8 +196,5 @@ def _chart_of(item: Document, module: Module, config: Config) -> str:
     if item.get("remoteChart") or item.get("remote"):
         return chart
     if not is_chart(module.directory / chart):
-        fail(
-            f"{where} has no chart at {chart}: "
-            "correct chartPath, or use remoteChart for a chart of a repository"
-        )
+        fail(f"{where} has no chart at {chart}: correct chartPath, or use remoteChart for a chart of a repository")
     return str(module.directory / chart)

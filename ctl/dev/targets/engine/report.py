@@ -25,6 +25,7 @@ from knarr.ctl.dev.plan.https_names import SchemePort, label_ports
 from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.targets.engine.service import EngineService
 from knarr.ctl.dev.targets.https import HttpsNames
+from knarr.ctl.dev.targets.remedies import advise_on_crash
 from knarr.ctl.dev.targets.status import CHECK_S, STABLE_S, STARTUP_S, URL_TIMEOUT_S, State
 from knarr.ctl.projects.engine.containers import Container
 from knarr.ctl.projects.names import object_name
@@ -172,7 +173,9 @@ class Reporter:
             return
         current = why.inspect(self._client, container_id)
         if state_of(current) is State.FAILED:  # else it has restarted
-            advice = f"\n  For details, run: ctl why container/{container.name}"
+            remedy = advise_on_crash(response.summary, response.log_lines)
+            details = f"For details, run: ctl why container/{container.name}"
+            advice = "".join(f"\n  {line}" for line in (remedy, details) if line)
             report_failure(service, response.summary, advice)
 
     def _announce_urls(self, service: EngineService) -> None:

@@ -26,7 +26,7 @@ from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice, f
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.build_order import full_name
-from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.model import ResourceKind, Service
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.engine.containers import (
@@ -37,6 +37,7 @@ from knarr.ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
+from knarr.ctl.projects.engine.images import find
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.images import Image
@@ -133,10 +134,11 @@ class Resources:
         return Presence.COMPOSE_STOPPED if composed else Presence.NOTHING
 
     def check(self, project: Project) -> list[str]:
-        """Refuse a project whose name another directory uses.
+        """Refuse a project whose name another directory uses, or that lacks an external resource.
 
         Returns a note on each thing that it shares.
         """
+        require_external(self.client, project)
         notes = self._check_containers(project)
         notes += self._check_volumes(project)
         return notes
@@ -150,10 +152,7 @@ class Resources:
         names = ", ".join(container.name for container in others if not container.is_one_off)
         if not names:
             return []
-        return [
-            "Updating the containers of 'compose up', "
-            f"which 'ctl dev --down' will not remove: {names}"
-        ]
+        return [f"Updating the containers of 'compose up', which 'ctl dev --down' will not remove: {names}"]
 
     def _refuse_container(self, container: Container, project: Project) -> NoReturn:
         mark = self._mark_of(container.labels)
@@ -175,10 +174,7 @@ class Resources:
             if mark.project:
                 has_default_name = name == f"{project.name}_{key}"
                 self._require_shareable(name, mark, has_default_name)
-            notes.append(
-                f"Using the existing volume {name}, "
-                "which 'ctl dev --down --volumes' will not delete."
-            )
+            notes.append(f"Using the existing volume {name}, which 'ctl dev --down --volumes' will not delete.")
         return notes
 
     def _require_shareable(self, volume: str, mark: Mark, has_default_name: bool) -> None:
@@ -189,9 +185,7 @@ class Resources:
         # An explicit name is the same in every namespace, so the project's own copies share it.
         if mark.directory == self._origin.directory:
             return
-        remedy = (
-            "To share it, declare it with 'external: true'. To start apart, change or omit its name"
-        )
+        remedy = "To share it, declare it with 'external: true'. To start apart, change or omit its name"
         if mark.has_identity(self._origin.namespace):
             remedy += f". To take it over, run:\n  {format_take_over(mark, self._arguments)}"
         fail(f"{problem}. {remedy}")
@@ -363,3 +357,17 @@ def _is_anonymous(mount: Data) -> bool:
 
 def _absolute(path: str) -> str:
     return posixpath.normpath(posixpath.join("/", path))
+
+
+def require_external(client: Client, project: Project) -> None:
+    """Raise CtlError if an external network or volume is missing. No build would change that."""
+    sections: dict[str, ResourceKind] = {"network": "networks", "volume": "volumes"}
+    commands = []
+    for kind, section in sections.items():
+        names = [item["name"] for item in project.used(section).values() if item.get("external")]
+        for name in names:
+            if not find(client.inspect_resource, f"/{section}/{name}"):
+                commands.append(f"\n  ctl container {kind} create {name}")
+    if commands:
+        problem = "the project uses external networks or volumes that do not exist."
+        fail(f"{problem} To create them, run:{''.join(commands)}")

@@ -42,9 +42,7 @@ class Deployer:
     Both raise CtlError and ApiError.
     """
 
-    def __init__(
-        self, context: Context, objects: Objects, pods: Pods, images: Images, versions: Versions
-    ) -> None:
+    def __init__(self, context: Context, objects: Objects, pods: Pods, images: Images, versions: Versions) -> None:
         self._project = objects.project
         self._images = images
         self._versions = versions
@@ -82,7 +80,7 @@ class Deployer:
             defined = {key_of(document) for document in plan.defined_objects}
             run_blocking(self._applier.recover(application.documents, defined))
         if plan is not self.plan:
-            self.releases.reset(application, plan.defined_objects, self._applier.has_found_charts)
+            self.releases.reset(plan, self._applier.has_found_charts)
         self.plan = plan
         self.held = held
         self.needs_check |= checks_all
@@ -142,9 +140,7 @@ class Deployer:
             return []
         return [workload for workload in self.applied.workloads if workload.key in keys]
 
-    def _prepare(
-        self, documents: Sequence[Document], settings: Sequence[Document] = ()
-    ) -> list[Workload]:
+    def _prepare(self, documents: Sequence[Document], settings: Sequence[Document] = ()) -> list[Workload]:
         """Change ``documents`` in place.
 
         Their pods may also use the ConfigMaps and Secrets among ``settings``.

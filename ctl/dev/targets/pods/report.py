@@ -3,7 +3,6 @@
 It also deletes the stuck pods of a StatefulSet, which would otherwise fail forever.
 """
 
-import re
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -29,6 +28,7 @@ from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods, workload_name
 from knarr.ctl.dev.targets.pods.urls import Health, Urls
+from knarr.ctl.dev.targets.remedies import advise_on_crash, find_error_line
 from knarr.ctl.dev.targets.status import CHECK_S, STARTUP_S, ServiceStatus, State
 from knarr.ctl.projects.progress import report_detail, report_progress
 from knarr.protos.k8s.batch_v1_pb2 import Job
@@ -39,7 +39,6 @@ from knarr.rpc.blocking_client import run_blocking
 SCHEDULING_S = 5.0
 """How long a workload may lack pods on nodes before ``why`` is asked."""
 REASONS_SHOWN = 4
-_ERROR_LINE = re.compile(r"(Error|Exception)( \[\w+\])?: |\b(ERROR|FATAL|error:|panic:)")
 
 
 @dataclass(kw_only=True)
@@ -84,9 +83,7 @@ class PodService(ServiceStatus):
 class Reporter:
     """Prints each change of state once."""
 
-    def __init__(
-        self, context: Context, client: Client, pods: Pods, runtimes: Sequence[str] = ()
-    ) -> None:
+    def __init__(self, context: Context, client: Client, pods: Pods, runtimes: Sequence[str] = ()) -> None:
         """``runtimes`` are the CRI endpoints of this host's nodes."""
         self._client = client
         self._pods = pods
@@ -211,8 +208,7 @@ class Reporter:
         closed_ports = [verdict.closed_ports for verdict in verdicts if verdict.closed_ports]
         if closed_ports and now - service.unready_since > STARTUP_S:
             summary = (
-                f"It runs, but accepts no connections on port {closed_ports[0]}: "
-                "check its log, and listen on 0.0.0.0."
+                f"It runs, but accepts no connections on port {closed_ports[0]}: check its log, and listen on 0.0.0.0."
             )
             response = pb.WhyResponse(is_problem=True, summary=summary)
             self._report_problem(service, service.key, response)
@@ -277,9 +273,7 @@ class Reporter:
                 service.next_check = 0
 
     def _explain(self, key: Key, api_version: str) -> pb.WhyResponse:
-        reference = pb.ObjectRef(
-            api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name
-        )
+        reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         request = pb.WhyRequest(object=reference)
         return run_blocking(explain_object(self._client, request))
 
@@ -339,6 +333,9 @@ class Reporter:
         lines = [f"{service.key} is not ready: {response.summary}", *details]
         if self._serves_old_code(service.desired):
             lines.append("  Pods of the previous version still receive the requests.")
+        advice = advise_on_crash(response.summary, response.log_lines)
+        if advice:
+            lines.append(f"  {advice}")
         namespace = "" if key.namespace == "default" else f" -n {key.namespace}"
         lines.append(f"  For details, run: ctl why {key}{namespace}")
         report_progress("\n".join(lines))
@@ -363,12 +360,6 @@ class Reporter:
             deletion = self._client.delete(Pod, metadata.name, metadata.namespace, uid=metadata.uid)
             with suppress(errors.NotFound, errors.Conflict):
                 run_blocking(deletion)
-
-
-def find_error_line(log: Sequence[str]) -> str:
-    """The last line that states an error. Node.js and others print a stack after it. Pure."""
-    errors = [line.strip() for line in log if _ERROR_LINE.search(line)]
-    return errors[-1] if errors else ""
 
 
 def _belongs_to(pod: Pod, workload: Key) -> bool:

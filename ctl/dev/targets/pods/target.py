@@ -16,8 +16,9 @@ from knarr.control.client import errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.charts import hook_events
 from knarr.ctl.client.objects.discovery import KindDiscovery
-from knarr.ctl.dev.plan.needs import Need, describe
-from knarr.ctl.dev.plan.plan import Request, make_plan
+from knarr.ctl.dev.plan.needs import API, Need, describe
+from knarr.ctl.dev.plan.plan import Plan, Request, make_plan
+from knarr.ctl.dev.project.charts import PreviewError
 from knarr.ctl.dev.project.documents import chart_of, key_of, template_of
 from knarr.ctl.dev.project.questions import Question, format_problems
 from knarr.ctl.dev.project.selection import providers
@@ -26,7 +27,7 @@ from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.skaffold.steps import SkaffoldSteps
-from knarr.ctl.dev.targets.pods.supplies import can_supply, check_needs, supply
+from knarr.ctl.dev.targets.pods.supplies import add_missing_password, can_supply, check_needs, report_apis, supply
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
@@ -71,7 +72,8 @@ class PodTarget:
     def load(self, sources: set[Path]) -> Project:
         """See ``Target``."""
         with KindDiscovery(self._context):
-            self._plan = make_plan(self._request, sources, self._skaffold.run_render_hooks)
+            self._plan = self._make_plan(sources)
+            report_apis(self._plan)
         self._warn_about_needs()
         application = self._plan.application
         for document in filter(template_of, application.documents):
@@ -79,9 +81,7 @@ class PodTarget:
         self._skaffold.configure(application)
         return application.project
 
-    def deploy(
-        self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]
-    ) -> None:
+    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """See ``Target``."""
         project = self._plan.project
         if rebuilt is None:
@@ -199,10 +199,7 @@ class PodTarget:
             if overlays[name].missing_from(self._versions.snapshot_of(name)):
                 names.append(name)
         if names:
-            report_progress(
-                f"Synced files of {', '.join(names)} are not in the image: "
-                "a restarted pod will lose them."
-            )
+            report_progress(f"Synced files of {', '.join(names)} are not in the image: a restarted pod will lose them.")
 
     def is_ready(self) -> bool:
         """Whether all workloads are ready or have completed."""
@@ -222,6 +219,14 @@ class PodTarget:
                     containers.append(PodContainer(pod, status.name))
         return containers
 
+    def _make_plan(self, sources: set[Path]) -> Plan:
+        while True:
+            try:
+                return make_plan(self._request, sources, self._skaffold.run_render_hooks)
+            except PreviewError as err:
+                if not run_blocking(add_missing_password(self._objects, err.namespace, err)):
+                    raise
+
     def _check_needs(self) -> list[Need]:
         has_node_files = read_settings(self._context.layout).node_files
         return run_blocking(check_needs(self._objects, has_node_files, self._plan))
@@ -229,8 +234,8 @@ class PodTarget:
     def _warn_about_needs(self) -> None:
         values = self._request.selection.object_values
         needs = [need for need in self._check_needs() if not can_supply(need, values)]
-        if needs:
-            problems = [Question(describe(need), "") for need in needs]
+        problems = [Question(describe(need), "") for need in needs if need.key.kind != API]
+        if problems:
             warn(format_problems(problems, "the project needs more to run:"))
 
     def _is_behind(self) -> bool:
@@ -253,9 +258,7 @@ class PodTarget:
     def _replicas(self, name: str) -> list[Replica]:
         return [*self._syncer.find_replicas(self._deployer.workloads, name)]
 
-    def _update_replicas(
-        self, name: str, replicas: Sequence[Replica], overlay: Overlay, hooks: Sequence[Hook]
-    ) -> bool:
+    def _update_replicas(self, name: str, replicas: Sequence[Replica], overlay: Overlay, hooks: Sequence[Hook]) -> bool:
         """Returns False if their pods are replaced instead."""
         snapshot = self._versions.snapshot_of(name)
         problem = self._syncer.update(replicas, overlay, snapshot, hooks)

@@ -15,10 +15,12 @@ from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects, local_alias
 from knarr.ctl.dev.plan.https_names import web_ports
 from knarr.ctl.dev.project.documents import Key, key_of
 from knarr.ctl.dev.targets.https import HttpsNames
+from knarr.ctl.dev.targets.remedies import explain_unserved
 from knarr.ctl.dev.targets.status import CHECK_S, URL_TIMEOUT_S, ServiceStatus
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.progress import report_progress
 from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 from knarr.rpc.blocking_client import run_blocking
 
 URL_CHECK_S = 0.3
@@ -48,6 +50,7 @@ class Urls:
 
     def __init__(self, context: Context, client: Client) -> None:
         self._context = context
+        self._client = client
         self._https = HttpsNames(context, client)
         self._services: dict[Key, Document] = {}
         self._exposed: dict[Key, Document] = {}
@@ -136,8 +139,18 @@ class Urls:
             report_progress(f"Warning: {err}")
             del self._unannounced[key]
         elif is_overdue:
-            report_progress(f"Warning: {err}")
+            report_progress(f"Warning: {self._explain_ingress(key) or err}")
             self._unannounced[key] = math.inf  # keep trying, without another warning
+
+    def _explain_ingress(self, key: Key) -> str:
+        if key.kind != "Ingress":
+            return ""
+        try:
+            ingress = run_blocking(self._client.get(Ingress, key.name, key.namespace))
+        except errors.NotFound:
+            return ""
+        classes = run_blocking(self._client.list(IngressClass))
+        return explain_unserved(ingress, classes.items)
 
     def _print_urls(self, key: Key, urls: Sequence[Url]) -> None:
         texts = [str(url) for url in urls if url.is_sufficient]

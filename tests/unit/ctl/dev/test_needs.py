@@ -14,7 +14,7 @@ from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.supplies import check_needs, supply
+from knarr.ctl.dev.targets.pods.supplies import add_missing_password, check_needs, supply
 from knarr.ctl.lib.errors import CtlError
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Secret
 from knarr.protos.k8s.networking_v1_pb2 import IngressClass
@@ -152,6 +152,7 @@ def test_a_workload_of_a_removed_api_is_not_mistaken_for_a_missing_image():
     old = manifest("Deployment", "web", "extensions/v1beta1", spec={"template": json.loads(pod("web"))})
     [need] = plan_of(CHART | {"chart/templates/a.yaml": text_of(old), "Dockerfile": ""})["missing"]
     assert "use apiVersion apps/v1" in need["message"]
+    assert "spec.selector.matchLabels" in need["message"]
 
 
 @pytest.mark.needs("helm")
@@ -168,6 +169,21 @@ def test_an_empty_image_without_a_build_names_its_value():
     template = pod("shop", "X").replace('"X"', "{{ .Values.image | quote }}")
     with pytest.raises(CtlError, match="--set image=NAME"):
         plan_of(CHART | {"chart/templates/a.yaml": template, "chart/values.yaml": "image: ''"})
+
+
+@pytest.mark.needs("helm")
+def test_an_image_without_registry_and_repository_is_offered_the_dockerfile_of_an_example(capsys):
+    template = pod("shop", "{{ .Values.registry }}/{{ .Values.repository }}:1")
+    files = {"chart/templates/a.yaml": template, "chart/values.yaml": "{registry: '', repository: ''}"}
+    remedies = "(?s)--set registry=NAME --set repository=NAME.*--image /:1=example/app/Dockerfile"
+    with pytest.raises(CtlError, match=remedies):
+        plan_of(CHART | files | {"example/app/Dockerfile": ""})
+    assert "no Dockerfile" not in capsys.readouterr().err
+    for name in ("/:1", "app"):
+        plan = plan_of({}, images=[f"{name}=example/app"])
+        assert [item["images"] for item in plan["deploy"]] == [["app:dev"]]
+    with pytest.raises(CtlError, match="no container has that image"):
+        plan_of({"chart/templates/b.yaml": pod("web")}, images=["wbe=example/app"])
 
 
 def test_an_empty_image_of_a_skaffold_project_is_named():
@@ -228,6 +244,31 @@ async def test_a_supplied_secret_gets_new_keys_but_no_new_values():
     assert await secret_of(cluster) == {"a": b"1", "b": b"2"}
     assert await supply_for(cluster, [reading("c")], {"secret/db": {"c": "3"}}, project="other")
     assert await secret_of(cluster) == {"a": b"1", "b": b"2"}
+
+
+async def complete(cluster, name, project="shop"):
+    error = CtlError(f'PASSWORDS ERROR: The secret "db" does not contain the key "{name}"')
+    return await add_missing_password(Objects(cluster, project), "default", error)
+
+
+async def test_a_supplied_secret_gets_the_password_that_a_chart_looks_up_only_once():
+    cluster = MemoryCluster()
+    assert not await complete(cluster, "password")
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    assert await complete(cluster, "password")
+    completed = await secret_of(cluster)
+    assert completed["a"] == b"1" and len(completed["password"]) == 32
+    assert not await complete(cluster, "password")
+    assert await secret_of(cluster) == completed
+
+
+@pytest.mark.parametrize(("name", "project"), [("token", "shop"), ("password", "other")])
+async def test_a_token_or_a_key_of_another_owner_comes_with_a_command(name, project):
+    cluster = MemoryCluster()
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    with pytest.raises(CtlError, match=f"ctl patch secret/db -n default .*{name}"):
+        await complete(cluster, name, project)
+    assert await secret_of(cluster) == {"a": b"1"}
 
 
 @pytest.mark.parametrize("labels", [{}, {PROJECT: "shop"}])

@@ -10,7 +10,7 @@ from knarr.ctl.dev.display.summary import error_lines, summary_lines
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.selection import select_services
 from knarr.ctl.dev.targets.pods.helm.releases import condense_error
-from knarr.ctl.dev.targets.pods.report import find_error_line
+from knarr.ctl.dev.targets.remedies import find_error_line
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.watch.builder import Build, Builder

@@ -115,6 +115,15 @@ def test_a_downloaded_subchart_follows_its_version_or_a_warning_names_it(reposit
     assert "part-1.1.0.tgz is still deployed" in capsys.readouterr().err
 
 
+def test_a_dead_repository_is_named_with_its_cause_and_the_file_to_edit(repository):
+    chart("top", repository=repository, part="1.0.0")
+    rendered()
+    shutil.rmtree("top/charts")
+    shutil.rmtree("served")
+    with pytest.raises(CtlError, match=f"{repository} of part cannot be read: .*404.*\nCorrect its URL in top/Chart"):
+        rendered()
+
+
 def test_a_dry_run_fetches_missing_dependencies_into_a_copy(repository):
     chart("top", middle="1.0.0")
     chart("middle", repository=repository, part="1.0.0")

@@ -34,9 +34,9 @@ from knarr.ctl.client.objects.charts import (
     hook_events,
     wait_until_established,
 )
-from knarr.ctl.dev.project.application import Application
+from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.charts import preview_objects
-from knarr.ctl.dev.project.documents import WEBHOOK_KINDS, Key, chart_of, key_of
+from knarr.ctl.dev.project.documents import WEBHOOK_KINDS, Key, chart_of, defined_by, key_of
 from knarr.ctl.dev.project.selection import providers
 from knarr.ctl.dev.targets.pods.helm import ownership
 from knarr.ctl.dev.targets.pods.helm.changes import hash_sources, renders_the_same
@@ -134,14 +134,13 @@ class Releases:
         """Whether helm has deployed all releases as they were saved."""
         return all(state.is_deployed for state in self._states)
 
-    def reset(
-        self, application: Application, defined: Sequence[Document], has_found_charts: bool = False
-    ) -> None:
-        """Start on a loaded application, and delete what it no longer has.
+    def reset(self, plan: Plan, has_found_charts: bool = False) -> None:
+        """Start on a new plan, and delete what it no longer has.
 
-        ``defined`` includes the unselected objects. ``has_found_charts`` means that an earlier run
-        has left objects of a release.
+        ``has_found_charts`` means that an earlier run has left objects of a release.
         """
+        application = plan.application
+        defined = plan.defined_objects
         if self._attempt and self._attempt.helm.wait(_remaining_s(self._attempt)):
             self._finish(self._attempt)  # after a failure, the release is deployed again
         self.close()
@@ -151,13 +150,16 @@ class Releases:
             defined_keys = {key_of(document) for document in defined}
             run_blocking(ownership.prune(self._client, self._objects, names, defined_keys))
         selected = {key_of(document) for document in application.documents}
+        is_defined = defined_by(defined)
+        undefined = [item for item in plan.unknown_objects if not is_defined(item)]
         states = []
         for position, release in enumerate(application.releases, 1):
             number = str(position)
             previews = [item for item in defined if chart_of(item) == number]
             others = {key_of(item) for item in defined if chart_of(item) != number}
             unselected = {key_of(item) for item in previews} - selected
-            request = Request(release, number, previews, unselected, others, self._prepare)
+            unknown = [item for item in undefined if chart_of(item) == number]
+            request = Request(release, number, previews, unselected, others, self._prepare, unknown)
             states.append(self._state_for(request))
         self._application = application
         self._states = states
@@ -196,9 +198,7 @@ class Releases:
         with self._cleanup:
             if attempt and not attempt.helm.wait(_remaining_s(attempt)):
                 name = attempt.state.request.release.name
-                report_progress(
-                    f"Helm release {name} is interrupted: the next deployment runs its hooks again."
-                )
+                report_progress(f"Helm release {name} is interrupted: the next deployment runs its hooks again.")
 
     def workloads(self) -> list[Workload]:
         """The workloads of all releases, without hooks."""
@@ -250,9 +250,7 @@ class Releases:
                 return old
         return new
 
-    def _request_one(
-        self, state: _State, versions: Mapping[str, Version], held: Collection[str]
-    ) -> None:
+    def _request_one(self, state: _State, versions: Mapping[str, Version], held: Collection[str]) -> None:
         unselected = state.request.skipped
         previews = [item for item in state.request.previews if key_of(item) not in unselected]
         services = providers(self._application, previews)

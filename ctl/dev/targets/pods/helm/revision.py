@@ -9,14 +9,17 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client
 from knarr.ctl.client.helm.history import History, Record, record_of
+from knarr.ctl.client.helm.program import HelmError
 from knarr.ctl.client.objects.charts import INSTALL_EVENTS, UPGRADE_EVENTS, Release, hook_events
 from knarr.ctl.dev.project.charts import require_types
 from knarr.ctl.dev.project.documents import CHART, SETTINGS, Key, add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.pods.helm import decisions, generated, ownership
 from knarr.ctl.dev.targets.pods.helm.decisions import Action
+from knarr.ctl.dev.targets.pods.helm.omission import without_omitted
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of, render
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.replacement import make_way
+from knarr.ctl.dev.targets.pods.supplies import add_missing_password
 from knarr.ctl.dev.targets.pods.templates import Workload
 from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
@@ -41,6 +44,8 @@ class Request:
     others: Collection[Key]
     """The objects of manifests and of the other releases."""
     prepare: Prepare
+    unknown: Sequence[Document] = ()
+    """The previewed objects whose kinds the cluster may lack."""
 
 
 class Revision(NamedTuple):
@@ -77,7 +82,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request) -
     """Render a release, and remove what is in helm's way. Raises CtlError and ApiError."""
     history = await _repair_history(client, objects, request)
     is_upgrade = history.deployed is not None
-    record = render(request.release, is_upgrade)
+    record = await _render_with_passwords(objects, request, is_upgrade)
     rendered = objects_of(record)
     inputs = generated.hash_inputs(record)
     require_types(rendered, request.release)
@@ -114,6 +119,21 @@ async def prepare_revision(client: Client, objects: Objects, request: Request) -
     return Revision(record, documents, is_upgrade, prepared.workloads, prepared.hooks)
 
 
+def _render(request: Request, is_upgrade: bool) -> Record:
+    with without_omitted(request.release, request.unknown) as release:
+        return render(release, is_upgrade)
+
+
+async def _render_with_passwords(objects: Objects, request: Request, is_upgrade: bool) -> Record:
+    """helm reports only the first password that is missing, so it runs again after each."""
+    while True:
+        try:
+            return _render(request, is_upgrade)
+        except HelmError as err:
+            if not await add_missing_password(objects, request.release.namespace, err):
+                raise
+
+
 async def _repair_history(client: Client, objects: Objects, request: Request) -> History:
     release = request.release
     history = await History.read(client, release.namespace, release.name)
@@ -144,7 +164,7 @@ def _keep_generated_values(
     request: Request, rendered: Sequence[Document], inputs: str, observed: _Observed
 ) -> generated.Result:
     """Render the release again to find its random values, and give them their earlier texts."""
-    record = render(request.release, observed.is_upgrade)
+    record = _render(request, observed.is_upgrade)
     again = objects_of(record)
     differing = {key_of(document) for document in rendered if document not in again}
     stored = {}
@@ -171,9 +191,7 @@ def _find_spared(documents: Sequence[Document], request: Request, observed: _Obs
     return spared
 
 
-def _prepare_workloads(
-    documents: Sequence[Document], request: Request, is_upgrade: bool
-) -> _Prepared:
+def _prepare_workloads(documents: Sequence[Document], request: Request, is_upgrade: bool) -> _Prepared:
     """Change the documents in place, and describe their workloads."""
     for document in documents:
         add_metadata(document, "annotations", CHART, request.number)
@@ -200,9 +218,7 @@ def _prepare_workloads(
     return prepared
 
 
-async def _apply_policies(
-    objects: Objects, documents: Sequence[Document], observed: _Observed
-) -> list[Document]:
+async def _apply_policies(objects: Objects, documents: Sequence[Document], observed: _Observed) -> list[Document]:
     """Check the owner of each document's live object, and return what helm gets."""
     result = []
     for document in documents:
@@ -214,10 +230,7 @@ async def _apply_policies(
         if action is Action.REFUSE:
             objects.refuse(live, is_hook=bool(hook_events(document)))
         elif action is Action.OMIT:
-            warn(
-                f"the hook {key} is omitted, "
-                "because it would replace an object that it did not create"
-            )
+            warn(f"the hook {key} is omitted, because it would replace an object that it did not create")
         elif action is Action.DEPLOY:
             await objects.check_claims(document, live)
             result.append(ownership.with_policies(document, objects, live))
@@ -243,10 +256,7 @@ async def _warn_about_passwords(
                 f"previous revision. To keep one, {remedy}"
             )
         elif key in result.kept and is_upgrade:
-            warn(
-                f"{chart} generates a new {key} at each upgrade. "
-                f"'ctl dev' keeps it, but helm would not: {remedy}"
-            )
+            warn(f"{chart} generates a new {key} at each upgrade. 'ctl dev' keeps it, but helm would not: {remedy}")
         elif key in missing and await _has_claims(objects):
             warn(
                 f"{key} is generated again, but the project's volumes are older. If a database "

@@ -1,0 +1,101 @@
+"""What is known about the APIs that a cluster may lack: those of add-ons, and removed ones. Pure.
+
+An object whose kind the cluster lacks is omitted only if it is listed here as optional. These kinds
+add metrics, certificates, routes, scaling or the content of a Secret. Any other kind may restrict
+access or hold data, so the application must not run without it.
+"""
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from knarr.control.api.groups.addons import GATEWAY_API, INSTALL_URL
+
+
+class Addon(NamedTuple):
+    """The command that installs an API group, if there is one, and the group's optional kinds."""
+
+    command: str
+    optional_kinds: Collection[str]
+
+
+def _apply_release(repository: str, file: str) -> str:
+    url = f"https://github.com/{repository}/releases/latest/download/{file}"
+    return f"ctl apply --server-side -f {url}"
+
+
+def _in_cluster(command: str) -> str:
+    """Other programs would use the user's current context, which may be another cluster."""
+    return f'eval "$(ctl env)" && {command}'
+
+
+def _install_chart(name: str, repository: str) -> str:
+    flags = f"--repo {repository} -n {name} --create-namespace"
+    return _in_cluster(f"helm install {name} {name} {flags}")
+
+
+_ADDONS = {
+    GATEWAY_API: Addon(
+        f"ctl apply --server-side -f {INSTALL_URL}",
+        ("GatewayClass", "Gateway", "HTTPRoute", "GRPCRoute", "ReferenceGrant"),
+    ),
+    "monitoring.coreos.com": Addon(
+        _apply_release("prometheus-operator/prometheus-operator", "bundle.yaml"),
+        ("ServiceMonitor", "PodMonitor", "Probe", "PrometheusRule", "AlertmanagerConfig"),
+    ),
+    "cert-manager.io": Addon(
+        _apply_release("cert-manager/cert-manager", "cert-manager.yaml"),
+        ("Issuer", "ClusterIssuer", "Certificate"),
+    ),
+    "networking.istio.io": Addon(
+        _in_cluster("istioctl install"),
+        ("VirtualService", "DestinationRule", "Gateway", "ServiceEntry"),
+    ),
+    "security.istio.io": Addon(_in_cluster("istioctl install"), ()),
+    "traefik.io": Addon(_install_chart("traefik", "https://traefik.github.io/charts"), ("IngressRoute",)),
+    "keda.sh": Addon(
+        _install_chart("keda", "https://kedacore.github.io/charts"),
+        ("ScaledObject", "TriggerAuthentication"),
+    ),
+    "external-secrets.io": Addon(
+        _install_chart("external-secrets", "https://charts.external-secrets.io"),
+        ("ExternalSecret", "SecretStore", "ClusterSecretStore"),
+    ),
+    "bitnami.com": Addon(_apply_release("bitnami-labs/sealed-secrets", "controller.yaml"), ("SealedSecret",)),
+    "autoscaling.k8s.io": Addon("", ("VerticalPodAutoscaler",)),
+    "networking.gke.io": Addon("", ("ManagedCertificate",)),
+    "route.openshift.io": Addon("", ("Route",)),
+}
+_UNKNOWN = Addon("", ())
+_SELECTOR = "spec.selector.matchLabels, with the labels of its pod template"
+_WEBHOOK = "sideEffects and admissionReviewVersions in each webhook"
+_MIGRATIONS = {
+    "Deployment": _SELECTOR,
+    "DaemonSet": _SELECTOR,
+    "ReplicaSet": _SELECTOR,
+    "StatefulSet": _SELECTOR,
+    "Ingress": (
+        "a pathType for each path, service.name and service.port.number in place of serviceName "
+        "and servicePort, and spec.defaultBackend in place of spec.backend"
+    ),
+    "HorizontalPodAutoscaler": ("target.type and target.averageUtilization in place of targetAverageUtilization"),
+    "CustomResourceDefinition": "a schema in each item of spec.versions",
+    "MutatingWebhookConfiguration": _WEBHOOK,
+    "ValidatingWebhookConfiguration": _WEBHOOK,
+}
+
+
+def is_optional(group: str, kind: str) -> bool:
+    """Whether an application can safely be deployed without its objects of a kind."""
+    return kind in _ADDONS.get(group, _UNKNOWN).optional_kinds
+
+
+def install_command(group: str) -> str:
+    """The command that installs the CRDs of a group; with a placeholder if they are not known."""
+    return _ADDONS.get(group, _UNKNOWN).command or "ctl apply --server-side -f CRD_FILE"
+
+
+def describe_migration(kind: str) -> str:
+    """What the current version of a built-in kind needs, unlike its removed ones; or empty."""
+    if kind not in _MIGRATIONS:
+        return ""
+    return f"The current version of {kind} also needs {_MIGRATIONS[kind]}."

@@ -1,0 +1,40 @@
+"""Renders a chart without the templates of the objects that are omitted (``project/addons.py``).
+
+helm renders no revision that has an object of an unknown kind, so it gets a temporary copy of the
+chart in which these templates are empty. They are not deleted, because others may include them.
+"""
+
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.dev.project.custom_kinds import served_versions
+from knarr.ctl.dev.project.documents import OMITTED, group_of, value_at
+from knarr.ctl.dev.project.placeholders import find_own_templates
+
+
+@contextmanager
+def without_omitted(release: Release, objects: Sequence[Document]) -> Iterator[Release]:
+    """The release without those of its ``objects`` that may be omitted, and are still unknown."""
+    templates = set()
+    for document in objects:
+        may_omit = value_at(document, "metadata", "annotations", OMITTED)
+        if may_omit and not served_versions(group_of(document["apiVersion"]), document["kind"]):
+            templates.update(find_own_templates(release.chart, document))
+    if not templates:
+        yield release
+        return
+    with tempfile.TemporaryDirectory(prefix="knarr-chart-") as scratch:
+        copy = Path(scratch, "chart")
+        ignore = shutil.ignore_patterns(".git", ".venv", "node_modules")
+        shutil.copytree(release.chart, copy, ignore=ignore)
+        for template in templates:
+            path = copy / template.relative_to(release.chart)
+            path.unlink()  # it may be read-only
+            path.touch()
+        yield replace(release, chart=str(copy))

@@ -1,0 +1,83 @@
+"""The cause and the next step that ``ctl dev`` shows for a failure."""
+
+import pytest
+
+from knarr.ctl.dev.display.summary import summary_lines
+from knarr.ctl.dev.targets.remedies import advise_on_build, advise_on_crash, explain_unserved, find_error_line
+from knarr.ctl.dev.targets.status import ServiceStatus, State
+from knarr.ctl.projects.watch.builder import Build
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+
+CRASH = "Pod web-82tbrlxbsp-d5h59 is crash-looping: container web exited with code 1"
+NO_SERVICE = f"{CRASH}, and it cannot resolve db.default.svc: namespace default has no Service db."
+
+
+@pytest.mark.parametrize(
+    ("summary", "log", "advice"),
+    [
+        (NO_SERVICE, ["getaddrinfo ENOTFOUND db.default.svc"], "Add the service db to the project"),
+        (CRASH, ['could not translate host name "db.shop.test" to address'], "db.shop.test does not resolve"),
+        (CRASH, ["dial tcp: lookup db.test on 10.96.0.10:53: no such host"], "db.test does not resolve"),
+        (CRASH, ["sh: 1: nodemon: not found", "npm ERR! code ELIFECYCLE"], "'npm install'"),
+        (CRASH, ["Error: Cannot find module 'express'"], "'npm install'"),
+        (CRASH, ["sh: gunicorn: not found"], "no program gunicorn"),
+        (CRASH, ["KeyError: 'DATABASE_URL'"], "Set the variable DATABASE_URL"),
+        ("Container web has exited with code 0: a container stops", [], "in the foreground"),
+    ],
+)
+def test_a_known_cause_has_a_next_step(summary, log, advice):
+    assert advice in advise_on_crash(summary, log)
+
+
+@pytest.mark.parametrize("line", ["Error: Cannot find module './app'", "KeyError: 'name'", "ZeroDivisionError"])
+def test_an_unknown_cause_gets_no_guess(line):
+    assert not advise_on_crash(CRASH, [line])
+    assert not advise_on_build(line)
+
+
+def test_a_build_names_the_variable_that_it_lacks():
+    assert "variable API_KEY" in advise_on_build("Error: set the API_KEY environment variable")
+
+
+def test_a_missing_program_is_the_error_of_a_log():
+    log = ["sh: 1: nodemon: not found", "npm ERR!     /root/.npm/_logs/debug.log"]
+    assert find_error_line(log) == log[0]
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (NO_SERVICE + "\n  Last log line: Node.js v20", "cannot resolve db.default.svc: namespace"),
+        (f"{CRASH}. Last log line: KeyError: 'A'\n  - a reason", "KeyError: 'A'"),
+        (f"{CRASH}. Last log line: Node.js v20\n  Error in the log: Error: a", "Error: a"),
+        (CRASH, "container web exited with code 1"),
+        ("Container shop-web-1 has exited with code 0.", "has exited with code 0."),
+    ],
+)
+def test_the_status_line_begins_with_the_cause(error, cause):
+    [line] = summary_lines([ServiceStatus("web", State.FAILED, error=error)], 80, 1)
+    assert line.startswith(f"1 web  failed     {cause}")
+
+
+def test_the_status_line_of_a_build_has_no_directory():
+    error = f"Step 1\nerror: /home/{'a' * 80}/Dockerfile:2: no file"
+    status = ServiceStatus("web", State.FAILED, error=error, build=Build(error=error))
+    assert summary_lines([status], 80, 1) == ["1 web  failed     error: Dockerfile:2: no file"]
+
+
+@pytest.mark.parametrize(("space", "count"), [(2, 2), (3, 3), (9, 4)])
+def test_a_long_cause_continues_on_the_spare_lines(space, count):
+    statuses = [ServiceStatus(name, State.FAILED, error="word " * 20 + "end") for name in "ab"]
+    lines = summary_lines(statuses, 80, space)
+    assert len(lines) == count
+    assert lines[-1].endswith("end")
+
+
+@pytest.mark.parametrize(
+    ("controller", "addresses", "is_unserved"),
+    [("a.test/b", [], True), ("a.test/b", [{"ip": "10.0.0.1"}], False), ("knarr.dev/ingress", [], False)],
+)
+def test_a_class_is_unserved_only_if_its_controller_has_given_no_address(controller, addresses, is_unserved):
+    ingress = Ingress(spec={"ingressClassName": "nginx"}, status={"loadBalancer": {"ingress": addresses}})
+    classes = [IngressClass(metadata={"name": "nginx"}, spec={"controller": controller})]
+    assert ("ingressClassName: knarr" in explain_unserved(ingress, classes)) == is_unserved
