@@ -115,7 +115,8 @@ class Member:
 
         self.tokens = config.tokens()
         self.state_machine = StateMachine(self.backend, self.tokens)
-        self.store, self.lessor = self.state_machine.store, self.state_machine.lessor
+        self.store = self.state_machine.store
+        self.lessor = self.state_machine.lessor
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
         """Allows only one watch stream per event loop iteration to replay history, since a thousand may need to."""

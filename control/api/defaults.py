@@ -312,7 +312,8 @@ def default_service(service: core.Service) -> None:
     for port in spec.ports:
         _set_if_empty(port, protocol="TCP")
         if not port.targetPort.intVal and not port.targetPort.strVal:
-            port.targetPort.type, port.targetPort.intVal = 0, port.port
+            port.targetPort.type = 0
+            port.targetPort.intVal = port.port
     if spec.type in ("NodePort", "LoadBalancer") or (spec.type == "ClusterIP" and spec.externalIPs):
         _set_if_empty(spec, externalTrafficPolicy="Cluster")
     if spec.type == "LoadBalancer":

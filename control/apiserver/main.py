@@ -431,7 +431,8 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             registry.admission.disabled_gates = frozenset(FEATURE_GATES) - options.enabled_gates
         registry.store = etcd
         registry.client_ca = options.tls.ca if options.tls else None
-        registry.auditor, registry.retention_s = options.auditor, max(options.retention.history_s, INTERVAL_S)
+        registry.auditor = options.auditor
+        registry.retention_s = max(options.retention.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None
         background = [
             tasks.create_task(feed.run(), name="feed"),

@@ -33,7 +33,8 @@ class Connection:
         is_remote = self._more is not None and not server.startswith("127.")  # a local server's exit is noticed at once
         is_local = not (has_failover or is_remote)
         channel = Channel(server, self._tls) if is_local else open_channel(server, self._tls, ONE_OF_SEVERAL)
-        self._channels[server], stub = channel, ClusterStub(channel)
+        self._channels[server] = channel
+        stub = ClusterStub(channel)
         self._stubs.append(lambda: stub)
 
     def _reload_servers(self) -> None:

@@ -214,7 +214,8 @@ class LeaderElector:
     def _observe(self, lease: Lease) -> None:
         seen = (lease.spec.holderIdentity, lease.metadata.resourceVersion)
         if seen != self._observed:
-            self._observed, self._observed_at = seen, asyncio.get_running_loop().time()
+            self._observed = seen
+            self._observed_at = asyncio.get_running_loop().time()
 
     def _is_expired(self, lease: Lease) -> bool:
         if not lease.spec.holderIdentity:

@@ -89,7 +89,8 @@ class Connection:
                 raise CallFailed(UNIMPLEMENTED, f"{name} is not implemented")
             response.payload = await self._handlers[name](request.payload)
         except CallFailed as err:
-            response.status.code, response.status.message = err.code, str(err)
+            response.status.code = err.code
+            response.status.message = str(err)
         try:
             await self._send(Message(RUNTIME, message.stream, RESPONSE, response.SerializeToString()))
         except OSError:

@@ -93,7 +93,8 @@ class Tracee:
             return
         keeps_capabilities = self.emulated.keeps_capabilities or (securebits > 0 and securebits & KEEPING_BITS)
         uid, gid = self.emulated.users[EFFECTIVE], self.emulated.groups[EFFECTIVE]
-        self.emulated, self.actual = Credentials(self.emulated.users, self.emulated.groups), Credentials.of(uid, gid)
+        self.emulated = Credentials(self.emulated.users, self.emulated.groups)
+        self.actual = Credentials.of(uid, gid)
         try:
             write(f"/proc/{self._tid}/uid_map", f"{uid} 0 1")
             write(f"/proc/{self._tid}/gid_map", f"{gid} 0 1")

@@ -183,7 +183,8 @@ def spawn_init(
     process = InitProcess()
     streams: list[int] = []
     fds = init.InitDescriptors(streams, process.child_socket.fileno())
-    fds.users, fds.processes = user_namespace, others[0] if others else -1
+    fds.users = user_namespace
+    fds.processes = others[0] if others else -1
     fds.emulator = emulator
     fds.volumes = volumes.plan(spec, *others[1:])
     try:

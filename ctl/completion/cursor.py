@@ -129,7 +129,9 @@ def load(cursor: Cursor) -> bool:
 
 def _enter(cursor: Cursor, word: str) -> None:
     if not cursor.path and word in LAZY_COMMANDS:
-        cursor.path, cursor.place, cursor.command = (word,), cursor.command.commands[word], None
+        cursor.path = (word,)
+        cursor.place = cursor.command.commands[word]
+        cursor.command = None
         return
     try:
         command = cursor.command.find(word)

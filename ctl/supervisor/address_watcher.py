@@ -37,7 +37,8 @@ class AddressWatcher:
 
         ``argv`` and ``env`` are those of the program, and ``is_due`` is whether it has work left.
         """
-        self._expected, self._is_due = expected, expected["is_due"]
+        self._expected = expected
+        self._is_due = expected["is_due"]
         self.check_at = 0.0 if expected["argv"] else float("inf")
 
     def check(self, now: float) -> None:
@@ -54,7 +55,8 @@ class AddressWatcher:
             self._pause_s = RETRY_S_MIN
         has_changed = seen != (expected["address"], expected["content"])
         if seen[0] and (has_changed or self._is_due) and self._runs_at <= now:
-            self._is_due, self._runs_at = True, now + self._pause_s
+            self._is_due = True
+            self._runs_at = now + self._pause_s
             self._pause_s = min(2 * self._pause_s, RETRY_S_MAX)
             self._pid = os.posix_spawn(expected["argv"][0], expected["argv"], expected["env"])
             self._reap(self._pid, lambda: setattr(self, "_pid", 0))

@@ -450,7 +450,8 @@ class Supervisor:
     def do_keep(self, request: Request, message: dict[str, Any]) -> bool:
         """Keep these components running, and no others."""
         self.restart = message["restart"]
-        self.log_bytes_max, self.log_files = message["log_bytes_max"], message["log_files"]
+        self.log_bytes_max = message["log_bytes_max"]
+        self.log_files = message["log_files"]
         self.events_argv = message["news"]
         jobs = read_jobs(message)
         self.backup = jobs["backup"]

@@ -72,7 +72,8 @@ class Addresses:
         """Return the listeners that are not open."""
         statuses = []
         for key, cause in self._errors.items():
-            (namespace, _, name), (_, address, port) = _service_of(key).partition("/"), key
+            namespace, _, name = _service_of(key).partition("/")
+            _, address, port = key
             role = "NodePort" if address == ANY_IPV4 else "ExternalIP"  # other addresses have no conflicts
             listener = Listener(namespace, name, "", "TCP", address, port, role)
             statuses.append(ListenerStatus(listener, f"cannot listen on {host_port(address, port)}: {cause}"))

@@ -71,7 +71,8 @@ class Listeners:
         self._certificates = {name: self._certificates.get(name) or Certificates() for name in secure}
         for name, certificates in self._certificates.items():
             certificates.update(routers[name]["certificates"], plan.get("local_ca", ""))
-        self._desired, self._is_shared = set(), plan.get("shared", False)
+        self._desired = set()
+        self._is_shared = plan.get("shared", False)
         for entry in plan["listeners"]:
             name = entry["router"]
             scheme = b"https" if name in self._certificates else b"http"

@@ -90,7 +90,8 @@ class Workers:
         if kind == "available":
             router, address = value.split()
             return self._on_unavailable(router, address, "")
-        worker.load, self._idle = float(value), self._cpus.idle()
+        worker.load = float(value)
+        self._idle = self._cpus.idle()
         if worker.load >= BUSY or len(self.all) > 1:
             self._wake()
         return None

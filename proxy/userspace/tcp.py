@@ -408,7 +408,8 @@ class Connection:
             if self.path.on_first is not None:
                 self.path.on_first(self.slot)
         client = self.client
-        client.peer, upstream.peer = upstream, client
+        client.peer = upstream
+        upstream.peer = client
         reactor = self.path.reactor
         reactor.handlers[upstream.fd] = upstream.on_events
         reactor.add(client.fd, WATCHED, client.on_events)

@@ -108,7 +108,8 @@ class Replica:
             self._broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             others = {id: address for id, address in self._addresses.items() if id != self.id}
             self._peers = Peers(self._identity, others, cryptor, self._receive)
-            self._peers.on_lost, self._peers.on_sent = self._on_lost, self._on_snapshot_sent
+            self._peers.on_lost = self._on_lost
+            self._peers.on_sent = self._on_snapshot_sent
             listening = asyncio.get_running_loop().create_future()
             self._task = asyncio.create_task(self._run(listening), name=f"node {self.address}")
             self._task.add_done_callback(lambda task: self._on_stop(task, resources))

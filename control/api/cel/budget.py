@@ -73,7 +73,8 @@ class Budget:
         """Call a function within the limits of one expression. A variable that it evaluates has limits of its own."""
         cost_left = self._cost_max - self.cost
         seconds_left = self._seconds_max - self.seconds
-        self._cost_max, self._seconds_max = self.cost + EXPRESSION_COST_MAX, self.seconds + EXPRESSION_S_MAX
+        self._cost_max = self.cost + EXPRESSION_COST_MAX
+        self._seconds_max = self.seconds + EXPRESSION_S_MAX
         token = _budget.set(self)
         try:
             return expression(*args)
@@ -81,7 +82,8 @@ class Budget:
             raise ExpressionError("expression recursion limit exceeded: reduce the nesting") from None
         finally:
             _budget.reset(token)
-            self._cost_max, self._seconds_max = self.cost + cost_left, self.seconds + seconds_left
+            self._cost_max = self.cost + cost_left
+            self._seconds_max = self.seconds + seconds_left
 
 
 @cache

@@ -209,7 +209,8 @@ class _Checker:
         return Type(node.value, fields=type_.fields or (lambda _: DYN))
 
     def _macro(self, node: Node, scope: Scope) -> Type:
-        (macro, names), receiver = node.value, self.check(node.parts[0], scope)
+        macro, names = node.value
+        receiver = self.check(node.parts[0], scope)
         if macro in self._unavailable:
             return self._undeclared_error(node._replace(value="cel"))
         if macro in ("bind", "optMap", "optFlatMap"):

@@ -138,7 +138,8 @@ class _Estimator:
         )
 
     def _macro(self, node: Node, variables: Variables) -> Estimate:
-        (macro, names), source = node.value, self.estimate(node.parts[0], variables)
+        macro, names = node.value
+        source = self.estimate(node.parts[0], variables)
         if macro in ("bind", "optMap", "optFlatMap"):
             body = self.estimate(node.parts[1], {**variables, names[0]: source if macro == "bind" else Estimate(0)})
             cost = BASE_COSTS["list"] + source.cost + body.cost

@@ -96,7 +96,9 @@ def _name(node: Node) -> Code:
 
 def _select(node: Node) -> Code:
     """``a.b``, ``a.?b`` and ``has(a.b)``. A field of an optional value is optional."""
-    (operand, cost), field, plain = _compile(node.parts[0]), node.value, unescape(node.value)
+    operand, cost = _compile(node.parts[0])
+    field = node.value
+    plain = unescape(node.value)
 
     def member(value: Any) -> Optional:
         if type(value) is Optional:
@@ -177,7 +179,8 @@ def _equality(left: Function, right: Function, if_equal: bool) -> Function:
 
 
 def _or_else(node: Node) -> Code:
-    (receiver, cost), other = _compile(node.parts[0]), _compile_metered(node.parts[1])
+    receiver, cost = _compile(node.parts[0])
+    other = _compile_metered(node.parts[1])
 
     def run(scope: Scope) -> Any:
         optional = _optional(receiver(scope))
@@ -222,11 +225,9 @@ def _logic(node: Node) -> Code:
 
 
 def _choice(node: Node) -> Code:
-    (test, cost), then, otherwise = (
-        _compile(node.parts[0]),
-        _compile_metered(node.parts[1]),
-        _compile_metered(node.parts[2]),
-    )
+    test, cost = _compile(node.parts[0])
+    then = _compile_metered(node.parts[1])
+    otherwise = _compile_metered(node.parts[2])
     return Code(lambda scope: then(scope) if _boolean(test(scope)) else otherwise(scope), cost)
 
 
@@ -268,7 +269,8 @@ def _map_of(pairs: Iterable[Any]) -> dict[Any, Any]:
 
 
 def _macro(node: Node) -> Code:
-    (macro, names), (receiver, cost) = node.value, _compile(node.parts[0])
+    macro, names = node.value
+    receiver, cost = _compile(node.parts[0])
     if macro in ("bind", "optMap", "optFlatMap"):
         return Code(_binding(macro, names[0], receiver, _compile_metered(node.parts[-1])), cost + 1)
     body = _compile_metered(node.parts[-1], 1 if macro in ("filter", "exists_one") else STEP_COSTS[macro])

@@ -48,7 +48,8 @@ def compare(type_: Type, old: Any, new: Any) -> Changes:
                 if not _is_equal(previous, value):
                     changed[key] = {}
             elif "atomic" in (old_type.kind, new_type.kind):
-                removed[key], changed[key] = _all_fields(type_, key, previous), _all_fields(type_, key, value)
+                removed[key] = _all_fields(type_, key, previous)
+                changed[key] = _all_fields(type_, key, value)
             else:
                 nested = compare(new_type, previous, value)
                 if nested.changed:

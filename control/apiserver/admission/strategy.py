@@ -270,7 +270,8 @@ def _has(obj: ApiObject, field: str) -> bool:
 
 def create_pod(pod: core.Pod) -> None:
     """Complete a new pod."""
-    pod.status.phase, pod.status.qosClass = "Pending", qos_class(pod)
+    pod.status.phase = "Pending"
+    pod.status.qosClass = qos_class(pod)
     if pod.spec.schedulingGates:
         message = "Scheduling is blocked due to non-empty scheduling gates"
         created = pod.metadata.creationTimestamp

@@ -91,7 +91,8 @@ async def settle_service(server: Server, new: core.Service | None, old: core.Ser
     The companions are the IPAddress objects of its cluster IPs.
     """
     if new is not None:
-        server.allocator.more, in_use = clusterips.other_ranges(server.feed), _InUse(server.feed, new)
+        server.allocator.more = clusterips.other_ranges(server.feed)
+        in_use = _InUse(server.feed, new)
         try:
             await edit(new, lambda service: server.allocator.allocate(service, in_use, old))
         except NotAvailable as err:

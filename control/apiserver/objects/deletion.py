@@ -104,4 +104,5 @@ def _shorten(obj: ApiObject, grace: int, now_s: int) -> None:
         meta.deletionTimestamp.seconds -= meta.deletionGracePeriodSeconds - grace
         meta.deletionGracePeriodSeconds = grace
         if meta.deletionTimestamp.seconds < now_s:  # the shorter period is over already
-            meta.deletionTimestamp.seconds, meta.deletionGracePeriodSeconds = now_s, min(grace, 1)
+            meta.deletionTimestamp.seconds = now_s
+            meta.deletionGracePeriodSeconds = min(grace, 1)

@@ -183,7 +183,8 @@ def record_impersonator(caller: "User") -> None:
 def record_objects(sent: object = None, response_object: object = None) -> None:
     """Record the object or patch in the current request, or the object in its response."""
     if (entry := _current.get()) is not None:
-        entry.sent, entry.response_object = sent or entry.sent, response_object or entry.response_object
+        entry.sent = sent or entry.sent
+        entry.response_object = response_object or entry.response_object
 
 
 def annotate(key: str, value: str) -> None:

@@ -59,7 +59,8 @@ async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest
     names = [name for resource in request.wanted for name in resource.names]
     if len(kinds) != 1 or len(names) > 1 or deprecations(kinds[0]):
         raise errors.BadRequest("watch one kind, or one object of it")
-    [kind], name = kinds, names[0] if names else ""
+    [kind] = kinds
+    name = names[0] if names else ""
     namespace = request.namespace if kind.namespaced else ""
     fields = f"metadata.name={name}" if name else request.field_selector
     for verb in ("watch", "list"):  # the first verb classifies the request, and a watch needs no seat

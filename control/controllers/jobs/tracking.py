@@ -168,7 +168,8 @@ def record(job: batch.Job, tally: Tally, status: batch.JobStatus) -> None:
     if not is_indexed(job):
         status.succeeded += _update_uncounted(uncounted.succeeded, tracked, _uids(tally.succeeded))
         return
-    status.succeeded, status.completedIndexes = tally.succeeded_total, indexes.text(tally.completed_indexes)
+    status.succeeded = tally.succeeded_total
+    status.completedIndexes = indexes.text(tally.completed_indexes)
     if job.spec.HasField("backoffLimitPerIndex"):
         status.failedIndexes = indexes.text(tally.failed_indexes)
 

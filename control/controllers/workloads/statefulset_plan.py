@@ -241,5 +241,6 @@ class Members:
             collisionCount=self.owner.status.collisionCount,
         )
         if self.rolls and status.replicas == status.readyReplicas == status.updatedReplicas == len(self.desired):
-            status.currentRevision, status.currentReplicas = status.updateRevision, status.updatedReplicas
+            status.currentRevision = status.updateRevision
+            status.currentReplicas = status.updatedReplicas
         return status, min((wait for wait in waits if wait > 0), default=None)

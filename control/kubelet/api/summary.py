@@ -124,7 +124,8 @@ def build(measured: Measurements, rates: Mapping[str, int]) -> Fields:
             pod = pods.setdefault(labels[POD_UID], _pod(labels, measured.started))
             pod["containers"].append(_container(stats, rates, measured.started))
     for uid, pod in pods.items():
-        pod["cpu"], pod["memory"] = _sum(pod["containers"], "cpu"), _sum(pod["containers"], "memory")
+        pod["cpu"] = _sum(pod["containers"], "cpu")
+        pod["memory"] = _sum(pod["containers"], "memory")
         for sandbox in measured.pods:
             if sandbox.attributes.labels.get(POD_UID) == uid:
                 pod |= _sandbox(sandbox)

@@ -42,8 +42,10 @@ def scope_of(server: str) -> str:
 
 def matches(scope: str, repository: str) -> bool:
     """True if an entry applies to a repository: host parts match, ports are equal, and its path is a prefix."""
-    (scope_host, _, scope_path), (host, _, path) = scope.partition("/"), repository.lower().partition("/")
-    (pattern, _, scope_port), (name, _, port) = scope_host.partition(":"), host.partition(":")
+    scope_host, _, scope_path = scope.partition("/")
+    host, _, path = repository.lower().partition("/")
+    pattern, _, scope_port = scope_host.partition(":")
+    name, _, port = host.partition(":")
     patterns = pattern.split(".")
     names = name.split(".")
     return (

@@ -112,7 +112,8 @@ class DevicePlugins(RegistrationServicer):
                 log.info("device plugin registered", extra={"resource": resource})
                 async for response in stub.ListAndWatch(pb.Empty()):
                     health = {device.ID: device.health for device in response.devices}
-                    plugin.count, plugin.healthy = len(health), [name for name in health if health[name] == "Healthy"]
+                    plugin.count = len(health)
+                    plugin.healthy = [name for name in health if health[name] == "Healthy"]
                     self.plugins[resource] = plugin
                     changed()
         except (grpc.aio.AioRpcError, OSError) as err:

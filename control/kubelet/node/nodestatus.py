@@ -333,7 +333,8 @@ class NodeReporter:
             except (errors.Conflict, errors.Forbidden):  # such as a changed taint, for which Kubernetes returns 403
                 newest = await self.client.get(core.Node, self.identity.name)
                 self.node = await self.client.update_status(self._changed_node(newest, health, now))
-            self._reported_at, self._last_report = now, (self.node.metadata.resourceVersion, changed.status)
+            self._reported_at = now
+            self._last_report = (self.node.metadata.resourceVersion, changed.status)
 
     def _log_readiness(self, problem: str) -> None:
         """Log each change, because ``ctl up`` quotes this log while it waits for the node."""
@@ -415,7 +416,8 @@ class NodeReporter:
             if self.now() - self._runtime_seen_at < RUNTIME_GRACE_S:
                 return replace(self._last_health, problem=self._range_problem)
             return replace(self._last_health, problem=f"container runtime is down: {err}")
-        self._last_health, self._runtime_seen_at = health_of(version, status), self.now()
+        self._last_health = health_of(version, status)
+        self._runtime_seen_at = self.now()
         return replace(self._last_health, problem=self._range_problem or self._last_health.problem)
 
     async def _renew_lease(self) -> None:

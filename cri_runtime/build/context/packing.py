@@ -65,7 +65,8 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
     under which it was sent first."""
     st = dir_entry.stat(follow_symlinks=False)
     entry = tarfile.TarInfo(name)
-    entry.mode, entry.mtime = stat.S_IMODE(st.st_mode), int(st.st_mtime)
+    entry.mode = stat.S_IMODE(st.st_mode)
+    entry.mtime = int(st.st_mtime)
     if stat.S_ISREG(st.st_mode):
         first = links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
         if first == name:
@@ -78,7 +79,8 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
     if stat.S_ISDIR(st.st_mode):
         entry.type = tarfile.DIRTYPE
     elif stat.S_ISLNK(st.st_mode):
-        entry.type, entry.linkname = tarfile.SYMTYPE, str(Path(dir_entry.path).readlink())
+        entry.type = tarfile.SYMTYPE
+        entry.linkname = str(Path(dir_entry.path).readlink())
     else:
         return  # skip sockets, fifos and devices
     yield entry.tobuf(tarfile.PAX_FORMAT, "utf-8")

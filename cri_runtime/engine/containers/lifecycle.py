@@ -167,7 +167,8 @@ class Lifecycle:
             error = to_engine_error(err)
             failure = self._runtime.start_failure(err)
             text, state.exit_code = container_error(failure, str(error), container.command[0])
-            state.error, state.finished_at = text, time.time_ns()
+            state.error = text
+            state.finished_at = time.time_ns()
             raise (type(error) if state.exit_code == CANNOT_START else BadRequest)(text) from err
         status, process = await self._runtime.status(container.cri_id)
         self._mark_running(container, status, process)
@@ -230,10 +231,8 @@ class Lifecycle:
         state = container.state
         container.pid = 0
         container.interceptor = ""
-        state.started_at, state.finished_at = (
-            status.started_at or state.started_at,
-            status.finished_at or time.time_ns(),
-        )
+        state.started_at = status.started_at or state.started_at
+        state.finished_at = status.finished_at or time.time_ns()
         state.status = "exited"
         state.exit_code = status.exit_code
         state.is_oom_killed = status.reason == "OOMKilled"

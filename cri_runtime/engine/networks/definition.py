@@ -133,7 +133,8 @@ def from_request(request: NetworkCreate, id: str, now_ns: int) -> Network:
             case _:
                 raise Forbidden("bridge driver doesn't support multiple subnets")
     network = Network(id, request["Name"], now_ns, pools, automatic, request["Internal"], request["Attachable"])
-    network.options, network.labels = options, request["Labels"] or {}
+    network.options = options
+    network.labels = request["Labels"] or {}
     network.ipam_options = request["IPAM"]["Options"]
     return network
 

@@ -145,7 +145,8 @@ def add_generated(resources: Resources, generated: Resource) -> None:
         for member in ("data", "binaryData"):
             if combined := _combine(old.data.get(member), generated.data.get(member)):
                 data[member] = combined
-    old.data, old.is_hashed = data, old.is_hashed and generated.is_hashed
+    old.data = data
+    old.is_hashed = old.is_hashed and generated.is_hashed
 
 
 def _combine(old: Mapping[str, object] | None, new: Mapping[str, object] | None) -> dict[str, str]:

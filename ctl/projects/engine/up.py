@@ -248,11 +248,9 @@ class Up:
                 if "file" not in resource:
                     content = self._project.content_of(resource)
                     member = tarfile.TarInfo(target.lstrip("/"))
-                    member.size, member.mode, member.mtime = (
-                        len(content),
-                        int(use.get("mode", "444"), 8),
-                        int(time.time()),
-                    )
+                    member.size = len(content)
+                    member.mode = int(use.get("mode", "444"), 8)
+                    member.mtime = int(time.time())
                     member.uid, member.gid = int(use.get("uid", 0)), int(use.get("gid", 0))
                     tar.addfile(member, io.BytesIO(content))
             has_files = bool(tar.getmembers())

@@ -149,7 +149,8 @@ def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:
 def _entry(file: bk.File) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(os.fsdecode(file.path))
     entry.mode = file.mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if file.mode & go_bit)
-    entry.mtime, entry.linkname = file.mtime_ns // 10**9, os.fsdecode(file.link)
+    entry.mtime = file.mtime_ns // 10**9
+    entry.linkname = os.fsdecode(file.link)
     if file.mode & _DIRECTORY:
         entry.type = tarfile.DIRTYPE
     elif file.link:
