@@ -12,25 +12,22 @@ from knarr.control.insight.formatting import NAME, Finding, join_names, namespac
 WEBHOOKS = ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration")
 AMOUNTS = r"((?:[-\w./]+=\d+(?:\.\d+)?(?:[KMGTPE]i|[mkMGTPE])?(?:,(?=\S))?)+)"
 """A list such as ``pods=1,requests.cpu=500m``."""
+SUGGESTED_AMOUNTS = {"cpu": "100m", "memory": "128Mi"}
 
 
 def why_rejected(owner: ApiObject, message: str, cluster: ClusterView) -> Finding:
     """Explain the error ``message`` that the API server returned to the controller of ``owner``."""
     flag = namespace_flag(owner)
     if match := re.search(r'(calling|admission) webhook "([^"]+)"(?: denied the request)?:? ?(.*)', message):
-        return _explain_webhook(owner, match[2], "" if match[1] == "calling" else match[3] or "no reason", cluster)
+        stage, name, detail = match.groups()
+        if stage == "calling":  # the call has failed, so the webhook has refused nothing
+            return _explain_webhook(owner, name, refusal="", cluster=cluster)
+        return _explain_webhook(owner, name, refusal=detail or "no reason", cluster=cluster)
     if match := re.search(rf"exceeded quota: ({NAME}), requested: {AMOUNTS}, used: {AMOUNTS}, limited: (\S+)", message):
-        return _explain_quota(match[1], match[2], match[3], match[4], flag)
+        quota, requested, used, limited = match.groups()
+        return _explain_quota(quota, requested, used, limited, flag)
     if match := re.search(rf"failed quota: ({NAME}): must specify (.*)", message):
-        names = re.findall(r"(?:(requests|limits)\.)?\b(cpu|memory)\b(?= for|,|$)", match[2])
-        names = [(part or "requests", name) for part, name in names]
-        flags = [
-            f"--{part}=" + ",".join(f"{name}={'100m' if name == 'cpu' else '128Mi'}" for name in missing)
-            for part in ("requests", "limits")
-            if (missing := [name for section, name in names if section == part])
-        ]
-        step = remedies.change(owner, cluster, "set resources", " ".join(flags), "set the resources of its containers")
-        return f"quota {match[1]} requires {join_names(['.'.join(pair) for pair in names])}", [step]
+        return _explain_missing_resources(owner, quota=match[1], listed=match[2], cluster=cluster)
     if match := re.search(rf"looking up service account {NAME}/({NAME})", message):
         step = f"ctl create serviceaccount {match[1]}{flag}", "create it; the pods are then created automatically"
         return f"its service account {match[1]} does not exist", [step]
@@ -53,6 +50,20 @@ def _explain_quota(quota: str, requested: str, used: str, limited: str, flag: st
     return f"quota {quota} allows {limited}, {used} is used, and another pod needs {requested}", steps
 
 
+def _explain_missing_resources(owner: ApiObject, quota: str, listed: str, cluster: ClusterView) -> Finding:
+    """``listed`` is the quota's list of what the containers must specify, such as ``limits.cpu for: web``."""
+    found = re.findall(r"(?:(requests|limits)\.)?\b(cpu|memory)\b(?= for|,|$)", listed)
+    missing = [(section or "requests", name) for section, name in found]  # in a quota, "cpu" means "requests.cpu"
+    flags = []
+    for part in ("requests", "limits"):
+        values = [f"{name}={SUGGESTED_AMOUNTS[name]}" for section, name in missing if section == part]
+        if values:
+            flags.append(f"--{part}={','.join(values)}")
+    step = remedies.change(owner, cluster, "set resources", " ".join(flags), "set the resources of its containers")
+    required = [f"{section}.{name}" for section, name in missing]
+    return f"quota {quota} requires {join_names(required)}", [step]
+
+
 def _explain_webhook(owner: ApiObject, name: str, refusal: str, cluster: ClusterView) -> Finding:
     """``refusal`` is the webhook's own message, or "" if the call failed."""
     problem = f"rejects its pods: {refusal}" if refusal else "cannot be called"
@@ -63,9 +74,8 @@ def _explain_webhook(owner: ApiObject, name: str, refusal: str, cluster: Cluster
                 service = hook.clientConfig.service
                 steps = [(f"ctl get {ref} -o yaml", "show its rules and its address")]
                 if refusal:
-                    steps.insert(
-                        0, remedies.manifest(owner, cluster, "check the template, and change what is rejected")
-                    )
+                    step = remedies.manifest(owner, cluster, "check the template, and change what is rejected")
+                    steps.insert(0, step)
                 elif service.name and cluster.lacks("services", f"{service.namespace}/{service.name}"):
                     problem += f", and its service {service.namespace}/{service.name} does not exist"
                     steps.insert(0, (f"ctl delete {ref}", "only if the webhook was uninstalled: disables its checks"))

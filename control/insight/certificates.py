@@ -24,23 +24,22 @@ def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cl
         certificate = x509.load_pem_x509_certificate(secret.data["tls.crt"])
         name = secret.metadata.name
         steps = [store_certificate(secret.metadata.namespace, name, replace=True)]
-        start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        start = certificate.not_valid_before_utc
+        end = certificate.not_valid_after_utc
         if end.timestamp() < cluster.now:
-            checks.issues.append(
-                Issue(f"has a certificate that expired on {end:%F at %H:%M} UTC, in Secret {name}", steps)
-            )
+            text = f"has a certificate that expired on {end:%F at %H:%M} UTC, in Secret {name}"
+            checks.issues.append(Issue(text, steps))
         elif start.timestamp() > cluster.now:
-            checks.issues.append(
-                Issue(f"has a certificate that is not valid until {start:%F %H:%M} UTC, in Secret {name}", steps)
-            )
+            text = f"has a certificate that is not valid until {start:%F %H:%M} UTC, in Secret {name}"
+            checks.issues.append(Issue(text, steps))
         try:
             extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             names += [host.lower() for host in extension.get_values_for_type(x509.DNSName)]
         except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
             continue
-    if uncovered := [
-        host for host in hosts if host and not any(pattern in names for pattern in patterns_of(host.lower()))
-    ]:
+    covered = set(names)
+    uncovered = [host for host in hosts if host and covered.isdisjoint(patterns_of(host.lower()))]
+    if uncovered:  # the last Secret is the one that is named
         actual = f"is for {join_names(names)}" if names else "has no DNS name in subjectAltName, which browsers require"
         text = f"has no certificate for {join_names(uncovered)}: the one in Secret {name} {actual}"
         checks.issues.append(Issue(text, steps))

@@ -33,16 +33,23 @@ SECRET = ("data", "stringData")
 
 def changes(before: "ApiObject | None", after: "ApiObject | None") -> list[str]:
     """Describe the differences between two versions of an object. None means that the object does not exist."""
-    if before is None or after is None:
-        return ["created" if before is None else "deleted"]
-    old, new = without_managed_fields(before), without_managed_fields(after)
+    if before is None:
+        return ["created"]
+    if after is None:
+        return ["deleted"]
+    old = without_managed_fields(before)
+    new = without_managed_fields(after)
     if after.DESCRIPTOR.name == "Pod":
         for data in (old, new):
             _summarize_status(data.get("status") or {})
-    texts = list(_diff("", old, new, after.DESCRIPTOR.name == "Secret"))
+    is_secret = after.DESCRIPTOR.name == "Secret"
+    texts = list(_diff("", old, new, is_secret))
     if not before.metadata.HasField("deletionTimestamp") and after.metadata.HasField("deletionTimestamp"):
-        texts = ["marked for deletion", *(text for text in texts if not text.startswith("metadata.deletion"))]
-    return texts if len(texts) <= CHANGES_MAX else [*texts[:CHANGES_MAX], f"and {len(texts) - CHANGES_MAX} more"]
+        others = [text for text in texts if not text.startswith("metadata.deletion")]
+        texts = ["marked for deletion", *others]
+    if len(texts) <= CHANGES_MAX:
+        return texts
+    return [*texts[:CHANGES_MAX], f"and {len(texts) - CHANGES_MAX} more"]
 
 
 def _summarize_status(status: dict[str, Any]) -> None:

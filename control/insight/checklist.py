@@ -5,7 +5,7 @@ outcomes: it has run, it has run and found an issue, or it could not run.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from knarr.control.insight.formatting import Step, because, build_response, kind_name, sentence
@@ -47,26 +47,44 @@ class Checklist:
         steps = [(step.command, step.purpose) for step in other.next]
         self.warnings += [Issue(text, steps, log=other.log_lines) for text in other.observations]
 
+    def other_warnings(self) -> list[Issue]:
+        """The warnings that the summary does not mention. It has the first issue, or else the first warning."""
+        return self.warnings if self.issues else self.warnings[1:]
+
+    def steps(self) -> list[Step]:
+        """The steps of all issues, and then those of all warnings."""
+        return [step for item in (*self.issues, *self.warnings) for step in item.steps]
+
+    def state(self, healthy: str) -> str:
+        """The summary of an object without issues: what is pending, or else ``healthy``, and the first warning."""
+        text = self.pending[0] if self.pending else healthy
+        if self.warnings:
+            text += f", but {self.warnings[0].text}"
+        return text
+
     def report(self, obj: "ApiObject", healthy: str, steps: Sequence[Step] = ()) -> pb.WhyResponse:
         """Summarize the first issue and list the others. Without issues, ``healthy`` and ``steps`` apply."""
-        name = f"{kind_name(obj)} {obj.metadata.name}"
-        issues, warnings = ([*{item.text: item for item in items}.values()] for items in (self.issues, self.warnings))
-        healthy = next(iter(self.pending), healthy)
-        if issues:
-            text = issues[0].text
-        elif warnings:
-            text = f"{healthy}, but {warnings[0].text}"
+        # Several checks may find the same thing, as for each port of a Service.
+        unique = replace(self, issues=_without_repeats(self.issues), warnings=_without_repeats(self.warnings))
+        all_steps = unique.steps()
+        if unique.issues:
+            text = unique.issues[0].text
+            cause = unique.issues[0].cause
         else:
-            text = healthy
-        reasons = [because(sentence(f"It also {issue.text}"), about=issue.cause) for issue in issues[1:]]
-        reasons += [because(sentence(f"Note that {warning.text}")) for warning in warnings[0 if issues else 1 :]]
-        steps = [*(step for item in (*issues, *warnings) for step in item.steps), *(() if issues else steps)]
-        cause = issues[0].cause if issues else None
-        response = build_response(
-            obj, sentence(f"{name} {text}"), [*reasons, *self.reasons], steps, bool(issues), cause
-        )
-        response.observations.extend(warning.text for warning in warnings)
-        attach_log(response, next((item.log for item in (*issues, *warnings) if item.log), ()))
+            text = unique.state(healthy)
+            cause = None
+            all_steps += steps
+        summary = sentence(f"{kind_name(obj)} {obj.metadata.name} {text}")
+
+        reasons = [because(sentence(f"It also {issue.text}"), about=issue.cause) for issue in unique.issues[1:]]
+        reasons += [because(sentence(f"Note that {warning.text}")) for warning in unique.other_warnings()]
+        reasons += self.reasons
+
+        response = build_response(obj, summary, reasons, all_steps, is_problem=bool(unique.issues), cause=cause)
+        response.observations.extend(warning.text for warning in unique.warnings)
+        logs = [item.log for item in (*unique.issues, *unique.warnings) if item.log]
+        if logs:
+            attach_log(response, logs[0])
         return self.record(response)
 
     def record(self, response: pb.WhyResponse) -> pb.WhyResponse:
@@ -77,16 +95,28 @@ class Checklist:
         return response
 
 
+def _without_repeats(issues: Sequence[Issue]) -> list[Issue]:
+    """One issue for each text: the last one, at the position of the first."""
+    by_text = {issue.text: issue for issue in issues}
+    return list(by_text.values())
+
+
 def attach_log(response: pb.WhyResponse, lines: Sequence[str]) -> None:
     """Add the last lines of a log to an explanation."""
     if lines:
-        response.log_lines[:], response.last_line = lines, lines[-1].strip()
+        response.log_lines[:] = lines
+        response.last_line = lines[-1].strip()
 
 
 def describe_checks(response: pb.WhyResponse) -> list[pb.Reason]:
     """The reasons that list what an explanation has checked, and what it has not."""
     checked = ", ".join(response.checked)
     is_clean = not (response.is_problem or response.is_progressing or response.observations)
-    texts = [f"No problems found (checked: {checked})." if is_clean else f"Checked: {checked}."] if checked else []
-    texts += [f"Not checked: {'; '.join(response.not_checked)}."] if response.not_checked else []
-    return [because(text) for text in texts]
+    reasons = []
+    if checked and is_clean:
+        reasons.append(because(f"No problems found (checked: {checked})."))
+    elif checked:
+        reasons.append(because(f"Checked: {checked}."))
+    if response.not_checked:
+        reasons.append(because(f"Not checked: {'; '.join(response.not_checked)}."))
+    return reasons

@@ -32,32 +32,44 @@ def variables(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> dict
     """The variables of a container whose values the caller may read."""
     result: dict[str, Setting] = {}
     for source in spec.envFrom:
-        kind, ref = (
-            ("ConfigMap", source.configMapRef) if source.HasField("configMapRef") else ("Secret", source.secretRef)
-        )
+        if source.HasField("configMapRef"):
+            kind = "ConfigMap"
+            name = source.configMapRef.localObjectReference.name
+        else:
+            kind = "Secret"
+            name = source.secretRef.localObjectReference.name
         if cluster.visible(PLURALS[kind], pod.metadata.namespace) is None:
             result.clear()  # it may override any earlier variable
-        data = _data(pod, kind, ref.localObjectReference.name, cluster)
-        result |= {source.prefix + key: setting for key, setting in data.items()}
+        for key, setting in _data(pod, kind, name, cluster).items():
+            result[source.prefix + key] = setting
     for variable in spec.env:
-        result.pop(variable.name, None)
-        origin = variable.valueFrom
-        kind, key = (
-            ("Secret", origin.secretKeyRef)
-            if origin.HasField("secretKeyRef")
-            else ("ConfigMap", origin.configMapKeyRef)
-        )
-        if not variable.HasField("valueFrom"):
-            result[variable.name] = Setting(variable.value.encode())
-        elif setting := _data(pod, kind, key.localObjectReference.name, cluster).get(key.key):
-            result[variable.name] = setting
+        result.pop(variable.name, None)  # it overrides an earlier one, even if its own value is unknown
+        if value := _value_of(pod, variable, cluster):
+            result[variable.name] = value
     return result
 
 
+def _value_of(pod: core.Pod, variable: core.EnvVar, cluster: ClusterView) -> Setting | None:
+    """The value of a variable, if it is a literal, or a key of a ConfigMap or Secret that the caller may read."""
+    if not variable.HasField("valueFrom"):
+        return Setting(variable.value.encode())
+    if variable.valueFrom.HasField("secretKeyRef"):
+        secret = variable.valueFrom.secretKeyRef
+        return _data(pod, "Secret", secret.localObjectReference.name, cluster).get(secret.key)
+    config_map = variable.valueFrom.configMapKeyRef  # empty for other sources, such as a field of the pod
+    return _data(pod, "ConfigMap", config_map.localObjectReference.name, cluster).get(config_map.key)
+
+
 def _data(pod: core.Pod, kind: str, name: str, cluster: ClusterView) -> dict[str, Setting]:
-    obj = cluster.peek(PLURALS[kind], f"{pod.metadata.namespace}/{name}") if name else None
-    items = obj.data.items() if obj is not None else ()
-    return {key: Setting(value if kind == "Secret" else value.encode(), f"{kind} {name}") for key, value in items}
+    if not name:
+        return {}
+    obj = cluster.peek(PLURALS[kind], f"{pod.metadata.namespace}/{name}")
+    if obj is None:
+        return {}
+    source = f"{kind} {name}"
+    if kind == "Secret":  # its values are bytes already
+        return {key: Setting(value, source) for key, value in obj.data.items()}
+    return {key: Setting(value.encode(), source) for key, value in obj.data.items()}
 
 
 def _files(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[tuple[str, Setting]]:
@@ -90,56 +102,69 @@ def mounted_files(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> 
 def missing_sub_paths(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:
     """The mounts whose subPath is not a key of their ConfigMap or Secret. The kubelet mounts an empty directory."""
     sources = {volume.name: volume.volumeSource for volume in pod.spec.volumes}
-    for mount in (mount for mount in spec.volumeMounts if mount.subPath and mount.name in sources):
+    for mount in spec.volumeMounts:
+        if not mount.subPath or mount.name not in sources:
+            continue
         source = sources[mount.name]
-        kind, name = (
-            ("Secret", source.secret.secretName)
-            if source.HasField("secret")
-            else ("ConfigMap", source.configMap.localObjectReference.name)
-        )
-        obj = cluster.peek(PLURALS[kind], f"{pod.metadata.namespace}/{name}") if name else None
+        if source.HasField("secret"):
+            kind = "Secret"
+            name = source.secret.secretName
+        else:
+            kind = "ConfigMap"
+            name = source.configMap.localObjectReference.name
+        if not name:  # another type of volume
+            continue
+        obj = cluster.peek(PLURALS[kind], f"{pod.metadata.namespace}/{name}")
         if obj is None or source.secret.optional or source.configMap.optional:
             continue
-        paths = [item.path for item in (*source.configMap.items, *source.secret.items)]
-        paths = sorted(paths or (*obj.data, *getattr(obj, "binaryData", ())))
-        if not any(f"{path}/".startswith(f"{mount.subPath.strip('./')}/") or path == mount.subPath for path in paths):
-            facts = cluster.container(pod, spec.name)
-            if facts is not None and mount.mountPath in facts.file_digests:  # the key was removed after the start
-                continue
-            text = f"{mount.mountPath} is an empty directory: its subPath {mount.subPath} is not in {kind} {name}"
-            yield f"{text}, which has {join_names(paths)}", [remedies.manifest(pod, cluster, "correct the subPath")]
+
+        selected = [item.path for item in (*source.configMap.items, *source.secret.items)]
+        keys = [*obj.data, *getattr(obj, "binaryData", ())]
+        paths = sorted(selected or keys)  # without items, each key is a file
+        prefix = mount.subPath.strip("./") + "/"  # a subPath may also name a directory of items
+        if any(path == mount.subPath or f"{path}/".startswith(prefix) for path in paths):
+            continue
+        facts = cluster.container(pod, spec.name)
+        if facts is not None and mount.mountPath in facts.file_digests:  # the key was removed after the start
+            continue
+        text = f"{mount.mountPath} is an empty directory: its subPath {mount.subPath} is not in {kind} {name}"
+        yield f"{text}, which has {join_names(paths)}", [remedies.manifest(pod, cluster, "correct the subPath")]
 
 
 def check_optional(checks: Checklist, pod: core.Pod, spec: core.Container, cluster: ClusterView) -> None:
     """Report optional references to objects that do not exist. One with a similar name suggests a typing error."""
-    mounted = {mount.name for mount in spec.volumeMounts}
-    volumes = [volume.volumeSource for volume in pod.spec.volumes if volume.name in mounted]
-    origins = [variable.valueFrom for variable in spec.env]
-    config_maps: list[Any] = [
-        *(item.configMapRef for item in spec.envFrom),
-        *(item.configMapKeyRef for item in origins),
-    ]
-    config_maps += [item.configMap for item in volumes]
-    secrets: list[Any] = [*(item.secretRef for item in spec.envFrom), *(item.secretKeyRef for item in origins)]
-    optional = {
-        "ConfigMap": [ref.localObjectReference.name for ref in config_maps if ref.optional],
-        "Secret": [
-            *(ref.localObjectReference.name for ref in secrets if ref.optional),
-            *(item.secret.secretName for item in volumes if item.secret.optional),
-        ],
-    }
-    for kind, names in optional.items():
-        objects = cluster.visible(PLURALS[kind], pod.metadata.namespace) if names else None
+    for kind, names in _optional_references(pod, spec).items():
+        if not names:
+            continue
+        objects = cluster.visible(PLURALS[kind], pod.metadata.namespace)
         if objects is None:
             continue
         existing = [obj.metadata.name for obj in objects]
         for name in sorted(set(names) - set(existing)):
             text = f"{kind} {name}, which is optional, does not exist"
-            if similar := get_close_matches(name, existing, 1, 0.85):
+            if similar := get_close_matches(name, existing, n=1, cutoff=0.85):
                 step = remedies.manifest(pod, cluster, f"check whether it should refer to {similar[0]}")
                 checks.warnings.append(Issue(f"{text} ({similar[0]} does)", [step]))
             else:
                 checks.reasons.append(because(f"{text}."))
+
+
+def _optional_references(pod: core.Pod, spec: core.Container) -> dict[str, list[str]]:
+    """The names of the objects that a container uses only if they exist, by kind."""
+    mounted = {mount.name for mount in spec.volumeMounts}
+    volumes = [volume.volumeSource for volume in pod.spec.volumes if volume.name in mounted]
+
+    # An unset reference reads as an empty message, which is not optional.
+    config_maps: list[Any] = [source.configMapRef for source in spec.envFrom]
+    config_maps += [variable.valueFrom.configMapKeyRef for variable in spec.env]
+    config_maps += [volume.configMap for volume in volumes]
+    config_map_names = [ref.localObjectReference.name for ref in config_maps if ref.optional]
+
+    secrets: list[Any] = [source.secretRef for source in spec.envFrom]
+    secrets += [variable.valueFrom.secretKeyRef for variable in spec.env]
+    secret_names = [ref.localObjectReference.name for ref in secrets if ref.optional]
+    secret_names += [volume.secret.secretName for volume in volumes if volume.secret.optional]
+    return {"ConfigMap": config_map_names, "Secret": secret_names}
 
 
 def check_current(checks: Checklist, pod: core.Pod, name: str, cluster: ClusterView) -> None:

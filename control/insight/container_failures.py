@@ -53,53 +53,73 @@ def describe_exit(last: core.ContainerStateTerminated) -> str:
 def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a container that has failed permanently, or that exits after each start."""
     last = last_termination(status)
-    previous = status.state.HasField("running")
+    previous = status.state.HasField("running")  # it has started again, so the failure is in the previous log
     spec = remedies.container_named(pod, status.name)
     is_final = pod.status.phase == "Failed" or not should_restart(spec, pod.spec, last.exitCode)
-    start = f"Pod {pod.metadata.name} {'has failed' if is_final else 'is crash-looping'}: "
-    start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
+    state = "has failed" if is_final else "is crash-looping"
+    role = "init container" if remedies.is_init(pod, status.name) else "container"
+    start = f"Pod {pod.metadata.name} {state}: {role} {status.name}"
+
     lines = logs.last_lines(pod, status.name, cluster, previous)
-    reasons = [describe_exit(last)]
     checks = Checklist()
     logs.check_log(checks, pod, status.name, cluster, previous)
     configuration.check_optional(checks, pod, spec, cluster)
-    if not is_final:
-        reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
+
+    reasons = [describe_exit(last)]
     steps = [remedies.logs(pod, status.name, "show the logs of the terminated container", previous)]
-    hook = cluster.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
-    limit = resources.amounts(spec.resources.limits).get("memory")
-    shared = resources.amounts(pod.spec.resources.limits).get("memory")
-    if last.reason == "OOMKilled" and shared and (not limit or limit >= shared):
-        text = f"{start} was killed at the pod's memory limit of {amount('memory', shared)}."
-        steps.insert(0, remedies.manifest(pod, cluster, "raise the pod's resources.limits.memory"))
-    elif last.reason == "OOMKilled" and limit:
-        text = f"{start} exceeded its memory limit of {amount('memory', limit)}."
-        arguments = f"-c {status.name} --limits=memory={resources.text_of('memory', 2 * limit)}"
-        steps.insert(0, remedies.change(pod, cluster, "set resources", arguments, "double the limit"))
-    elif kind := probes.killing_probe(pod, status.name, last, cluster):
-        cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
-        text = sentence(f"{start} was killed, because {cause}")
+    # A kill comes first, because it is certain, whatever the log suggests.
+    if kill := _why_killed(pod, status, start, cluster):
+        text, fixes = kill
         steps = [*fixes, *steps]
-    elif hook is not None and abs(hook.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
-        detail = error_line(hook.message.partition("failed: ")[2])
-        text = sentence(f"{start} was killed, because its postStart hook failed: {detail}")
-        steps.insert(0, remedies.manifest(pod, cluster, "check its lifecycle.postStart"))
     elif checks.issues:
         issue = checks.issues.pop(0)
         text = f"{start} exited with code {last.exitCode}, and {issue.text}."
         steps = [*issue.steps, *steps]
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
-        text = f"{start} exited {how}." + (f" Last log line: {lines[-1].strip()}" if lines else "")
-        reasons[1:1] = [f"A possible cause: {warning.text}." for warning in checks.warnings]
-        steps += [step for warning in checks.warnings for step in warning.steps]
-        steps += [] if last.exitCode or checks.warnings else [_keep_running(pod, spec, cluster)]
-        checks.warnings.clear()
+        text = f"{start} exited {how}."
+        if lines:
+            text += f" Last log line: {lines[-1].strip()}"
+        reasons += [f"A possible cause: {warning.text}." for warning in checks.warnings]
+        steps += checks.steps()
+        if last.exitCode == 0 and not checks.warnings:
+            steps.append(_keep_running(pod, spec, cluster))
+        checks.warnings.clear()  # they are not listed again below
+    if not is_final:
+        reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
     reasons += [f"Also, {issue.text}." for issue in (*checks.issues, *checks.warnings)]
+
     explanation = build_response(pod, text, [*reasons, *checks.reasons], steps)
     explanation.not_checked.extend(checks.not_checked)
     attach_log(explanation, lines)
     return explanation
+
+
+def _why_killed(
+    pod: core.Pod, status: core.ContainerStatus, start: str, cluster: ClusterView
+) -> tuple[str, list[Step]] | None:
+    """The summary, which begins with ``start``, and the fixes, if a memory limit, a probe or a hook has killed it."""
+    last = last_termination(status)
+    spec = remedies.container_named(pod, status.name)
+    hook = cluster.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
+    limit = resources.amounts(spec.resources.limits).get("memory")
+    pod_limit = resources.amounts(pod.spec.resources.limits).get("memory")
+    # The status does not report which limit was reached, so the lower one is assumed.
+    if last.reason == "OOMKilled" and pod_limit and (not limit or limit >= pod_limit):
+        step = remedies.manifest(pod, cluster, "raise the pod's resources.limits.memory")
+        return f"{start} was killed at the pod's memory limit of {amount('memory', pod_limit)}.", [step]
+    if last.reason == "OOMKilled" and limit:
+        arguments = f"-c {status.name} --limits=memory={resources.text_of('memory', 2 * limit)}"
+        step = remedies.change(pod, cluster, "set resources", arguments, "double the limit")
+        return f"{start} exceeded its memory limit of {amount('memory', limit)}.", [step]
+    if kind := probes.killing_probe(pod, status.name, last, cluster):
+        cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
+        return sentence(f"{start} was killed, because {cause}"), fixes
+    if hook is not None and abs(hook.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
+        detail = error_line(hook.message.partition("failed: ")[2])
+        step = remedies.manifest(pod, cluster, "check its lifecycle.postStart")
+        return sentence(f"{start} was killed, because its postStart hook failed: {detail}"), [step]
+    return None
 
 
 def _keep_running(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Step:

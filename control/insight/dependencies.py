@@ -10,6 +10,7 @@ from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.precedence import find_port
 from knarr.control.controllers.network.target_ports import target_port
 from knarr.control.insight import addresses, network_policies, progress, remedies
+from knarr.control.insight.addresses import Address
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import ready_pods
@@ -32,40 +33,79 @@ def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], 
         checks.skip("the hosts in its log", "you may not list Services")
         return
     checks.checked.append("the hosts in its log")
-    configured = list(addresses.configured(pod, remedies.container_named(pod, container), cluster))
-    named = [address for line in lookups for address in addresses.unresolved_in(line)]
-    for host in [*dict.fromkeys(address.host for address in named or (configured if lookups else ()))][:HOSTS_MAX]:
-        start = (
-            f"it cannot resolve {host}"
-            if named
-            else f"its log reports a failed lookup, and it is configured to use {host}"
-        )
-        if finding := _check_name(checks, pod, host, cluster):
-            checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
-    found = [address for line in connections for address in addresses.sockets_in(line)]
-    named = [address for address in found if address.host in LOOPBACK or _service_at(pod, address.host, cluster)]
-    for address in [*dict.fromkeys(named or (configured if connections else ()))][:HOSTS_MAX]:
-        service = _service_at(pod, address.host, cluster)
-        ports = [
-            item.port for item in configured if service is not None and _service_at(pod, item.host, cluster) is service
-        ]
-        if address.host in LOOPBACK:  # a client may log the port on another line than the error
-            mentioned = (item for line in log if "connect" in line.lower() for item in addresses.sockets_in(line))
-            ports = [item.port for item in (*configured, *mentioned) if item.host in LOOPBACK and item.port]
-        port = address.port or (ports[0] if len(set(ports)) == 1 else 0)
-        target = f"{address.host}:{port}" if port else address.host
-        start = (
-            f"it cannot connect to {target}"
-            if named
-            else f"its log reports a failed connection, and it is configured to use {target}"
-        )
-        if address.host in LOOPBACK:
-            is_refused = any("refused" in line.lower() for line in connections)
-            finding = _check_loopback(pod, port, cluster) if is_refused else None
+    spec = remedies.container_named(pod, container)
+    configured = list(addresses.configured(pod, spec, cluster))
+    if lookups:
+        _check_lookups(checks, pod, lookups, configured, cluster)
+    if connections:
+        _check_connections(checks, pod, connections, configured, log, cluster)
+
+
+def _check_lookups(
+    checks: Checklist, pod: core.Pod, errors: Sequence[str], configured: Sequence[Address], cluster: ClusterView
+) -> None:
+    """Check the hosts that the log lines ``errors`` name, or else the configured ones."""
+    named = [address for line in errors for address in addresses.unresolved_in(line)]
+    hosts = list(dict.fromkeys(address.host for address in named or configured))
+    for host in hosts[:HOSTS_MAX]:
+        finding = _check_name(checks, pod, host, cluster)
+        if finding is None:
+            continue
+        cause, steps = finding
+        if named:
+            start = f"it cannot resolve {host}"
         else:
-            finding = _check_service(pod, service, port, cluster) if service is not None else None
-        if finding:
-            checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
+            start = f"its log reports a failed lookup, and it is configured to use {host}"
+        checks.issues.append(Issue(f"{start}: {cause}", steps))
+
+
+def _check_connections(
+    checks: Checklist,
+    pod: core.Pod,
+    errors: Sequence[str],
+    configured: Sequence[Address],
+    log: Sequence[str],
+    cluster: ClusterView,
+) -> None:
+    """Check the Services and loopback ports that the log lines ``errors`` name, or else the configured ones."""
+    found = [address for line in errors for address in addresses.sockets_in(line)]
+    named = [address for address in found if address.host in LOOPBACK or _service_at(pod, address.host, cluster)]
+    is_refused = any("refused" in line.lower() for line in errors)
+    suspects = list(dict.fromkeys(named or configured))
+    for address in suspects[:HOSTS_MAX]:
+        service = _service_at(pod, address.host, cluster)
+        finding = None
+        if address.host in LOOPBACK:
+            port = address.port or _loopback_port(configured, log)
+            if is_refused:  # only a refusal shows that nothing listens there
+                finding = _check_loopback(pod, port, cluster)
+        elif service is not None:
+            ports = [item.port for item in configured if _service_at(pod, item.host, cluster) is service]
+            port = address.port or _only_port(ports)
+            finding = _check_service(pod, service, port, cluster)
+        if finding is None:
+            continue
+        cause, steps = finding
+        target = f"{address.host}:{port}" if port else address.host
+        if named:
+            start = f"it cannot connect to {target}"
+        else:
+            start = f"its log reports a failed connection, and it is configured to use {target}"
+        checks.issues.append(Issue(f"{start}: {cause}", steps))
+
+
+def _loopback_port(configured: Sequence[Address], log: Sequence[str]) -> int:
+    """The port of localhost that a container connects to; 0 if it is unknown or ambiguous."""
+    # A client may log the port on another line than the error.
+    lines = [line for line in log if "connect" in line.lower()]
+    mentioned = [address for line in lines for address in addresses.sockets_in(line)]
+    ports = [address.port for address in (*configured, *mentioned) if address.host in LOOPBACK and address.port]
+    return _only_port(ports)
+
+
+def _only_port(ports: Sequence[int]) -> int:
+    """The port on which all of ``ports`` agree, or else 0."""
+    return ports[0] if len(set(ports)) == 1 else 0
 
 
 def check_configured(checks: Checklist, pod: core.Pod, spec: core.Container, cluster: ClusterView) -> None:
@@ -134,36 +174,40 @@ def _check_name(checks: Checklist, pod: core.Pod, host: str, cluster: ClusterVie
 
 def missing_service(obj: ApiObject, host: str, cluster: ClusterView) -> Finding | None:
     """The name to use instead of ``host``, if it is the name of a Service that does not exist. ``obj`` uses it."""
-    own = obj.metadata.namespace
-    key = service_key(host, obj.metadata.namespace)
-    if (
-        key is None
-        or cluster.visible("services", key[0]) is None
-        or cluster.peek("services", "/".join(key)) is not None
-    ):
+    own_namespace = obj.metadata.namespace
+    key = service_key(host, own_namespace)
+    if key is None:
         return None
-    (namespace, name), services = key, cluster.nearby("services", own)
-    same_name = [service.metadata.namespace for service in services if service.metadata.name == name]
-    if (
-        host.count(".") == 1
-        and not cluster.peek("namespaces", namespace)
-        and not get_close_matches(namespace, same_name)
-    ):
-        return None  # such as example.com
+    namespace, name = key
+    if cluster.visible("services", namespace) is None or cluster.peek("services", f"{namespace}/{name}") is not None:
+        return None
+    services = cluster.nearby("services", own_namespace)
+    namespaces_with_name = [service.metadata.namespace for service in services if service.metadata.name == name]
+    # NAME.NAMESPACE looks like example.com. It means a Service only if that namespace exists, or is a typing error.
+    if host.count(".") == 1 and not cluster.peek("namespaces", namespace):
+        is_mistyped = bool(get_close_matches(namespace, namespaces_with_name))
+        if not is_mistyped:
+            return None
+
     neighbors = sorted(service.metadata.name for service in services if service.metadata.namespace == namespace)
-    similar = [*get_close_matches(name, neighbors, 1), *(other for other in neighbors if name in other.split("-"))]
+    similar = get_close_matches(name, neighbors, n=1)
+    similar += [other for other in neighbors if name in other.split("-")]  # as with the prefix of a Helm release
     text = f"namespace {namespace} has no Service {name}"
-    steps = [("ctl get services -A", "list the Services")]
-    if same_name or similar:
-        other, where = (name, same_name[0]) if same_name else (similar[0], namespace)
-        text += f", but namespace {where} has one" if same_name else f", but it has {other}"
-        correct = other if where == own else f"{other}.{where}"
-        steps.insert(0, remedies.manifest(obj, cluster, f"replace {host} with {correct} in its configuration"))
-        text += f" (use {correct})"
-    elif cluster.peek("deployments", f"{namespace}/{name}") is not None:
-        text += f", only a Deployment {name}"
-        steps.insert(0, (f"ctl expose deployment/{name} -n {namespace} --port=PORT", "create a Service for it"))
-    return text, steps
+    list_step = "ctl get services -A", "list the Services"
+
+    def suggest(remark: str, other_name: str, other_namespace: str) -> Finding:
+        correct = other_name if other_namespace == own_namespace else f"{other_name}.{other_namespace}"
+        step = remedies.manifest(obj, cluster, f"replace {host} with {correct} in its configuration")
+        return f"{text}, but {remark} (use {correct})", [step, list_step]
+
+    if namespaces_with_name:
+        return suggest(f"namespace {namespaces_with_name[0]} has one", name, namespaces_with_name[0])
+    if similar:
+        return suggest(f"it has {similar[0]}", similar[0], namespace)
+    if cluster.peek("deployments", f"{namespace}/{name}") is not None:
+        step = f"ctl expose deployment/{name} -n {namespace} --port=PORT", "create a Service for it"
+        return f"{text}, only a Deployment {name}", [step, list_step]
+    return text, [list_step]
 
 
 def _check_loopback(pod: core.Pod, port: int, cluster: ClusterView) -> Finding | None:
@@ -206,9 +250,11 @@ def _check_service(pod: core.Pod, service: core.Service, number: int, cluster: C
     steps = [(f"ctl why {object_arg(service)}{namespace_flag(service)}", "check the Service")]
     only_port = service.spec.ports[0] if len(service.spec.ports) == 1 else None
     port = find_port(service, number) if number else only_port
-    if number and service.spec.ports and not is_headless and all(item.port != number for item in service.spec.ports):
-        available = join_names([str(item.port) for item in service.spec.ports])
-        step = remedies.manifest(pod, cluster, f"use port {service.spec.ports[0].port} in its configuration")
+    numbers = [item.port for item in service.spec.ports]
+    # A headless Service resolves to its pods, so a client may use any of their ports.
+    if number and numbers and number not in numbers and not is_headless:
+        available = join_names([str(other) for other in numbers])
+        step = remedies.manifest(pod, cluster, f"use port {numbers[0]} in its configuration")
         return f"{name} has no port {number}, only {available}", [step, *steps]
     if not service.spec.selector or cluster.visible("pods", service.metadata.namespace) is None:
         return None
@@ -223,9 +269,9 @@ def _check_service(pod: core.Pod, service: core.Service, number: int, cluster: C
         target = number
     elif port is not None:
         target = target_port(port, backend)
-    protocol = port.protocol or "TCP" if port is not None else "TCP"
-    if target and (problem := port_problem(backend, target, protocol, cluster)):
+    if not target:
+        return None
+    protocol = port.protocol if port is not None and port.protocol else "TCP"
+    if problem := port_problem(backend, target, protocol, cluster):
         return f"{name} leads to port {target}, but in pod {backend.metadata.name} {problem}", steps
-    if target and (denial := network_policies.denial(pod, backend, protocol, target, cluster)):
-        return denial
-    return None
+    return network_policies.denial(pod, backend, protocol, target, cluster)

@@ -33,29 +33,36 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     checks = Checklist(checked=["state", "log"])
     lines = logs.tail(container.log)
     _check_state(checks, container, others)
+    show_logs = container.step("logs", "show its logs")
     if container.is_running:
         _check_running(checks, container)
         if logs.has_errors(lines) and not (checks.issues or checks.warnings):
-            checks.warnings.append(Issue("the log mentions errors", [container.step("logs", "show its logs")]))
-    items = (*checks.issues, *checks.warnings)
-    text = (
-        checks.issues[0].text if checks.issues else _healthy(container) + "".join(f", but {w.text}" for w in items[:1])
-    )
+            checks.warnings.append(Issue("the log mentions errors", [show_logs]))
+
+    if checks.issues:
+        text = checks.issues[0].text
+    else:
+        text = _healthy(container)
+        if checks.warnings:
+            text += f", but {checks.warnings[0].text}"
     reasons = [f"It also {issue.text}" for issue in checks.issues[1:]]
-    reasons += [f"Note that {warning.text}" for warning in checks.warnings[0 if checks.issues else 1 :]]
+    reasons += [f"Note that {warning.text}" for warning in checks.other_warnings()]
     if project := container.label("project"):
         reasons.append(f"It runs the service {container.label('service')} of the Compose project {project}")
-    steps = [step for item in items for step in item.steps] or [container.step("logs", "show its logs")]
+    purposes = dict(checks.steps() or [show_logs])  # each command once
+
     response = pb.WhyResponse(
         object=pb.ObjectRef(kind="Container", name=container.name),
         summary=sentence(f"Container {container.name} {text}"),
         reasons=[because(sentence(reason)) for reason in reasons] + checks.reasons,
-        next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
+        next=[pb.Step(command=command, purpose=purpose) for command, purpose in purposes.items()],
         is_problem=bool(checks.issues),
         observations=[warning.text for warning in checks.warnings],
     )
-    attach_log(response, lines if items else ())
-    response.reasons.extend(describe_checks(checks.record(response)))
+    if checks.issues or checks.warnings:
+        attach_log(response, lines)
+    checks.record(response)
+    response.reasons.extend(describe_checks(response))
     return response
 
 
@@ -66,7 +73,9 @@ def _check_state(checks: Checklist, container: Container, others: Sequence[Conta
     found = [Issue(*finding) for finding in databases.find(subject, logs.clean(container.log))]
     found += [*_dependencies(container, others), *_connections(container, others)]
     found += [Issue(*finding) for finding in causes.in_log(subject, logs.recent_lines(container.log))]
-    doubts = [] if found else [Issue(*finding) for finding in causes.in_settings(subject)]
+    doubts = list[Issue]()
+    if not found:  # the settings alone prove nothing, so they matter only if the log points to no cause
+        doubts += [Issue(*finding) for finding in causes.in_settings(subject)]
     if "devcontainer.metadata" in (container.details["Config"].get("Labels") or {}):
         doubts += [Issue(*finding) for finding in files.unwritable_workspace(subject)]
     text, steps = _failure(container)
@@ -74,8 +83,9 @@ def _check_state(checks: Checklist, container: Container, others: Sequence[Conta
         first = found.pop(0)
         checks.issues.append(Issue(f"{text}, and {first.text}", [*first.steps, *steps]))
     elif text:
-        is_exit = lines and not container.is_running and not container.state["Error"]
-        checks.issues.append(Issue(f"{text}. Last log line: {lines[-1].strip()}" if is_exit else text, steps))
+        has_exited = not container.is_running and not container.state["Error"]
+        last_line = f". Last log line: {lines[-1].strip()}" if has_exited and lines else ""
+        checks.issues.append(Issue(text + last_line, steps))
     checks.warnings += [item for item in (*found, *doubts) if item.text not in text]
     if text and container.state["Error"] not in text:
         checks.reasons.append(because(sentence(f"The engine reports: {container.state['Error']}")))
@@ -202,37 +212,56 @@ def _dependencies(container: Container, others: Sequence[Container]) -> Iterator
 
 def _connections(container: Container, others: Sequence[Container]) -> Iterator[Issue]:
     """The failed lookups and connections in the log that would fail again now."""
-    if str(container.details["HostConfig"].get("NetworkMode")).startswith(("host", "container:")):
+    network_mode = str(container.details["HostConfig"].get("NetworkMode"))
+    if network_mode.startswith(("host", "container:")):  # it has no network of its own to check
         return
     lines = [line[: logs.SCANNED_MAX] for line in reversed(container.log)]
     lookups = [line for line in lines if addresses.LOOKUP_FAILED.search(line)]
     refusals = [line for line in lines if addresses.CONNECTION_FAILED.search(line) and line not in lookups]
-    settings = container.environment
-    configured = [address for name in settings for address in addresses.in_variable(name, settings)]
-    peers = [other for other in others if other.label("project") in ("", container.label("project"))]
-    peers += [other for other in others if other not in peers and other.networks.keys() & container.networks.keys()]
-    named = [address for line in lookups for address in addresses.unresolved_in(line)]
-    for host in dict.fromkeys(address.host for address in named or (configured if lookups else ())):
-        if issue := _lookup(container, host, peers, is_named=bool(named)):
-            yield issue._replace(text=f"it cannot resolve {host}: {issue.text}")
-    found = [address for line in refusals for address in addresses.sockets_in(line)]
-    named = [item for item in found if item.host in LOOPBACK or any(peer.has_name(item.host) for peer in peers)]
-    for host, port in dict.fromkeys(named or (configured if refusals else ())):
-        if port and (issue := _connection(container, host, port, peers)):
-            yield issue._replace(text=f"it cannot connect to {host}:{port}: {issue.text}")
+    variables = container.environment
+    configured = [address for name in variables for address in addresses.in_variable(name, variables)]
+    peers = _peers(container, others)
+
+    # If the errors name no host, the configured ones are checked.
+    if lookups:
+        named = [address for line in lookups for address in addresses.unresolved_in(line)]
+        for host in dict.fromkeys(address.host for address in named or configured):
+            if issue := _lookup(container, host, peers, is_named=bool(named)):
+                yield issue._replace(text=f"it cannot resolve {host}: {issue.text}")
+    if refusals:
+        found = [address for line in refusals for address in addresses.sockets_in(line)]
+        named = [address for address in found if _is_on_engine(address.host, peers)]
+        for host, port in dict.fromkeys(named or configured):
+            if not port:
+                continue
+            if issue := _connection(container, host, port, peers):
+                yield issue._replace(text=f"it cannot connect to {host}:{port}: {issue.text}")
+
+
+def _peers(container: Container, others: Sequence[Container]) -> list[Container]:
+    """The containers that a hostname may mean. Those of another Compose project count only in a shared network."""
+    related = [other for other in others if other.label("project") in ("", container.label("project"))]
+    connected = [other for other in others if other.networks.keys() & container.networks.keys()]
+    return related + [other for other in connected if other not in related]
+
+
+def _is_on_engine(host: str, peers: Sequence[Container]) -> bool:
+    """Whether ``host`` is the container itself or one of its peers, so that a connection to it can be checked."""
+    return host in LOOPBACK or any(peer.has_name(host) for peer in peers)
 
 
 def _lookup(container: Container, host: str, peers: Sequence[Container], is_named: bool) -> Issue | None:
-    targets = sorted((peer for peer in peers if peer.has_name(host)), key=lambda peer: not peer.is_running)
+    targets = [peer for peer in peers if peer.has_name(host)]
     if not targets:
+        if not is_named or "." in host:  # it may well be a host outside the engine
+            return None
         names = [peer.label("service") or peer.name for peer in peers]
-        similar = get_close_matches(host, names, 1) if is_named and "." not in host else []
-        return (
-            Issue(f"no container has that name, but one is {similar[0]}", [container.edit("correct it")])
-            if similar
-            else None
-        )
-    target = targets[0]
+        similar = get_close_matches(host, names, n=1)
+        if not similar:
+            return None
+        return Issue(f"no container has that name, but one is {similar[0]}", [container.edit("correct it")])
+    running = [peer for peer in targets if peer.is_running]
+    target = running[0] if running else targets[0]
     if not target.is_running:
         return Issue(f"container {target.name} is not running", [(f"ctl why container/{target.name}", "explain that")])
     shared = container.networks.keys() & target.networks.keys()

@@ -70,10 +70,15 @@ class Container:
     def published(self) -> list[tuple[int, int]]:
         """Its published TCP ports, each as that of the host (0 if it is random) and that of the container."""
         bindings = self.details["HostConfig"].get("PortBindings") or {}
-        ports = [(int(port[:-4]), items or ()) for port, items in bindings.items() if re.fullmatch(r"\d+/tcp", port)]
-        return [
-            (int(host) if (host := item["HostPort"]).isdecimal() else 0, port) for port, all_ in ports for item in all_
-        ]
+        published = []
+        for port, items in bindings.items():
+            if not re.fullmatch(r"\d+/tcp", port):
+                continue
+            container_port = int(port.removesuffix("/tcp"))
+            for item in items or ():
+                host_port = int(item["HostPort"]) if item["HostPort"].isdecimal() else 0  # empty, or a range
+                published.append((host_port, container_port))
+        return published
 
     @property
     def environment(self) -> dict[str, str]:

@@ -134,10 +134,10 @@ def why_gateway(gateway: ApiObject, cluster: ClusterView) -> pb.WhyResponse:
     issues = list(gateway_issues(gateway, listeners, cluster))
     service = service_of(gateway, cluster)
     if service is not None and not addresses_of(gateway) and cluster.visible("events", gateway.metadata.namespace):
-        for event in [event for event in cluster.events(service) if event.type == "Warning"][-2:]:
-            text = (
-                f"Service {service.metadata.name}, {ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}"
-            )
+        warnings = [event for event in cluster.events(service) if event.type == "Warning"]
+        for event in warnings[-2:]:
+            when = ago(event.lastTimestamp, cluster.now)
+            text = f"Service {service.metadata.name}, {when}: {sentence(event.message)}"
             reasons.append(because(text, about=service))
     steps = [(f"ctl url {object_arg(gateway)}{namespace_flag(gateway)}", "print its URL")]
     checks = Checklist(issues, reasons=reasons, checked=["status conditions"])
@@ -207,14 +207,20 @@ def _serving_issues(
 ) -> Iterator[Issue]:
     is_programmed = status.is_true("Programmed")
     service = service_of(gateway, cluster)
-    # While the Gateway is not programmed, its listeners only repeat that.
-    types = ("Conflicted", "Accepted", "ResolvedRefs", *(["Programmed"] if is_programmed else []))
-    failures = [(listener, failure) for listener in listeners if (failure := listener.status.failure(*types))]
-    for listener, failure in failures:
+    types = ["Conflicted", "Accepted", "ResolvedRefs"]
+    if is_programmed:  # while the Gateway is not programmed, its listeners only repeat that
+        types.append("Programmed")
+    has_failed_listener = False
+    for listener in listeners:
+        failure = listener.status.failure(*types)
+        if not failure:
+            continue
+        has_failed_listener = True
         steps = [*_certificate_steps(gateway, listener, cluster), edit_step(gateway, "correct the listener")]
         yield Issue(f"has a problem with listener {listener}: {failure}", steps)
     steps = [(f"ctl describe {object_arg(service or gateway)}{namespace_flag(gateway)}", "show its events")]
-    if not is_programmed and not (failures and status.reason("Programmed") == "Invalid"):
+    is_explained = has_failed_listener and status.reason("Programmed") == "Invalid"
+    if not is_programmed and not is_explained:
         failure = status.failure("Accepted", "Programmed") or "its controller has not reported the condition yet"
         yield Issue(f"is not programmed: {failure}", steps)
     elif is_programmed and not addresses_of(gateway):

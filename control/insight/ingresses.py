@@ -31,7 +31,7 @@ from knarr.control.insight.formatting import Finding, Step, build_response, join
 from knarr.control.insight.protocols import Request
 from knarr.control.insight.remedies import set_field
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressServiceBackend
+from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressServiceBackend, IngressTLS
 from knarr.protos.knarr import insight_pb2 as pb
 
 PATHS_MAX = 20
@@ -98,22 +98,17 @@ def _check_tls(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> Non
         checks.skip("certificate", "you may not list Secrets")
         return
     for name, error in certificate_errors(ingress, partial(cluster.peek, "secrets")):
-        step = certificates.store_certificate(
-            namespace, name, cluster.peek("secrets", f"{namespace}/{name}") is not None
-        )
+        exists = cluster.peek("secrets", f"{namespace}/{name}") is not None
+        step = certificates.store_certificate(namespace, name, replace=exists)
         checks.issues.append(Issue(f"has no certificate: its secret {name} {error}", [step]))
     hosts = [*dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules if rule.host)]
-    listed = {host.lower() for entry in ingress.spec.tls for host in entry.hosts or [""]}
+    listed = {host for entry in ingress.spec.tls for host in _tls_hosts(entry)}
     if unlisted := [host for host in hosts if listed.isdisjoint(patterns_of(host))]:
         steps = [(f"ctl edit {object_arg(ingress)}{namespace_flag(ingress)}", "add the host to spec.tls")]
         if unlisted == hosts:
-            checks.issues.append(
-                Issue(
-                    f"has no certificate for {join_names(hosts)}: spec.tls lists only {join_names(sorted(listed))}",
-                    steps,
-                )
-            )
-        else:
+            text = f"has no certificate for {join_names(hosts)}: spec.tls lists only {join_names(sorted(listed))}"
+            checks.issues.append(Issue(text, steps))
+        else:  # some hosts may be meant for plain HTTP
             checks.warnings.append(Issue(f"its spec.tls has no certificate for {join_names(unlisted)}", steps))
     secured = [host for host in hosts if host not in unlisted] if hosts else sorted(listed)
     for host in secured:
@@ -124,15 +119,22 @@ def _check_tls(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> Non
 def _served_secret(ingress: Ingress, host: str, cluster: ClusterView) -> core.Secret | None:
     """The Secret that a client gets for a host: the first usable one for the most specific pattern, of any Ingress."""
     served = cluster.cached(shadowing.visible_ingresses, ingress.metadata.namespace)
-    owners = served if any(meta.key(other) == meta.key(ingress) for other in served) else [ingress]
-    secrets = (
-        cluster.peek("secrets", f"{owner.metadata.namespace}/{entry.secretName}")
-        for pattern in patterns_of(host)
-        for owner in owners
-        for entry in owner.spec.tls
-        if pattern in [name.lower() for name in entry.hosts or [""]]
-    )
-    return next((secret for secret in secrets if not certificate_problem(secret)), None)
+    is_served = any(meta.key(other) == meta.key(ingress) for other in served)
+    owners = served if is_served else [ingress]
+    entries = [(owner.metadata.namespace, entry) for owner in owners for entry in owner.spec.tls]
+    for pattern in patterns_of(host):
+        for namespace, entry in entries:
+            if pattern not in _tls_hosts(entry):
+                continue
+            secret: core.Secret | None = cluster.peek("secrets", f"{namespace}/{entry.secretName}")
+            if not certificate_problem(secret):
+                return secret
+    return None
+
+
+def _tls_hosts(entry: IngressTLS) -> list[str]:
+    """The patterns of an entry of spec.tls. Without hosts it has the empty one, which matches every host."""
+    return [host.lower() for host in entry.hosts] or [""]
 
 
 def _routes(ingress: Ingress) -> Iterator[tuple[Request, str, Any]]:

@@ -78,7 +78,11 @@ def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: Cluster
     findings += spec_mistakes.find(pod, spec, recent, cluster)
     # A container that has become ready may well have coped with these.
     is_ready = not previous and any(item.ready for item in pod.status.containerStatuses if item.name == container)
-    (checks.warnings if is_ready else checks.issues).extend(Issue(*finding) for finding in findings if finding)
+    found = [Issue(*finding) for finding in findings if finding]
+    if is_ready:
+        checks.warnings += found
+    else:
+        checks.issues += found
     if not checks.issues:  # these need no error in the log
         checks.checked.append("spec")
         doubts = (*causes.in_settings(subject), *spec_checks.find(pod, spec, cluster))
@@ -102,9 +106,11 @@ def _missing_role(pod: core.Pod, log: Sequence[str], cluster: ClusterView) -> Fi
         if cluster.allows(f"system:serviceaccount:{account}", verb, group, resource, namespace):
             continue
         plural, slash, part = resource.partition("/")
-        qualified = f"{plural}{'.' if group else ''}{group}{slash}{part}"
+        qualified = f"{plural}.{group}" if group else plural
+        qualified += slash + part
         role = f"{name}-{verb}-{plural}"
-        kind, flag = ("role", f" -n {namespace}") if namespace else ("clusterrole", "")
+        kind = "role" if namespace else "clusterrole"
+        flag = f" -n {namespace}" if namespace else ""
         command = f"ctl create {kind} {role}{flag} --verb={verb} --resource={qualified}"
         command += f" && ctl create {kind}binding {role}{flag} --{kind}={role} --serviceaccount={account}"
         where = f"in namespace {namespace}" if namespace else "at the cluster scope"

@@ -78,18 +78,22 @@ def _describe(policy: ApiObject) -> tuple[str, str]:
 def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, cluster: ClusterView) -> Finding | None:
     """The policies that deny a connection between two pods."""
     isolation = cluster.cached(_isolation, client.metadata.namespace)
-    if (
-        isolation is None
-        or not _has_own_address(target)
-        or not _explain_denial([client], target, protocol, port, isolation)
-    ):
+    if isolation is None or not _has_own_address(target):
         return None
-    source, destination = (ranges.number(pod.status.podIP) for pod in (client, target))
-    is_egress = not isolation.allows_egress(source, destination, protocol, port)
-    policies = selecting(client, "Egress", cluster) if is_egress else selecting(target, "Ingress", cluster)
-    text = f"{'egress' if is_egress else 'ingress'} from pod {client.metadata.name} "
-    text += f"to port {port} of pod {target.metadata.name}"
-    return (f"{text} is not allowed by {names(policies)}", [_describe(policies[0])]) if policies else None
+    if not _explain_denial([client], target, protocol, port, isolation):
+        return None
+    source = ranges.number(client.status.podIP)
+    destination = ranges.number(target.status.podIP)
+    if isolation.allows_egress(source, destination, protocol, port):  # so the target's side denies it
+        direction = "ingress"
+        policies = selecting(target, "Ingress", cluster)
+    else:
+        direction = "egress"
+        policies = selecting(client, "Egress", cluster)
+    if not policies:
+        return None
+    connection = f"{direction} from pod {client.metadata.name} to port {port} of pod {target.metadata.name}"
+    return f"{connection} is not allowed by {names(policies)}", [_describe(policies[0])]
 
 
 def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod], cluster: ClusterView) -> None:

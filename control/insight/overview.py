@@ -23,20 +23,30 @@ EXPLAINED_MAX = 200
 
 def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyResponse:
     """The problems in a namespace ("" for all), or only those of one kind. A workload represents its pods."""
-    objects = sorted(_objects(cluster, namespace, plural), key=lambda obj: not state_of(obj, cluster)[1])
+
+    def is_ready(obj: meta.ApiObject) -> bool:
+        _, is_problem = state_of(obj, cluster)
+        return not is_problem
+
+    # Only so many objects are explained, so those that are not ready come first.
+    objects = sorted(_objects(cluster, namespace, plural), key=is_ready)
     results = [(obj, explain_with_causes(obj, cluster)) for obj in objects[:EXPLAINED_MAX]]
-    problems = sorted(
-        ((obj, result) for obj, result in results if result.is_problem), key=lambda it: _rank(it[0], cluster)
-    )
+    problems = [(obj, result) for obj, result in results if result.is_problem]
+    problems.sort(key=lambda pair: _rank(pair[0], cluster))
+
     where = f"in namespace {namespace}" if namespace else "in the cluster"
-    text = f"{count(len(problems), 'object')} {where} {'needs' if len(problems) == 1 else 'need'} attention."
-    progressing = 0 if problems else sum(result.is_progressing for _, result in results)
-    if not problems:
+    progressing = 0
+    if problems:
+        verb = "needs" if len(problems) == 1 else "need"
+        text = f"{count(len(problems), 'object')} {where} {verb} attention."
+    else:
         text = f"No problems found {where}."
-    if progressing:
-        text += f" {count(progressing, 'object is', 'objects are')} still starting or stopping."
+        progressing = sum(result.is_progressing for _, result in results)
+        if progressing:
+            text += f" {count(progressing, 'object is', 'objects are')} still starting or stopping."
+
     response = pb.WhyResponse(summary=text, is_problem=bool(problems), is_progressing=bool(progressing))
-    for _, problem in problems:
+    for _, problem in problems:  # the details are left to the explanation of that one object
         del problem.reasons[:], problem.nodes[:], problem.log_lines[:]
         response.problems.append(problem)
     response.reasons.extend(because(result.summary, about=obj) for obj, result in results if is_noteworthy(result))
@@ -44,9 +54,8 @@ def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyRe
         response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
     requested = [plural] if plural else PLURALS
     if hidden := [resource for resource in requested if resource in cluster.hidden]:
-        response.reasons.append(
-            because(f"You may not list {join_names(hidden, len(hidden))}, so they were not checked.")
-        )
+        all_hidden = join_names(hidden, limit=len(hidden))
+        response.reasons.append(because(f"You may not list {all_hidden}, so they were not checked."))
     return response
 
 

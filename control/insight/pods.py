@@ -73,9 +73,8 @@ def _name(pod: core.Pod) -> str:
 def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     if gates := [gate.name for gate in pod.spec.schedulingGates]:
         text = f"{_name(pod)} is pending: it has the scheduling gate {join_names(gates)}."
-        command = (
-            f"ctl patch {object_arg(pod)}{namespace_flag(pod)} {remedies.as_patch({'spec': {'schedulingGates': None}})}"
-        )
+        patch = remedies.as_patch({"spec": {"schedulingGates": None}})
+        command = f"ctl patch {object_arg(pod)}{namespace_flag(pod)} {patch}"
         notes = ["The pod is not scheduled until the controller that set the gate removes it."]
         return build_response(pod, text, notes, [(command, "remove the gate manually")])
     scheduler = pod.spec.schedulerName or "default-scheduler"
@@ -84,7 +83,10 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
         step = remedies.patch(pod, cluster, {"schedulerName": "default-scheduler"}, "use the default scheduler")
         return build_response(pod, text, ["The default scheduler ignores such pods."], [step])
     condition = meta.find_condition(pod.status.conditions, "PodScheduled")
-    may_fit = placement.decision.node is not None if placement else condition is None and "nodes" not in cluster.hidden
+    if placement is not None:
+        may_fit = placement.decision.node is not None
+    else:  # without the condition, the scheduler has not rejected it yet
+        may_fit = condition is None and "nodes" not in cluster.hidden
     if may_fit and progress.is_new(pod, cluster):
         return progress.report(pod, "is waiting to be scheduled")
     if placement is None:
@@ -103,7 +105,9 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
         obstacle, steps, cause = placement.obstacle()
         text = f"{_name(pod)} is pending: no node can run it. {obstacle}".strip()
         reasons = [reason for reason in placement.refusals() if reason.text != obstacle]
-        response = build_response(pod, text, [*reasons, *filter(None, [placement.preemption()])], steps, cause=cause)
+        if preemption := placement.preemption():
+            reasons.append(because(preemption))
+        response = build_response(pod, text, reasons, steps, cause=cause)
     response.nodes.extend(placement.verdicts(""))
     return response
 
@@ -193,68 +197,94 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
 def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     checks = Checklist(checked=["readiness", "restarts"])
     steps = list[Step]()
-    lines = list[str]()
+    lines = list[str]()  # only one log is attached: the first that may show a problem
     for status in pod.status.containerStatuses:
         if status.state.HasField("running"):
-            known = len(checks.issues)
+            issues_before = len(checks.issues)
             log = logs.last_lines(pod, status.name, cluster)
             _check_container(checks, pod, status, cluster)
-            if len(checks.issues) > known:
+            has_issues = len(checks.issues) > issues_before
+            if has_issues:
                 steps.append(remedies.logs(pod, status.name, "show the container's logs"))
-            if not lines and (len(checks.issues) > known or checks.warnings or logs.has_errors(log)):
+            if not lines and (has_issues or checks.warnings or logs.has_errors(log)):
                 lines = log
         if status.restartCount and status.lastState.HasField("terminated"):
-            last = status.lastState.terminated
-            text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
-            text += f", most recently {ago(last.finishedAt, cluster.now)}."
-            checks.reasons.append(because(text, [container_failures.describe_exit(last)]))
+            checks.reasons.append(_describe_restarts(status, cluster.now))
             if crash_loops.may_crash_again(status, cluster.now, _has_backed_off(pod, status, cluster)):
-                text = f"container {status.name} exited {ago(last.finishedAt, cluster.now)} with code {last.exitCode}"
-                if kind := probes.killing_probe(pod, status.name, last, cluster):
-                    cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
-                    if not any(cause in issue.text for issue in checks.issues):
-                        checks.warnings.insert(0, Issue(f"{text}: it was killed, because {cause}", fixes))
-                else:
-                    checks.warnings.append(Issue(f"{text}, and may do so again"))
-                lines = lines or logs.last_lines(pod, status.name, cluster, previous=True)
+                _warn_of_crash(checks, pod, status, cluster)
+                if not lines:
+                    lines = logs.last_lines(pod, status.name, cluster, previous=True)
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     portability.check_pod(checks, pod, cluster)
     for part in ("limits", "requests"):
         checks.warnings += [Issue(*finding) for finding in units.mistyped(pod, cluster, part)]
-    exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
-    if exited and not checks.issues:
-        running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
-        text = f"container {join_names(exited)} has exited, and the pod completes only when {join_names(running)} does"
-        purpose = "if that is a sidecar, move it to initContainers and give it restartPolicy: Always"
-        checks.issues += [Issue(text, [remedies.manifest(pod, cluster, purpose)])] if running else []
+
+    # The next three apply only if nothing more specific was found.
+    if not checks.issues:
+        _check_exited_containers(checks, pod, cluster)
     if not meta.pod_is_ready(pod) and not (checks.issues or checks.pending):
-        gates = [gate.conditionType for gate in pod.spec.readinessGates]
-        unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
-        cause = f": another controller must set its readiness gate {join_names(unmet)}" if unmet else ""
-        checks.issues.append(Issue(f"is not ready{cause}", [remedies.describe(pod, "show its conditions")]))
-    reasons = [
-        *(because(sentence(f"Also, {_as_clause(issue.text)}")) for issue in checks.issues[1:]),
-        *checks.reasons,
-        *traffic(pod, cluster),
-    ]
+        checks.issues.append(_unready_issue(pod))
+    if lines and not (checks.issues or checks.warnings):
+        checks.warnings.append(Issue("the log mentions errors"))
+
+    reasons = [because(sentence(f"Also, {_as_clause(issue.text)}")) for issue in checks.issues[1:]]
+    reasons += checks.reasons
+    reasons += traffic(pod, cluster)
     if placement is not None:
         node = pod.spec.nodeName
         reasons.append(because(f"It is on node {node}.", placement.choice(node)))
-    if lines and not (checks.issues or checks.warnings):
-        checks.warnings.append(Issue("the log mentions errors"))
-    reasons += [because(sentence(f"Note that {item.text}")) for item in checks.warnings[0 if checks.issues else 1 :]]
-    if checks.issues:
-        text = f"is running, but {checks.issues[0].text}"
-    else:
-        text = next(iter(checks.pending), "is running and ready")
-        text += f", but {checks.warnings[0].text}" if checks.warnings else ""
-    steps = [*(step for item in (*checks.issues, *checks.warnings) for step in item.steps), *steps]
-    explanation = build_response(pod, sentence(f"{_name(pod)} {text}"), reasons, steps, is_problem=bool(checks.issues))
-    explanation.observations.extend(f"in pod {pod.metadata.name}, {item.text}" for item in checks.warnings)
-    attach_log(checks.record(explanation), lines)
+    reasons += [because(sentence(f"Note that {warning.text}")) for warning in checks.other_warnings()]
+
+    text = f"is running, but {checks.issues[0].text}" if checks.issues else checks.state("is running and ready")
+    summary = sentence(f"{_name(pod)} {text}")
+    explanation = build_response(pod, summary, reasons, checks.steps() + steps, is_problem=bool(checks.issues))
+    explanation.observations.extend(f"in pod {pod.metadata.name}, {warning.text}" for warning in checks.warnings)
+    checks.record(explanation)
+    attach_log(explanation, lines)
     if placement is not None:
         explanation.nodes.extend(placement.verdicts(pod.spec.nodeName))
     return explanation
+
+
+def _describe_restarts(status: core.ContainerStatus, now: float) -> pb.Reason:
+    last = status.lastState.terminated
+    text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
+    return because(f"{text}, most recently {ago(last.finishedAt, now)}.", [container_failures.describe_exit(last)])
+
+
+def _warn_of_crash(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> None:
+    """Add a warning for a container that has not run long enough since its last crash."""
+    last = status.lastState.terminated
+    text = f"container {status.name} exited {ago(last.finishedAt, cluster.now)} with code {last.exitCode}"
+    kind = probes.killing_probe(pod, status.name, last, cluster)
+    if not kind:
+        checks.warnings.append(Issue(f"{text}, and may do so again"))
+        return
+    cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
+    is_reported = any(cause in issue.text for issue in checks.issues)  # as when the probe still fails
+    if not is_reported:
+        # A known cause comes first, because the summary has only the first warning.
+        checks.warnings.insert(0, Issue(f"{text}: it was killed, because {cause}", fixes))
+
+
+def _check_exited_containers(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
+    """Add an issue if some containers have exited, and others keep the pod from completing."""
+    exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
+    running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
+    if exited and running:
+        text = f"container {join_names(exited)} has exited, and the pod completes only when {join_names(running)} does"
+        purpose = "if that is a sidecar, move it to initContainers and give it restartPolicy: Always"
+        checks.issues.append(Issue(text, [remedies.manifest(pod, cluster, purpose)]))
+
+
+def _unready_issue(pod: core.Pod) -> Issue:
+    """The issue of a pod that is not ready, although its containers show no cause."""
+    gates = [gate.conditionType for gate in pod.spec.readinessGates]
+    unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
+    text = "is not ready"
+    if unmet:
+        text += f": another controller must set its readiness gate {join_names(unmet)}"
+    return Issue(text, [remedies.describe(pod, "show its conditions")])
 
 
 def _as_clause(text: str) -> str:

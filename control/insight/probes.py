@@ -148,20 +148,25 @@ def _closed_port(probe: _FailingProbe) -> Finding | None:
     port = probe.port
     cluster = probe.cluster
     problem = port_problem(pod, port, "TCP", cluster) if port else ""
-    if not problem and not (port and REFUSED.search(probe.detail)):
+    was_refused = bool(port and REFUSED.search(probe.detail))
+    if not problem and not was_refused:
         return None
     others = open_ports(pod, "TCP", cluster)
     if cluster.sockets(pod) is None:  # the container is not running now
         others = [item.containerPort for item in probe.container.ports]
-    fixes = [{probe.mechanism: {"port": other}} for other in others[:1] if port not in others]
-    steps = [probe.patch(dict(fix), "probe the port that it listens on") for fix in fixes]
-    is_silent = not problem or not cluster.sockets(pod)
+    steps = []
+    if others and port not in others:
+        steps.append(probe.patch({probe.mechanism: {"port": others[0]}}, "probe the port that it listens on"))
     text = f"uses port {port}, but {problem or 'the program did not listen on it'}"
-    if is_silent and (slow := _allow_slow_start(probe)):
+
+    # A program that listens on the port by now, or on none so far, may only need more time to start.
+    may_be_slow = not problem or not cluster.sockets(pod)
+    slow_start_steps = _allow_slow_start(probe) if may_be_slow else None
+    if slow_start_steps:
         spec = probe.spec
         limit_s = spec.initialDelaySeconds + spec.periodSeconds * spec.failureThreshold
         remedy = ", and there is no startupProbe to delay the check" if probe.kind == "liveness" else ""
-        return f"{text} yet{remedy} (it allows about {limit_s} s)", [*steps, *slow]
+        return f"{text} yet{remedy} (it allows about {limit_s} s)", [*steps, *slow_start_steps]
     return (text, steps) if problem else None
 
 

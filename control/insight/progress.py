@@ -65,17 +65,20 @@ def awaited_by(owner: Any, cluster: ClusterView) -> str:
     if wait := announced_wait(owner):
         return wait
     replica_sets = cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else ()
-    if getattr(owner.spec, "paused", False) or (hasattr(owner.spec, "replicas") and not owner.spec.replicas):
+    is_paused = getattr(owner.spec, "paused", False)
+    is_scaled_to_zero = hasattr(owner.spec, "replicas") and not owner.spec.replicas
+    if is_paused or is_scaled_to_zero:
         return ""
     controllers = [owner, *replica_sets]
-    for pod in (pod for controller in controllers for pod in cluster.of(controller, "pods")):
-        if is_stopping(pod, cluster):
-            return f"waiting for its old pod {pod.metadata.name} to stop"
+    for controller in controllers:
+        for pod in cluster.of(controller, "pods"):
+            if is_stopping(pod, cluster):
+                return f"waiting for its old pod {pod.metadata.name} to stop"
     # The removal of an old pod leaves no timestamp. It may be a whole grace period after the last change.
     changes = [entry.time.seconds for controller in controllers for entry in controller.metadata.managedFields]
-    limit_s = REACTION_S + (
-        owner.spec.template.spec.terminationGracePeriodSeconds if owner.metadata.generation > 1 else 0
-    )
+    limit_s = REACTION_S
+    if owner.metadata.generation > 1:  # the first generation has no old pods
+        limit_s += owner.spec.template.spec.terminationGracePeriodSeconds
     is_recent = is_new(owner, cluster) or cluster.now - max(changes, default=0) < limit_s
     return "waiting for its pods to be created" if is_recent else ""
 

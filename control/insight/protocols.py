@@ -74,17 +74,18 @@ def check_declared(
 ) -> None:
     """Check the protocol that a port declares with ``appProtocol``, or suggests with its name or its number."""
     declared = "h2c" if port.appProtocol == H2C else port.appProtocol.lower()
-    by_name = port.name if port.name in NAMES else ""
-    by_number = "https" if port.port == 443 else ""
-    suggested = declared or by_name or by_number
+    suggested = declared or _conventional_protocol(port)
     number = target_port(port, pod) or 0
-    # Another protocol than the application's own would leave errors in its log.
-    known = _probed_scheme(pod, number)
-    expected = suggested or known or ("http" if _is_web_server(port, pod, number, cluster) else "")
+    probed = _probed_scheme(pod, number)
+    expected = suggested or probed
+    if not expected and _is_web_server(port, pod, number, cluster):
+        expected = "http"
     if expected not in NAMES or not number:
         return
-    protocol = known if known and expected in ("http", "https") else expected
-    result = cluster.probe(pod, number, protocol, _accepted_host(pod, number, cluster), "/")
+    # Another protocol than the application's own would leave errors in its log, so its probes' scheme is used.
+    protocol = probed if probed and expected in ("http", "https") else expected
+    host = _accepted_host(pod, number, cluster)
+    result = cluster.probe(pod, number, protocol, host, "/")
     if result is None:
         return
     if not suggested and result.protocol != expected:
@@ -92,13 +93,14 @@ def check_declared(
     checks.checked.append("protocol")
     target = f"port {number} of pod {pod.metadata.name}"
     steps = [remedies.logs(pod, "", "show the container's logs")]
-    if (failure := _mismatch(result, expected)) and declared:
-        steps = [set_app_protocol(service, port, result.protocol)] if result.protocol else steps
+    failure = _mismatch(result, expected)
+    if failure and declared:
+        if result.protocol:
+            steps = [set_app_protocol(service, port, result.protocol)]
         checks.issues.append(Issue(f"declares {NAMES[expected]} for {target}, which {failure}", steps))
-    elif failure:
-        checks.warnings.append(
-            Issue(f"port {port.port} suggests {NAMES[expected]}, and leads to {target}, which {failure}", steps)
-        )
+    elif failure:  # a name or a number is only a convention
+        text = f"port {port.port} suggests {NAMES[expected]}, and leads to {target}, which {failure}"
+        checks.warnings.append(Issue(text, steps))
     elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR and result.status not in EXPECTED_STATUSES:
         text = f"pod {pod.metadata.name} responds to GET / with {_status(result.status)}"
         checks.warnings.append(Issue(text, steps, log=_log(pod, number, cluster)))
@@ -115,6 +117,13 @@ def _http_probes(pod: core.Pod, number: int) -> list[core.HTTPGetAction]:
             if probe.handler.HasField("httpGet") and is_same_port:
                 actions.append(action)
     return actions
+
+
+def _conventional_protocol(port: core.ServicePort) -> str:
+    """The protocol that the name or the number of a port suggests, or ""."""
+    if port.name in NAMES:
+        return port.name
+    return "https" if port.port == 443 else ""
 
 
 def _probed_scheme(pod: core.Pod, number: int) -> str:
@@ -158,7 +167,9 @@ def check_request(
     steps = [remedies.logs(pod, "", "show the container's logs")]
     if failure := _mismatch(result, expected):
         text = f"sends {request.label} as {NAMES[expected]} to port {number} of {name}, which {failure}"
-        checks.issues.append(Issue(text, [request.use_protocol(result.protocol)] if result.protocol else steps))
+        if result.protocol:
+            steps = [request.use_protocol(result.protocol)]
+        checks.issues.append(Issue(text, steps))
         return
     if not (request.path and result.status):
         return
@@ -166,14 +177,14 @@ def check_request(
     if result.status < HTTPStatus.BAD_REQUEST or result.status in EXPECTED_STATUSES:
         checks.reasons.append(because(f"Pod {pod.metadata.name} {text}.", about=pod))
     elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-        checks.issues.append(
-            Issue(f"sends {request.label} to {name}, which {text}", steps, log=_log(pod, number, cluster))
-        )
+        log = _log(pod, number, cluster)
+        checks.issues.append(Issue(f"sends {request.label} to {name}, which {text}", steps, log=log))
     else:
-        root = cluster.probe(pod, number, expected, host, "/") if result.status == HTTPStatus.NOT_FOUND else None
-        if root is not None and 0 < root.status < HTTPStatus.BAD_REQUEST:
-            text = f"{text}, and to GET / with {_status(root.status)}"
-            steps = [request.strip_path, *steps]
+        if result.status == HTTPStatus.NOT_FOUND:  # the application may expect the path without the route's prefix
+            root = cluster.probe(pod, number, expected, host, "/")
+            if root is not None and 0 < root.status < HTTPStatus.BAD_REQUEST:
+                text = f"{text}, and to GET / with {_status(root.status)}"
+                steps = [request.strip_path, *steps]
         checks.warnings.append(Issue(f"{name} {text}", steps, log=_log(pod, number, cluster)))
         check_mounts(checks, PodSubject(pod, _container_at(pod, number), cluster))
 

@@ -107,13 +107,12 @@ def describe(pod: core.Pod, purpose: str) -> Step:
 
 def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) -> Step:
     """The step that prints a container's log."""
-    container_flag = (
-        f" -c {container}" if container and (len(pod.spec.containers) > 1 or is_init(pod, container)) else ""
-    )
-    return (
-        f"ctl logs {pod.metadata.name}{container_flag}{' --previous' if previous else ''}{namespace_flag(pod)}",
-        purpose,
-    )
+    command = f"ctl logs {pod.metadata.name}"
+    if container and (len(pod.spec.containers) > 1 or is_init(pod, container)):  # otherwise it is the default
+        command += f" -c {container}"
+    if previous:
+        command += " --previous"
+    return command + namespace_flag(pod), purpose
 
 
 def is_init(pod: core.Pod, name: str) -> bool:

@@ -221,9 +221,8 @@ def _check_backend(
     elif cluster.visible("services", target.namespace) is None:
         yield because(f"{requests}: {name} was not checked, because you may not list the Services of its namespace.")
     elif (service := cluster.peek("services", target.key)) is None:
-        issue = Issue(
-            f"sends {requests} to {name}, which does not exist", _suggest_backend(route, backend, "", cluster)
-        )
+        steps = _suggest_backend(route, backend, "", cluster)
+        issue = Issue(f"sends {requests} to {name}, which does not exist", steps)
         yield issue if is_resolved else because(f"{requests}: {name} does not exist.")
     elif service_insight.intended_port(service, backend.port) is not None:
         steps = _suggest_backend(route, backend, "", cluster)
@@ -235,10 +234,9 @@ def _check_backend(
         port = find_port(service, backend.port) or ServicePort()
         request = _request(route, rule, requests, service, port)
         send = bool(backend.share and port.port) and _is_owned(route)
-        if (
-            not service_insight.check_backend(checks, service, port if port.port else None, request, cluster, send)
-            and backend.share
-        ):
+        known_port = port if port.port else None
+        is_healthy = service_insight.check_backend(checks, service, known_port, request, cluster, send)
+        if not is_healthy and backend.share:  # a backend without a share gets no requests
             yield Issue(f"sends {requests} to {name}, which needs attention", cause=service)
 
 

@@ -1,7 +1,7 @@
 """Explains why a pod is unschedulable, or why it is on its node, by running the scheduler's own functions. Pure."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -311,35 +311,53 @@ class Placement:
 
     def choice(self, node: str) -> list[pb.Reason]:
         """Why the pod was scheduled to ``node``: the score of each feasible node."""
-        fitting = sorted((v for v in self.decision.verdicts if v.fits), key=lambda v: (v.node != node, -v.total))
-        rejected = len(self.decision.verdicts) - len(fitting)
+        fitting = [verdict for verdict in self.decision.verdicts if verdict.fits]
+        fitting.sort(key=lambda verdict: (verdict.node != node, -verdict.total))  # that node first, then by score
+        has_rejected = len(fitting) < len(self.decision.verdicts)
         if not fitting or fitting[0].node != node:
             return [because(f"The cluster state at that time does not explain it: {self.decision.message}")]
         if len(fitting) == 1:
-            only = "It is the only node." if not rejected else "No other node was feasible."
-            return [because(only, self.refusals())]
-        if len({verdict.total for verdict in fitting}) == 1:
-            text = f"All {count(len(fitting), 'node')} that fit had the same score"
-            text += ", and it had the fewest pods." if self.decision.node == node else "."
-            return [because(text), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
-        best = fitting[0]
-        reasons = []
-        for verdict in fitting[:5]:
-            points = [
-                f"{points} of 100 for {SCORE_DESCRIPTIONS.get(name, name)}"
-                + (f", times {weight}" if weight > 1 else "")
-                for name, points in verdict.scores.items()
-                if (weight := SCORES[name][1]) and any(v.scores[name] != points for v in fitting)
-            ]
-            reasons.append(because(f"Node {verdict.node} has {verdict.total} points.", points))
-        if best.total == max(verdict.total for verdict in fitting):
-            equal = sum(verdict.total == best.total for verdict in fitting) > 1
-            text = f"It has the highest score of {count(len(fitting), 'node')} that fit" + (
-                ", and the fewest pods among those with that score." if equal and self.decision.node == node else "."
-            )
+            text = "No other node was feasible." if has_rejected else "It is the only node."
+            return [because(text, self.refusals())]
+        reasons = [self._compare_scores(fitting)]
+        if has_rejected:
+            reasons.append(because("Other nodes did not fit.", self.refusals()))
+        return reasons
+
+    def _compare_scores(self, fitting: Sequence[Verdict]) -> pb.Reason:
+        """Why the first of several feasible nodes was chosen."""
+        chosen = fitting[0]
+        totals = [verdict.total for verdict in fitting]
+        nodes = count(len(fitting), "node")
+        # The number of pods breaks a tie. That explains the choice only if the repeated decision has the same result.
+        is_reproduced = self.decision.node == chosen.node
+        if len(set(totals)) == 1:
+            text = f"All {nodes} that fit had the same score"
+            if is_reproduced:
+                text += ", and it had the fewest pods"
+            return because(f"{text}.")
+        if chosen.total < max(totals):
+            text = "Other nodes had a higher score in the stored state, as happens if pods are scheduled together"
         else:
-            text = "Other nodes had a higher score in the stored state, as happens if pods are scheduled together."
-        return [because(text, reasons), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
+            text = f"It has the highest score of {nodes} that fit"
+            if totals.count(chosen.total) > 1 and is_reproduced:
+                text += ", and the fewest pods among those with that score"
+        scores = [self._describe_score(verdict, fitting) for verdict in fitting[:5]]
+        return because(f"{text}.", scores)
+
+    @staticmethod
+    def _describe_score(verdict: Verdict, fitting: Sequence[Verdict]) -> pb.Reason:
+        """A node's total, with the scores in which the feasible nodes differ."""
+        parts = []
+        for name, points in verdict.scores.items():
+            weight = SCORES[name][1]
+            if not weight or all(other.scores[name] == points for other in fitting):
+                continue
+            text = f"{points} of 100 for {SCORE_DESCRIPTIONS.get(name, name)}"
+            if weight > 1:
+                text += f", times {weight}"
+            parts.append(text)
+        return because(f"Node {verdict.node} has {verdict.total} points.", parts)
 
 
 def _taint(reason: str) -> str:

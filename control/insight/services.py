@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from shlex import quote
 
@@ -63,28 +63,31 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
         return _explain_no_selector(service, cluster)
     pods = selected_pods(service, cluster)
     ready = ready_pods(service, cluster)
-    if not ready and (waiting := _explain_wait(service, pods, cluster)):
+    waiting = None if ready else _explain_wait(service, pods, cluster)
+    if waiting is not None:
         return waiting
     if not pods:
         return _explain_no_pods(service, cluster)
-    checks.reasons += [
-        because(f"Pod {pod.metadata.name} receives no requests: {reason}.", about=pod)
-        for pod in pods
-        if (reason := exclusion_reason(service, pod))
-    ][:10]
+    excluded = []
+    for pod in pods:
+        if reason := exclusion_reason(service, pod):
+            excluded.append(because(f"Pod {pod.metadata.name} receives no requests: {reason}.", about=pod))
+    checks.reasons += excluded[:10]
     if port is None:
         listeners.check_ports(checks, service, cluster)
     examined = examined_pods(service, cluster)
     service_ports = service.spec.ports if port is None else [port]
     for service_port in service_ports:
         reachable = _check_target_port(checks, service, service_port, examined, cluster)
-        if reachable is not None and port is None:
-            if service.spec.clusterIP != "None" and not checks.issues:
-                is_new = progress.has_just_started(reachable, cluster)
-                listeners.check_connection(checks, service, service_port.port, cluster, reachable.spec.nodeName, is_new)
-            for pod in examined:
-                protocols.check_declared(checks, service, service_port, pod, cluster)
-    if len(ready) > len(examined) == EXAMINED_MAX:
+        if reachable is None or port is not None:
+            continue
+        # After an issue, a connection through the Service would only fail for the same cause.
+        if service.spec.clusterIP != "None" and not checks.issues:
+            is_new = progress.has_just_started(reachable, cluster)
+            listeners.check_connection(checks, service, service_port.port, cluster, reachable.spec.nodeName, is_new)
+        for pod in examined:
+            protocols.check_declared(checks, service, service_port, pod, cluster)
+    if len(examined) == EXAMINED_MAX and len(ready) > EXAMINED_MAX:
         checks.skip(count(len(ready) - len(examined), "more pod"), f"only {EXAMINED_MAX} are examined")
     if not ready:
         checks.issues.append(Issue("has no endpoints", cause=pods[0]))
@@ -192,13 +195,13 @@ def _check_target_port(
             reachable = pod
     if failures:
         checks.checked.append("target port")
-        (pod, cause), is_total = failures[0], len(failures) == len(pods)
-        text = (
-            f"refuses connections to its port {port.port}"
-            if is_total
-            else f"has a pod that refuses connections to its port {port.port}"
-        )
-        checks.issues.append(Issue(f"{text}: {cause}", _target_port_steps(service, port, pod, is_total, cluster)))
+        pod, cause = failures[0]
+        is_total = len(failures) == len(pods)
+        text = f"refuses connections to its port {port.port}"
+        if not is_total:
+            text = f"has a pod that {text}"
+        steps = _target_port_steps(service, port, pod, is_total, cluster)
+        checks.issues.append(Issue(f"{text}: {cause}", steps))
     return reachable
 
 
@@ -252,21 +255,24 @@ def recent_connections(service: core.Service, cluster: ClusterView) -> Iterator[
     """The clients that have connected to a service recently, and those that the proxies have refused."""
     callers = cluster.callers(service)
     events = cluster.events(service)
-    refusals = [e for e in events if e.reason == REFUSED and cluster.now - e.lastTimestamp.seconds < REFUSALS_S]
+    recent = [event for event in events if cluster.now - event.lastTimestamp.seconds < REFUSALS_S]
+    refusals = [event for event in recent if event.reason == REFUSED]
     if not callers and not refusals:
-        yield from [because("No connections were seen in the last two minutes.")] if callers is not None else ()
+        if callers is not None:  # None means that they are unknown
+            yield because("No connections were seen in the last two minutes.")
         return
     all_pods = list(cluster.list("pods")) or cluster.list("pods", service.metadata.namespace)
     pods = {pod.status.podIP: pod for pod in all_pods if serves(pod) and not pod.spec.hostNetwork}
+    own_addresses = [*service.spec.clusterIPs, *(entry.ip for entry in service.status.loadBalancer.ingress)]
 
     def client(address: str, text: str) -> pb.Reason:
         pod = pods.get(address)
-        source = f"Pod {pod.metadata.name} in {pod.metadata.namespace}" if pod is not None else address
-        if address in (
-            *service.spec.clusterIPs,
-            *(entry.ip for entry in service.status.loadBalancer.ingress),
-        ):  # the source of a connection to a local address
+        if address in own_addresses:  # a connection to a local address has that address as its source, too
             source = "A node itself, as with curl, ctl url or ctl why"
+        elif pod is not None:
+            source = f"Pod {pod.metadata.name} in {pod.metadata.namespace}"
+        else:
+            source = address
         return because(f"{source}: {text}.", about=pod)
 
     counts = Counter[str]()
@@ -275,11 +281,11 @@ def recent_connections(service: core.Service, cluster: ClusterView) -> Iterator[
     if counts:
         clients = [client(address, count(number, "connection")) for address, number in counts.most_common(CLIENTS_MAX)]
         yield because(f"It had connections from {count(len(counts), 'client')} in the last two minutes.", clients)
-    clients = [
-        client(match[1], f"port {match[2]}, most recently {ago(event.lastTimestamp, cluster.now)}")
-        for event in reversed(refusals)
-        if (match := re.search(r"from (\S+) to port (\d+)", event.message))
-    ]
+    clients = []
+    for event in reversed(refusals):
+        if match := re.search(r"from (\S+) to port (\d+)", event.message):
+            address, port = match.groups()
+            clients.append(client(address, f"port {port}, most recently {ago(event.lastTimestamp, cluster.now)}"))
     if clients:
         yield because("Connections were refused, because no pod accepted them.", clients[:CLIENTS_MAX])
 
@@ -294,26 +300,36 @@ def _explain_no_pods(service: core.Service, cluster: ClusterView) -> pb.WhyRespo
         return build_response(service, f"{name} has no endpoints.", cause=owner)
     pods = list(cluster.list("pods", service.metadata.namespace))
     steps = [(f"ctl get pods{flag} --show-labels", "compare the labels of the pods with the selector")]
-    existing = {
-        _format_labels({key: pod.metadata.labels[key] for key in selector if key in pod.metadata.labels})
-        for pod in pods
-    }
-    for similar in get_close_matches(_format_labels(selector), sorted(existing - {""}), 1, SIMILARITY):
-        steps.insert(
-            0, (f"ctl set selector {object_arg(service)}{flag} {similar}", "select the pods with similar labels")
-        )
-    noun = "labels" if len(selector) > 1 else "label"
-    text = f"{name} has no endpoints: no pod has the {noun} {_format_labels(selector)}."
-    everywhere = cluster.nearby("pods", service.metadata.namespace)
-    if others := sorted(
-        {pod.metadata.namespace for pod in everywhere if from_labels(selector).matches(pod.metadata.labels)}
-    ):
+    existing = _values_of_keys(selector, pods)
+    if similar := get_close_matches(_format_labels(selector), existing, n=1, cutoff=SIMILARITY):
+        command = f"ctl set selector {object_arg(service)}{flag} {similar[0]}"
+        steps.insert(0, (command, "select the pods with similar labels"))
+
+    nearby = cluster.nearby("pods", service.metadata.namespace)
+    elsewhere = [pod for pod in nearby if from_labels(selector).matches(pod.metadata.labels)]
+    if elsewhere:
+        namespaces = sorted({pod.metadata.namespace for pod in elsewhere})
         text = f"{name} has no endpoints: it is in namespace {service.metadata.namespace}, and the pods that it "
-        text += f"would select are in {join_names(others)}."
+        text += f"would select are in {join_names(namespaces)}."
         steps.append((f"ctl get {object_arg(service)}{flag} -o yaml", "a Service must be in the namespace of its pods"))
-    near = dict.fromkeys(hint for pod in pods if (hint := describe_near_match(service, pod)))
-    labels = [f"The pods of its namespace have {join_names(sorted(existing - {''}))}."] if existing - {""} else []
-    return build_response(service, text, list(near)[:5] or labels, steps)
+    else:
+        noun = "labels" if len(selector) > 1 else "label"
+        text = f"{name} has no endpoints: no pod has the {noun} {_format_labels(selector)}."
+
+    hints = [describe_near_match(service, pod) for pod in pods]
+    reasons = [hint for hint in dict.fromkeys(hints) if hint]
+    if existing and not reasons:
+        reasons.append(f"The pods of its namespace have {join_names(existing)}.")
+    return build_response(service, text, reasons[:5], steps)
+
+
+def _values_of_keys(selector: Mapping[str, str], pods: Iterable[core.Pod]) -> list[str]:
+    """The labels that pods have for the keys of ``selector``, written as selectors: sorted, and each once."""
+    found = set()
+    for pod in pods:
+        labels = {key: pod.metadata.labels[key] for key in selector if key in pod.metadata.labels}
+        found.add(_format_labels(labels))
+    return sorted(found - {""})
 
 
 def _format_labels(labels: dict[str, str]) -> str:
@@ -325,12 +341,12 @@ def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyR
     endpoints = cluster.get("endpoints", meta.key(service))
     for text, steps in listeners.listen_failures(service, cluster):
         return build_response(service, f"{name} has a port that is not open: {text}.", steps=steps)
-    if is_gateway_service(service) and (owner := meta.controller_of(service)) is not None:
+    owner = meta.controller_of(service)
+    if is_gateway_service(service) and owner is not None:
         text = f"{name} has the addresses of Gateway {owner.name}. It needs no pods: the proxy of each node serves it."
-        steps = [
-            (f"ctl why {quote(f'gateway/{owner.name}')}{namespace_flag(service)}", "check the Gateway and its routes")
-        ]
-        return build_response(service, text, steps=steps, is_problem=False)
+        gateway = quote(f"gateway/{owner.name}")
+        step = f"ctl why {gateway}{namespace_flag(service)}", "check the Gateway and its routes"
+        return build_response(service, text, steps=[step], is_problem=False)
     if server := BUILT_IN.get(meta.key(service)):
         return build_response(service, f"{name} needs no pods: {server} serves it.", is_problem=False)
     if "endpoints" in cluster.hidden:
@@ -347,7 +363,8 @@ def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyR
     for port in service.spec.ports:
         if addresses and not is_headless and port.name not in port_names:
             text = f"{name} has no endpoints for its port {port.port}: ports are matched by name, and it is named "
-            text += f"{port.name!r} in the Service, but {join_names(sorted(map(repr, port_names)))} in the endpoints."
+            quoted = sorted(repr(port_name) for port_name in port_names)
+            text += f"{port.name!r} in the Service, but {join_names(quoted)} in the endpoints."
             step = f"ctl edit {object_arg(service)}{namespace_flag(service)}", "use the same port name in both"
             return build_response(service, text, steps=[step])
     if addresses:
@@ -356,7 +373,7 @@ def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyR
         checks.skip("connection to the endpoints", "they are not pods")
         return checks.record(build_response(service, text, is_problem=False))
     notes = ["Without a selector, its Endpoints must be created manually."]
-    steps = [(f"ctl edit {'service/' + service.metadata.name}{namespace_flag(service)}", "add a selector")]
+    steps = [(f"ctl edit service/{service.metadata.name}{namespace_flag(service)}", "add a selector")]
     return build_response(service, f"{name} has no endpoints: it has no selector.", notes, steps)
 
 

@@ -99,20 +99,22 @@ def _gateway(gateway: ApiObject, relation: str, cluster: ClusterView) -> pb.Bran
     for listener in gatewayapi.listeners_of(gateway):
         for target in listener.certificates:
             branch = _reference_branch(gateway, target, "secrets", f"secures listener {listener.name} with", cluster)
-            if target.key in (failure := listener.status.failure("ResolvedRefs")) and not branch.is_problem:
+            failure = listener.status.failure("ResolvedRefs")
+            if target.key in failure and not branch.is_problem:  # only the controller has found a problem
                 branch.state = failure
                 branch.is_problem = True
             children.append(branch)
     for route in routes.routes_of(gateway, cluster):
         parents = [parent for parent in gatewayapi.parents_of(route) if gatewayapi.is_parent(gateway, parent)]
-        listeners = {
-            listener.name: None
-            for parent in parents
-            if parent.status.is_true("Accepted")
-            for listener in gatewayapi.candidate_listeners(route, parent, gateway)
-        }
-        text = f"on listener {', '.join(listeners)} has" if listeners else "is named by"
-        branch = _branch(route, text, cluster, _backends(route, cluster) if listeners else ())
+        accepted = [parent for parent in parents if parent.status.is_true("Accepted")]
+        attached = []
+        for parent in accepted:
+            attached += [listener.name for listener in gatewayapi.candidate_listeners(route, parent, gateway)]
+        if attached:
+            text = f"on listener {', '.join(dict.fromkeys(attached))} has"
+            branch = _branch(route, text, cluster, _backends(route, cluster))
+        else:  # it gets no requests, so its backends do not matter
+            branch = _branch(route, "is named by", cluster, children=())
         branch.state, branch.is_problem = _route_state(parents)
         children.append(_with_namespace(branch, gateway.metadata.namespace))
     branch = _branch(gateway, relation, cluster, children)

@@ -76,68 +76,82 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
         ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
         text = f"{name} has {ready_count} of {count(desired, 'pod')} ready. You may not list them."
         return build_response(owner, text, is_problem=ready_count < desired)
-    text = f"{name} has {ready_count} of {count(desired, 'pod')} ready."
+
+    readiness = f"{ready_count} of {count(desired, 'pod')} ready"
+    state = f"has {readiness}"
+    argument = f"{object_arg(owner)}{namespace_flag(owner)}"
     reasons = list(_rollout(owner, cluster)) if kind == "Deployment" else []
     steps = list[Step]()
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
         unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
     if kind == "Deployment" and owner.spec.paused and not progress.announced_wait(owner):
-        steps.append((f"ctl rollout resume {object_arg(owner)}{namespace_flag(owner)}", "resume the rollout"))
+        steps.append((f"ctl rollout resume {argument}", "resume the rollout"))
     elif kind == "Deployment" and unready and count_ready(_old_pods(owner, cluster)):
-        text = f"{name} is rolling out, with {ready_count} of {count(desired, 'pod')} ready."
-        steps.append(
-            (f"ctl rollout undo {object_arg(owner)}{namespace_flag(owner)}", "roll back to the working revision")
-        )
+        state = f"is rolling out, with {readiness}"
+        steps.append((f"ctl rollout undo {argument}", "roll back to the working revision"))
+    text = f"{name} {state}."
     reasons += _unready_reasons(unready)
+
     if error := _creation_error(owner, cluster):
-        cause, first = why_rejected(owner, error, cluster)
-        return build_response(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(error), *reasons], [*first, *steps])
-    stale = _outdated_pods(owner, unready)
-    if stale and (result := why_pod(stale[0], cluster, None)).is_problem:
-        text = (
-            f"{text[:-1]}: pod {stale[0].metadata.name} has an older template, and is not replaced until it is ready."
-        )
-        step = (
-            f"ctl delete {object_arg(stale[0])}{namespace_flag(owner)}",
-            "replace it with a pod of the current template",
-        )
-        return build_response(owner, text, [*reasons, because(result.summary, about=stale[0])], [step])
+        cause, fixes = why_rejected(owner, error, cluster)
+        summary = sentence(f"{name} {state}: {cause}")
+        return build_response(owner, summary, [sentence(error), *reasons], [*fixes, *steps])
+    if outdated := _outdated_pods(owner, unready):
+        stuck = outdated[0]
+        result = why_pod(stuck, cluster, placement=None)
+        if result.is_problem:
+            cause = f"pod {stuck.metadata.name} has an older template, and is not replaced until it is ready"
+            reasons.append(because(result.summary, about=stuck))
+            command = f"ctl delete {object_arg(stuck)}{namespace_flag(owner)}"
+            step = command, "replace it with a pod of the current template"
+            return build_response(owner, f"{name} {state}: {cause}.", reasons, [step])
     if starting := why_starting(unready, cluster):
-        return progress.report(owner, f"{text.removeprefix(name)} {starting}", reasons)
+        return progress.report(owner, f"{state}. {starting}", reasons)
     if unready:
         return build_response(owner, text, reasons, steps, cause=_least_healthy_pod(unready))
     if desired == 0 and not pods:
         return build_response(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
-    if ready_count < desired and (wait := progress.awaited_by(owner, cluster)):
-        return progress.report(owner, f"is {wait} ({ready_count}/{desired} pods ready)", reasons)
     if ready_count < desired:
+        if wait := progress.awaited_by(owner, cluster):
+            return progress.report(owner, f"is {wait} ({ready_count}/{desired} pods ready)", reasons)
         reasons.append(because(f"It has {count(len(pods), 'pod')}; the controller has not created the others yet."))
-        steps.append((f"ctl describe {object_arg(owner)}{namespace_flag(owner)}", "show its events"))
-        return build_response(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
+        steps.append((f"ctl describe {argument}", "show its events"))
+        steps.append(("ctl status", "check that the controllers are running"))
+        return build_response(owner, text, reasons, steps)
+
     alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     if intercepted := intercepted_pods(alive):
         return why_intercepted(owner, intercepted, reasons)
     checks = Checklist(reasons=reasons, checked=["replicas"])
-    if len(alive) > EXAMINED_MAX:
-        checks.skip(count(len(alive) - EXAMINED_MAX, "more pod"), f"only {EXAMINED_MAX} are examined")
     # Recently restarted pods come first, because a crash-looping pod is ready during its short runs.
     alive.sort(key=lambda pod: (-_last_restart(pod), pod.metadata.creationTimestamp.seconds))
-    for sample in alive[:EXAMINED_MAX]:
-        result = why_pod(sample, cluster, None)
-        if result.is_problem:
-            return checks.record(build_response(owner, text, reasons, steps, cause=sample))
-        if checks.warnings:  # replicas tend to have the same ones
-            del result.observations[:]
-        checks.include(result)
-    if kind == "Deployment" and owner.spec.paused and alive and newest(owner, cluster.of(owner, "replicasets")) is None:
-        checks.issues.append(Issue("runs an older template: its rollout is paused", steps))
+    if failing := _examine_ready_pods(checks, alive, cluster):
+        return checks.record(build_response(owner, text, reasons, steps, cause=failing))
+    if kind == "Deployment" and owner.spec.paused and alive:
+        current = newest(owner, cluster.of(owner, "replicasets"))
+        if current is None:
+            checks.issues.append(Issue("runs an older template: its rollout is paused", steps))
     if kind == "StatefulSet":
         _check_service_name(checks, owner, cluster)
         _check_update_strategy(checks, owner, alive)
     _check_unused_claims(checks, owner, cluster)
     portability.check_workload(checks, owner, alive, cluster)
     return checks.report(owner, f"is ready ({ready_count}/{desired} pods)", steps)
+
+
+def _examine_ready_pods(checks: Checklist, pods: Sequence[core.Pod], cluster: ClusterView) -> core.Pod | None:
+    """Add the checks of the first of ``pods``. Stops at a pod that has a problem, and returns it."""
+    if len(pods) > EXAMINED_MAX:
+        checks.skip(count(len(pods) - EXAMINED_MAX, "more pod"), f"only {EXAMINED_MAX} are examined")
+    for pod in pods[:EXAMINED_MAX]:
+        result = why_pod(pod, cluster, placement=None)
+        if result.is_problem:
+            return pod
+        if checks.warnings:  # replicas tend to have the same ones
+            del result.observations[:]
+        checks.include(result)
+    return None
 
 
 def why_starting(pods: Sequence[core.Pod], cluster: ClusterView) -> str:
@@ -281,17 +295,16 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
     if progress.announced_wait(job):
         return progress.why_held(job)
     if job.spec.suspend:
-        step = (
-            f"ctl patch {object_arg(job)}{namespace_flag(job)} {remedies.as_patch({'spec': {'suspend': False}})}",
-            "resume it",
-        )
+        patch = remedies.as_patch({"spec": {"suspend": False}})
+        step = f"ctl patch {object_arg(job)}{namespace_flag(job)} {patch}", "resume it"
         return build_response(job, f"{name} is suspended, so it creates no pods.", steps=[step])
     text = (
         f"{name} is running: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
     )
     if unready:
         return build_response(job, text, _unready_reasons(unready), cause=_least_healthy_pod(unready))
-    for pod in [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)][:EXAMINED_MAX]:
+    ready = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
+    for pod in ready[:EXAMINED_MAX]:
         if _last_restart(pod) and why_pod(pod, cluster, None).is_problem:  # it is ready during its short runs
             return build_response(job, text, cause=pod)
     return build_response(job, text, steps=logs, is_problem=False)

@@ -47,8 +47,12 @@ def check_mounts(checks: Checklist, subject: Subject) -> None:
 
 def hidden_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
     """The mount that hides a file of the image, if one of the error messages names that file."""
-    facts = subject.facts() if errors else None
-    for hidden in facts.hidden_files if facts is not None else ():
+    if not errors:
+        return None
+    facts = subject.facts()
+    if facts is None:
+        return None
+    for hidden in facts.hidden_files:
         directory = hidden.mount_path
         mount = subject.mount_of(hidden.mount_path)
         for name in hidden.names:
@@ -138,10 +142,16 @@ def _mounted_files(subject: Subject) -> list[str]:
 
 
 def _mounted_elsewhere(subject: Subject, missing: Sequence[str]) -> Finding | None:
-    files = _mounted_files(subject) if missing else []
-    for path in (path for path in missing if path not in files):
-        neighbors = [file for file in files if dirname(file) == dirname(path)]
-        if candidates := [file for file in files if basename(file) == basename(path)] or neighbors:
+    if not missing:
+        return None
+    files = _mounted_files(subject)
+    for path in missing:
+        if path in files:
+            continue
+        same_name = [file for file in files if basename(file) == basename(path)]
+        same_directory = [file for file in files if dirname(file) == dirname(path)]
+        candidates = same_name or same_directory
+        if candidates:
             setting = subject.term("the mountPath and the key", "the mount's target")
             step = subject.edit(f"make {setting} match the path that it reads")
             return f"it looks for {path}, but its volumes provide {join_names(candidates)}", [step]

@@ -42,10 +42,16 @@ def requested_variables(log: Sequence[str]) -> list[str]:
 def _unexpanded_variable(subject: Subject, log: Sequence[str]) -> Finding | None:
     spec = subject.spec
     words = [*spec.command, *spec.args]
-    texts = [*([] if any(map(SHELL_FLAG.fullmatch, words)) else words), *(variable.value for variable in spec.env)]
-    for match in (match for text in texts for match in REFERENCE.finditer(text)):
+    has_shell = any(SHELL_FLAG.fullmatch(word) for word in words)
+    texts = [variable.value for variable in spec.env]
+    if not has_shell:  # a shell would expand the references in its script
+        texts = [*words, *texts]
+    references = [match for text in texts for match in REFERENCE.finditer(text)]
+    for match in references:
         name = match[1].strip("{}()")
-        if not name.isdecimal() and any(match[0] in line and REJECTED_VALUE.search(line) for line in log):
+        if name.isdecimal():  # such as $1 in a regular expression's replacement
+            continue
+        if any(match[0] in line and REJECTED_VALUE.search(line) for line in log):
             rule = subject.term("Kubernetes expands only $(NAME), for variables in env", "no shell expands it")
             change = subject.term(f"write $({name}), and define {name} earlier in env", "write the value, or use sh -c")
             return f"it receives {match[0]} literally: {rule}", [subject.edit(change)]
@@ -76,27 +82,32 @@ def _misspelled_variable(subject: Subject, log: Sequence[str]) -> Finding | None
 
 def _missing_capability(subject: Subject, log: Sequence[str]) -> Finding | None:
     context = subject.spec.securityContext
-    added, dropped = (
-        {name.upper().removeprefix("CAP_") for name in names}
-        for names in (context.capabilities.add, context.capabilities.drop)
-    )
+    if context.privileged:
+        return None
+    added = _capability_names(context.capabilities.add)
+    dropped = _capability_names(context.capabilities.drop)
     for name, pattern in CAPABILITIES.items():
-        if context.privileged or not matching(log, "not permitted|permission denied|EPERM", rf"(?<![a-z])({pattern})"):
+        if not matching(log, "not permitted|permission denied|EPERM", rf"(?<![a-z])({pattern})"):
             continue
-        if (user := subject.user()) and name != "NET_BIND_SERVICE":
-            step = subject.edit(
-                f"set {subject.term('runAsUser', 'user')} to 0, or use an image that does not need root"
-            )
+        user = subject.user()
+        if user and name != "NET_BIND_SERVICE":
+            setting = subject.term("runAsUser", "user")
+            step = subject.edit(f"set {setting} to 0, or use an image that does not need root")
             return f"it needs the capability {name}, which it lacks because it runs as user {user}", [step]
-        is_dropped = bool({name, "ALL"} & dropped)
-        if not {name, "ALL"} & added and (is_dropped or name in OPTIONAL_CAPABILITIES):
+        is_added = name in added or "ALL" in added
+        is_dropped = name in dropped or "ALL" in dropped
+        if not is_added and (is_dropped or name in OPTIONAL_CAPABILITIES):
             fields: dict[str, object] = {"securityContext": {"capabilities": {"add": sorted({*added, name})}}}
             step = subject.patch(fields, "add the capability, if the program should have it")
             setting = subject.term("its securityContext", "cap_drop" if is_dropped else "cap_add")
-            return f"it needs the capability {name}, which {setting} {'drops' if is_dropped else 'does not add'}", [
-                step
-            ]
+            verb = "drops" if is_dropped else "does not add"
+            return f"it needs the capability {name}, which {setting} {verb}", [step]
     return None
+
+
+def _capability_names(names: Sequence[str]) -> set[str]:
+    """The names in one spelling: a spec may have any case, and the prefix CAP_."""
+    return {name.upper().removeprefix("CAP_") for name in names}
 
 
 def _empty_variable(subject: Subject, log: Sequence[str]) -> Finding | None:
