@@ -20,7 +20,7 @@ from support.reservations import free_port
 
 from knarr.control.api.kinds import SERVED, by_kind
 from knarr.control.api.security import nodecertificates
-from knarr.control.apiserver.rest import gateway, insight, paths
+from knarr.control.apiserver.rest import insight, paths, resources
 from knarr.control.apiserver.rpc.decorators import SERVICE
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import cluster_pb2
@@ -217,11 +217,11 @@ def routes() -> dict[str, list[tuple[str, str, str]]]:
     """The verbs, methods and paths of each resource and subresource. The paths name an object that does not exist."""
     by_resource: dict[str, list[tuple[str, str, str]]] = {}
     for kind in SERVED:
-        for (method, level), (verb, _) in gateway.ROUTES.items():
+        for (method, level), (verb, _) in resources.ROUTES.items():
             is_subresource = level in kind.subresources
             if (is_subresource or level in ("collection", "object")) and method not in ("HEAD", "OPTIONS"):
                 path = paths.path_of(kind, "a", "" if level == "collection" else "none") + is_subresource * f"/{level}"
-                if (verb, kind.native) not in gateway.NOT_SERVED:
+                if (verb, kind.native) not in resources.NOT_SERVED:
                     by_resource.setdefault(kind.resource + is_subresource * f"/{level}", []).append(
                         (verb, method, path)
                     )
