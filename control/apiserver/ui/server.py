@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from knarr.control.api import errors
 from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.ui import rules
 from knarr.control.apiserver.ui.host import Host
 from knarr.control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
 from knarr.linux.socket_owner import owner_of
@@ -240,14 +241,18 @@ def _owner(request: "web.Request") -> int | None:
 
 
 def _file(name: str) -> "web.StreamResponse":
-    """A static file of the UI. Raises NotFound."""
+    """A file of the UI. Raises NotFound."""
     from aiohttp import web
 
     path = FILES / name
-    if "/" in name or path.suffix not in TYPES or not path.is_file():
+    if name == rules.NAME:
+        body = rules.render_module().encode()
+    elif "/" not in name and path.suffix in TYPES and path.is_file():
+        body = path.read_bytes()
+    else:
         raise errors.NotFound(f"the web UI has no file {name}")
     return web.Response(
-        body=path.read_bytes(),
+        body=body,
         content_type=TYPES[path.suffix],
         charset="utf-8",
         headers={"Cache-Control": "no-cache"},

@@ -3,15 +3,20 @@
 import json
 import shutil
 import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from knarr.control.apiserver import ui
+from knarr.control.api.pods.waiting import STARTING, start_failure
+from knarr.control.apiserver.ui import rules, server
 from knarr.ctl.dev.display.web_status import to_document
 from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.projects.watch.builder import Build
+from knarr.protos.k8s import core_v1_pb2 as core
 from tests.support import crash_loops
 
 NODE = shutil.which("node")
@@ -27,12 +32,22 @@ process.stdout.write(JSON.stringify(results));
 """
 
 
+@contextmanager
+def served_files() -> Iterator[Path]:
+    """A directory with the files that the server serves, including the generated one."""
+    with tempfile.TemporaryDirectory() as directory:
+        shutil.copytree(server.FILES, directory, dirs_exist_ok=True)
+        Path(directory, rules.NAME).write_text(rules.render_module())
+        yield Path(directory)
+
+
 def call_js(*calls: list[Any], module: str = "status.js") -> list[Any]:
     """Call functions of the module and return their results. Each call is a function name and its arguments."""
     assert NODE is not None
-    path = Path(ui.__file__).parent / "static" / module
-    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT, path]
-    result = subprocess.run(argv, input=json.dumps(calls), capture_output=True, text=True, timeout=60)
+    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT]
+    with served_files() as files:
+        argv.append(str(files / module))
+        result = subprocess.run(argv, input=json.dumps(calls), capture_output=True, text=True, timeout=60)
     assert result.returncode == 0, result.stderr
     results: list[Any] = json.loads(result.stdout)
     return results
@@ -53,6 +68,17 @@ def test_a_card_shows_the_findings_of_ctl_why_or_else_quotes_the_status() -> Non
     assert quoted["detail"] == waiting["message"]
     assert failing == {"summary": "Pod a exited.", "detail": "", "lastLine": "oh", "reasons": []}
     assert pending["reasons"] == ["Node a is full."]
+
+
+def test_the_web_ui_reports_the_same_start_failures_as_the_server() -> None:
+    def waiting(state: dict[str, str]) -> list[Any]:
+        status = {"containerStatuses": [{"state": {"waiting": state}}]}
+        return ["stateOf", {"metadata": {}, "spec": {"nodeName": "a"}, "status": status}]
+
+    reasons = (*STARTING, "ErrImagePull", "constructor")
+    cases = [{"reason": reason, "message": message} for reason in reasons for message in ("", "no such secret")]
+    reported = [state.get("reason", "") for state in call_js(*map(waiting, cases))]
+    assert reported == [start_failure(core.ContainerStateWaiting(**case)) for case in cases]
 
 
 def test_a_pod_that_does_not_get_its_containers_becomes_pending() -> None:
@@ -115,8 +141,9 @@ def test_a_route_has_a_link_if_a_plain_request_matches_it() -> None:
 def test_every_module_finds_its_imports() -> None:
     """Only linking happens before the first use of the DOM, which Node.js lacks."""
     assert NODE is not None
-    argv = [NODE, "--no-warnings", "--experimental-default-type=module", Path(ui.__file__).parent / "static/main.js"]
-    result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+    argv = [NODE, "--no-warnings", "--experimental-default-type=module"]
+    with served_files() as files:
+        result = subprocess.run([*argv, files / "main.js"], capture_output=True, text=True, timeout=60)
     assert "ReferenceError: document is not defined" in result.stderr, result.stderr
 
 
@@ -140,9 +167,10 @@ process.stdout.write(String(requested.includes("application/yaml")), () => proce
 @pytest.mark.parametrize(("plural", "is_shown"), [("configmaps", True), ("secrets", False)])
 def test_the_yaml_of_a_secret_is_not_shown(plural: str, is_shown: bool) -> None:
     assert NODE is not None
-    module = (Path(ui.__file__).parent / "static/details.js").as_uri()
     argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", YAML_TAB]
-    result = subprocess.run([*argv, module, plural], capture_output=True, text=True, timeout=60)
+    with served_files() as files:
+        module = (files / "details.js").as_uri()
+        result = subprocess.run([*argv, module, plural], capture_output=True, text=True, timeout=60)
     assert result.stdout == json.dumps(is_shown), result.stderr
 
 
