@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
     from typing import Any
 
-    from knarr.ctl.testkit import watchdog
+    from knarr.ctl.testkit.keeper import Keeper
 
 __all__ = [
     "knarr",
@@ -43,10 +43,8 @@ __all__ = [
 _SESSION = pytest.StashKey["api.TemporaryCluster"]()
 _SHARED = pytest.StashKey[dict[str, "Any"]]()
 """In the controller of pytest-xdist: what identifies the cluster of its workers."""
-_OWN_HINT = pytest.StashKey[str]()
-"""How to reach the cluster of ``knarr_cluster``. One with machines is never kept: no command would remove it."""
-_IS_OWN_KEPT = pytest.StashKey[bool]()
-_OWN_WATCHDOG: pytest.StashKey[watchdog.Watchdog] = pytest.StashKey()
+_OWN: pytest.StashKey[tuple[api.Cluster, Keeper]] = pytest.StashKey()
+"""The cluster of ``knarr_cluster`` while it can be kept. One with machines is never kept."""
 
 
 class _PlainImports:
@@ -94,7 +92,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture(scope="session")
 def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
     """A running cluster with the Kubernetes HTTP API, separate from that of ``knarr``; see ``knarr.Cluster``."""
-    from knarr.ctl.testkit.watchdog import Watchdog
+    from knarr.ctl.testkit.keeper import Keeper
 
     config = request.config
     nodes = int(config.getini("knarr_nodes") or 1)
@@ -106,15 +104,18 @@ def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
         node_specs=config.getini("knarr_node_specs"),
         kubernetes=_configured_kubernetes(config),
     )
-    config.stash[_OWN_WATCHDOG] = Watchdog(cluster)
-    cluster.__enter__()
-    if not machines:
-        remove = f"ctl --state-dir {cluster.state_dir} down --purge"
-        config.stash[_OWN_HINT] = f"export KUBECONFIG={cluster.kubeconfig}\n{remove}  # removes the cluster"
-    yield cluster
-    if _IS_OWN_KEPT not in config.stash:
-        cluster.close()
-        config.stash[_OWN_WATCHDOG].cancel()
+    keeper = Keeper.temporary()
+    try:
+        keeper.adopt(cluster.state_dir, machines)
+        cluster.__enter__()
+        if not machines:
+            config.stash[_OWN] = cluster, keeper
+        yield cluster
+        if not keeper.is_kept:
+            cluster.close()  # only this process can release the port offset
+    finally:
+        if not keeper.is_kept:
+            keeper.remove()
 
 
 @pytest.fixture(scope="session")
@@ -197,10 +198,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
                 report.sections.append(section)
     if item.config.getoption("knarr_keep_failed"):
         report.knarr_kept = [cluster.keep()] if cluster else []  # pytest-xdist sends attributes to its controller
-        if "knarr_cluster" in fixtures and _OWN_HINT in stash:
-            report.knarr_kept.append(stash[_OWN_HINT])
-            stash[_IS_OWN_KEPT] = True
-            stash[_OWN_WATCHDOG].cancel()
+        if "knarr_cluster" in fixtures and _OWN in stash:
+            own, keeper = stash[_OWN]
+            report.knarr_kept.append(f"export KUBECONFIG={own.kubeconfig}\n{keeper.keep()}")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

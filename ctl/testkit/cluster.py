@@ -1,17 +1,14 @@
 """``knarr.TemporaryCluster``: a cluster for tests, which is removed even if the program is killed."""
 
-import fcntl
 import json
 import os
 import re
 import shlex
 import subprocess
-import tempfile
 import time
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict
 from pathlib import Path
 from typing import Self
 
@@ -20,17 +17,13 @@ from knarr.ctl.client.context import RUNTIME_CHOICES
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.testkit.keeper import CHECKED, KEEP, POLL_S, READY, STATE, STOP, WARNINGS
+from knarr.ctl.testkit.keeper import CHECKED, POLL_S, PREFIX, WARNINGS, Keeper
 from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.testkit.options import Options, resolve_options
 from knarr.ctl.testkit.portability import recorded_leniencies
 from knarr.ctl.testkit.rest import TIMEOUT_S, RestClient
 from knarr.installation import installed, portable
-from knarr.linux.compat import spawn_session
 
-PREFIX = "knarr-test-"
-TEMP_PATH_MAX = 24
-"""The length of the longest temporary directory that leaves room for the paths of sockets."""
 WITHOUT_CONTAINERS = (
     "note: a cluster without containers runs anywhere: 'pytest --knarr-no-containers', "
     "'ctl test-cluster --no-containers' or TemporaryCluster(containers=False)"
@@ -82,8 +75,7 @@ class TemporaryCluster:
         self._snapshot = options.snapshot
         self._kept: set[str] = set()  # the names of namespaces
         self._reported: set[str] = set()  # the UIDs of events
-        self.share(os.urandom(6).hex(), os.getpid())
-        self._keeper = 0  # its pid, if this process has started it
+        self._keeper = Keeper.temporary()
         self.project_dir: Path | None = None
         """Where the helpers look for a relative path that the working directory lacks. pytest sets its rootdir."""
         self.namespaces: list[Namespace] = []
@@ -96,11 +88,7 @@ class TemporaryCluster:
             key: a random word of at most 12 characters.
             owner: the ID of the process that calls :meth:`close`. The cluster is also removed when it exits.
         """
-        parent = tempfile.gettempdir()
-        if len(parent) > TEMP_PATH_MAX and os.access("/tmp", os.W_OK):
-            parent = "/tmp"
-        self._directory = Path(parent, PREFIX + key)
-        self._owner = owner
+        self._keeper = Keeper.temporary(key, owner)
 
     def __enter__(self) -> Self:
         try:
@@ -117,36 +105,17 @@ class TemporaryCluster:
         """Start the cluster unless it runs, and wait until it is ready. Raises CtlError."""
         if self.containers and not portable.LINUX:
             raise CtlError(portable.needs_linux("a test cluster with containers"))
-        self._directory.mkdir(mode=0o711, exist_ok=True)
-        status_file = self._directory / "status"
-        with status_file.open("ab") as status:
-            fcntl.flock(status, fcntl.LOCK_EX)
-            if not self._keeper_log.exists():
-                self._start_keeper(status.fileno())
-        with status_file.open() as result:
-            fcntl.flock(result, fcntl.LOCK_SH)
-            text = result.read() or self._keeper_log.read_text()
-        if text != READY:
-            is_about_host = self.containers and not self._snapshot and (self._directory / CHECKED).exists()
-            hint = f"\n{WITHOUT_CONTAINERS}" if is_about_host else ""
-            raise CtlError(f"the test cluster did not start: {text}{hint}")
-        for warning in (self._directory / WARNINGS).read_text().splitlines():
-            warnings.warn(warning, stacklevel=2)
-
-    def _start_keeper(self, status: int) -> None:
-        """Start the keeper, which inherits the locks on its output files."""
         images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
         options = Options(self.nodes, self.containers, self._node_specs, self._snapshot, **self._programs)
-        arguments = {"owner": self._owner, "options": asdict(options), "images": str(images)}
-        argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.keeper", str(self._directory), json.dumps(arguments)]
-        with self._keeper_log.open("ab") as log:
-            fcntl.flock(log, fcntl.LOCK_EX)
-            streams = [
-                (os.POSIX_SPAWN_DUP2, status, 1),
-                (os.POSIX_SPAWN_DUP2, log.fileno(), 2),
-                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            ]
-            self._keeper = spawn_session(argv, os.environ, streams)
+        try:
+            self._keeper.start(options, images)
+        except CtlError as err:
+            is_about_host = self.containers and not self._snapshot and (self._keeper.directory / CHECKED).exists()
+            if is_about_host:
+                raise CtlError(f"{err}\n{WITHOUT_CONTAINERS}") from None
+            raise
+        for warning in (self._keeper.directory / WARNINGS).read_text().splitlines():
+            warnings.warn(warning, stacklevel=2)
 
     def save(self, directory: str | os.PathLike[str], *, resume: bool = True) -> None:
         """Save the objects, images and volumes as a snapshot, from which other clusters can start. Raises CtlError.
@@ -172,53 +141,30 @@ class TemporaryCluster:
         Returns:
             Shell commands that reach the cluster, and that remove it.
         """
-        (self._directory / KEEP).touch()
+        remove = self._keeper.keep()
         self._kept.update(namespace.namespace for namespace in self.namespaces)
         env = self.namespaces[-1].env if self.namespaces else self.env
         names = [name for name in ("KUBECONFIG", "DOCKER_HOST") if env[name]]
         exports = " ".join(f"{name}={shlex.quote(env[name] or '')}" for name in names)
-        return f"export {exports}\nctl test-cluster --remove {shlex.quote(str(self._directory))}"
+        return f"export {exports}\n{remove}"
 
     @classmethod
     def remove(cls, directory: str | os.PathLike[str]) -> None:
         """Remove a cluster that was kept, given the directory that :meth:`keep` has named. Raises CtlError."""
-        cluster = cls()
-        cluster._directory = Path(directory).absolute()
-        if not (cluster._directory.name.startswith(PREFIX) and cluster._keeper_log.exists()):
+        keeper = Keeper(Path(directory).absolute(), os.getpid())
+        if not (keeper.directory.name.startswith(PREFIX) and keeper.log.exists()):
             raise CtlError(f"there is no test cluster in {directory}")
-        cluster._remove()
+        keeper.remove()
 
     def close(self) -> None:
         """Remove the cluster and its files, if it was started and is not kept. Raises CtlError if something remains."""
-        if not (self._directory / KEEP).exists():
-            self._remove()
-
-    def _remove(self) -> None:
-        try:
-            log = self._keeper_log.open()
-        except FileNotFoundError:
-            return
-        with log:
-            with suppress(FileNotFoundError):  # it is exiting already
-                (self._directory / STOP).touch()
-            fcntl.flock(log, fcntl.LOCK_SH)
-            if self._keeper:
-                with suppress(ChildProcessError):
-                    os.waitpid(self._keeper, 0)
-                self._keeper = 0
-            problem = log.read().strip()
-        if self._directory.exists():
-            remedy = f"ctl --state-dir {self.state_dir} down --purge"
-            raise CtlError(f"the test cluster was not removed completely; run '{remedy}'\n{problem}".rstrip())
-
-    @property
-    def _keeper_log(self) -> Path:
-        return self._directory / "keeper.log"
+        if not self._keeper.is_kept:
+            self._keeper.remove()
 
     @property
     def state_dir(self) -> Path:
         """The state directory, for ``ctl --state-dir``. The logs of the components are in its ``logs``."""
-        return self._directory / STATE
+        return self._keeper.state_dir
 
     @property
     def kubeconfig(self) -> Path:

@@ -1,27 +1,73 @@
-"""What a cluster without containers has in place of the stored settings of ``ctl up``."""
+"""The settings and components of a cluster without containers: those of ``ctl up``, with only hollow nodes."""
 
-from dataclasses import replace
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
+from knarr.ctl.local.state import components
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.components import Component
 from knarr.ctl.local.state.layout import Layout
-
-if TYPE_CHECKING:
-    from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.local.state.node_specs import spec_of
+from knarr.ctl.local.state.settings import Settings
 
 LOOPBACK = "127.0.0.1"
+LISTENERS = ("store", "store-peer", "apiserver", "rest", "scheduler", "controllers", "addons", "hollow")
 STORE_URL = "store-url"
 """The file in the state directory with the store's URL for clients."""
 
 
-def settings(nodes: int, kubernetes_dir: str = "", kubernetes_version: str = "") -> "Settings":
-    """The settings for the cluster's certificates and backups."""
-    from knarr.ctl.local.state.settings import Settings
+@dataclass(frozen=True)
+class HollowSettings(Settings):
+    """Settings with arbitrary ports. Port offsets would limit the number of clusters, and only Linux reserves them."""
 
-    common = Settings("control-plane", LOOPBACK, hollow=nodes)
-    if not kubernetes_dir:
-        return common
-    upstream = replace(common, kubernetes_dir=kubernetes_dir, kubernetes_version=kubernetes_version)
-    return replace(upstream, rest=True, tokens=True, has_node=False)
+    ports: Mapping[str, int] = field(default_factory=dict)
+
+    def port(self, listener: str) -> int:
+        """The port of one listener."""
+        if listener == "apiserver" and self.kubernetes_version:  # kube-apiserver has only one
+            listener = "rest"
+        return self.ports.get(listener) or super().port(listener)
+
+
+def settings(nodes: int, kubernetes_dir: str, kubernetes_version: str) -> HollowSettings:
+    """The settings of the cluster, without its ports. They are not stored."""
+    return HollowSettings(
+        "control-plane",
+        LOOPBACK,
+        hollow=nodes,
+        rest=True,
+        tokens=True,
+        has_node=False,
+        kubernetes_dir=kubernetes_dir,
+        kubernetes_version=kubernetes_version,
+    )
+
+
+def stages(cluster: LocalCluster, node_specs: Sequence[str]) -> tuple[Component, Component, list[Component]]:
+    """The store, the API server, and the API server's clients. Pure."""
+    store = components.store(cluster)
+    apiserver, *clients = components.control_plane(cluster)
+    numbers = range(1, cluster.settings.hollow + 1) if node_specs else ()
+    capacities = [f"--capacity={spec_of(node_specs, number).capacity_text}" for number in numbers]
+    nodes = _with_flags(components.hollow(cluster), "--no-taint", *capacities)
+    if cluster.settings.control_plane.is_upstream:
+        return store, _with_flags(apiserver, f"--bind-address={LOOPBACK}"), [*clients, nodes]
+    scheduler, controllers = clients
+    controllers = _with_flags(controllers, "--cluster-cidr=")  # allocate no ranges: hollow nodes have their own
+    return store, apiserver, [_in_one_process(controllers, scheduler, nodes)]
+
+
+def _with_flags(component: Component, *flags: str) -> Component:
+    return replace(component, argv=[*component.argv, *flags])
+
+
+def _in_one_process(first: Component, *others: Component) -> Component:
+    """Components of ``knarr.control`` as one, which has the name of the first. It imports their modules only once."""
+    argv = list(first.argv)
+    for component in others:
+        start = component.argv.index("knarr.control") + 1
+        argv += ["+", *component.argv[start:]]
+    return replace(first, argv=argv)
 
 
 def store_url(layout: Layout) -> str:

@@ -1,8 +1,8 @@
-"""The process that owns a temporary cluster: ``python -m knarr.ctl.testkit.keeper DIRECTORY OPTIONS``.
+"""The process that owns a test cluster: ``python -m knarr.ctl.testkit.keeper DIRECTORY ARGUMENTS``.
 
-It starts the cluster. It removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when
-the owner has exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's
-death interrupts the cleanup.
+It starts the cluster, or adopts a ``Cluster`` that its owner starts. It removes the cluster and DIRECTORY when the file
+``STOP`` appears there, after SIGTERM, or when the owner has exited and there is no file ``KEEP``. It runs in a session
+of its own, so neither Ctrl-C nor the owner's death interrupts the cleanup. :class:`Keeper` is the owner's side.
 
 Its standard output and error are files that were locked for it, so other processes can wait by taking the locks:
 
@@ -12,16 +12,20 @@ Its standard output and error are files that were locked for it, so other proces
 | standard error | why the cleanup failed | this process exits |
 """
 
+import fcntl
 import json
 import os
+import shlex
 import shutil
 import signal
 import sys
+import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, replace
 from pathlib import Path
+from typing import Any, Self
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
@@ -31,8 +35,12 @@ from knarr.ctl.testkit.rest import RestClient
 from knarr.ctl.testkit.snapshots.metadata import read_metadata
 from knarr.ctl.testkit.snapshots.readiness import wait_for
 from knarr.ctl.testkit.snapshots.verify import verify_snapshot
-from knarr.installation import portable
+from knarr.installation import installed, portable
+from knarr.linux.compat import spawn_session
 
+PREFIX = "knarr-test-"
+TEMP_PATH_MAX = 24
+"""The length of the longest temporary directory that leaves room for the paths of sockets."""
 READY = "ready"
 STOP = "stop"
 KEEP = "keep"
@@ -45,8 +53,92 @@ CHECKED = "checked"
 POLL_S = 0.05
 
 
-def main(directory: Path, owner: int, options: Options, images: str) -> None:
-    """Keep a cluster as long as the process ``owner`` runs. ``images`` is a state directory whose images it gets."""
+class Keeper:
+    """Starts and stops the keeper of a directory. Several processes may each have an instance for the same one."""
+
+    def __init__(self, directory: Path, owner: int) -> None:
+        """``owner`` is the ID of the process at whose exit the cluster is removed."""
+        self.directory = directory
+        self.log = directory / "keeper.log"
+        self.state_dir = directory / STATE
+        self._owner = owner
+        self._pid = 0  # unless this process has started the keeper
+
+    @classmethod
+    def temporary(cls, key: str = "", owner: int = 0) -> Self:
+        """The keeper of a directory that is named after ``key``. By default it is new, and this process owns it."""
+        parent = tempfile.gettempdir()
+        if len(parent) > TEMP_PATH_MAX and os.access("/tmp", os.W_OK):
+            parent = "/tmp"
+        name = PREFIX + (key or os.urandom(6).hex())
+        return cls(Path(parent, name), owner or os.getpid())
+
+    def start(self, options: Options, images: Path) -> None:
+        """Start a cluster with the images of a state directory, unless it runs, and wait for it. Raises CtlError."""
+        self._run({"options": asdict(options), "images": str(images)})
+
+    def adopt(self, state_dir: Path, machines: int) -> None:
+        """Take over the removal of a ``Cluster`` and its whole directory. The caller starts it. Raises CtlError."""
+        self.state_dir = state_dir
+        self._run({"adopted": str(state_dir), "machines": machines})
+
+    def _run(self, arguments: Mapping[str, object]) -> None:
+        self.directory.mkdir(mode=0o711, exist_ok=True)
+        status_file = self.directory / "status"
+        with status_file.open("ab") as status:
+            fcntl.flock(status, fcntl.LOCK_EX)
+            if not self.log.exists():
+                self._spawn(status.fileno(), {"owner": self._owner, **arguments})
+        with status_file.open() as result:
+            fcntl.flock(result, fcntl.LOCK_SH)
+            text = result.read() or self.log.read_text()
+        if text != READY:
+            raise CtlError(f"the test cluster did not start: {text}")
+
+    def _spawn(self, status: int, arguments: Mapping[str, object]) -> None:
+        """Start the process, which inherits the locks on its output files."""
+        argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.keeper", str(self.directory), json.dumps(arguments)]
+        with self.log.open("ab") as log:
+            fcntl.flock(log, fcntl.LOCK_EX)
+            streams = [
+                (os.POSIX_SPAWN_DUP2, status, 1),
+                (os.POSIX_SPAWN_DUP2, log.fileno(), 2),
+                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            ]
+            self._pid = spawn_session(argv, os.environ, streams)
+
+    def keep(self) -> str:
+        """Let the cluster outlive its owner. Returns the shell command that removes it."""
+        (self.directory / KEEP).touch()
+        return f"ctl test-cluster --remove {shlex.quote(str(self.directory))}"
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether any process has called :meth:`keep`."""
+        return (self.directory / KEEP).exists()
+
+    def remove(self) -> None:
+        """Remove the cluster if it was started, and wait for that. Raises CtlError if something remains."""
+        try:
+            log = self.log.open()
+        except FileNotFoundError:
+            return
+        with log:
+            with suppress(FileNotFoundError):  # it is exiting already
+                (self.directory / STOP).touch()
+            fcntl.flock(log, fcntl.LOCK_SH)
+            if self._pid:
+                with suppress(ChildProcessError):
+                    os.waitpid(self._pid, 0)
+                self._pid = 0
+            problem = log.read().strip()
+        if self.directory.exists():
+            remedy = f"ctl --state-dir {self.state_dir} down --purge"
+            raise CtlError(f"the test cluster was not removed completely; run '{remedy}'\n{problem}".rstrip())
+
+
+def main(directory: Path, arguments: Mapping[str, Any]) -> None:
+    """Keep a cluster as long as its owner runs."""
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda received, _: signals.append(received))
@@ -57,32 +149,45 @@ def main(directory: Path, owner: int, options: Options, images: str) -> None:
     os.chdir("/")
     status = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # a child must not inherit the lock
-    layout = Layout(directory / STATE)
-    warnings: list[str] = []
     with ExitStack() as stack:
         try:
-            options = _check_node_specs(options)
-            if options.snapshot:
-                verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), Path(images))
-            (directory / CHECKED).touch()
-            if options.containers:
-                stack.enter_context(_with_containers(layout, options, Path(images), warnings.append))
-            elif options.kubernetes_dir:
-                from knarr.ctl.testkit import upstream
-
-                stack.enter_context(upstream.control_plane(layout, options, is_stopped, warnings.append))
+            if "adopted" in arguments:
+                stack.callback(_remove_adopted, Path(arguments["adopted"]), arguments["machines"])
             else:
-                stack.enter_context(control_plane(layout, options, is_stopped))
-            if options.snapshot:
-                wait_for(RestClient(layout), read_metadata(Path(options.snapshot)).ready, is_stopped)
-            (directory / WARNINGS).write_text("\n".join(warnings))
+                _start(stack, directory, Options(**arguments["options"]), Path(arguments["images"]), is_stopped)
             status.write(READY)
         except (CtlError, OSError) as err:
             status.write(str(err))
         status.close()
-        while (not portable.has_exited(owner) or (directory / KEEP).exists()) and not is_stopped():
+        while (not portable.has_exited(arguments["owner"]) or (directory / KEEP).exists()) and not is_stopped():
             time.sleep(POLL_S)
     shutil.rmtree(directory)
+
+
+def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is_stopped: Callable[[], bool]) -> None:
+    """Start a cluster, which is removed when ``stack`` is closed. Raises CtlError, OSError."""
+    layout = Layout(directory / STATE)
+    warnings: list[str] = []
+    options = _check_node_specs(options)
+    if options.snapshot:
+        verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), images)
+    (directory / CHECKED).touch()
+    if options.containers:
+        stack.enter_context(_with_containers(layout, options, images, warnings.append))
+    else:
+        stack.enter_context(control_plane(layout, options, is_stopped, warnings.append))
+    if options.snapshot:
+        wait_for(RestClient(layout), read_metadata(Path(options.snapshot)).ready, is_stopped)
+    (directory / WARNINGS).write_text("\n".join(warnings))
+
+
+def _remove_adopted(state_dir: Path, machines: int) -> None:
+    if not state_dir.exists():  # its owner has closed it
+        return
+    from knarr.ctl.lab.cluster import Cluster
+
+    Cluster(state_dir=state_dir, machines=machines).close()
+    shutil.rmtree(state_dir, ignore_errors=True)
 
 
 def _check_node_specs(options: Options) -> Options:
@@ -160,8 +265,7 @@ def _restore(layout: Layout, options: Options) -> list[str]:
 
 
 if __name__ == "__main__":
-    arguments = json.loads(sys.argv[2])
     try:
-        main(Path(sys.argv[1]), arguments["owner"], Options(**arguments["options"]), arguments["images"])
+        main(Path(sys.argv[1]), json.loads(sys.argv[2]))
     except CtlError as error:
         sys.exit(str(error))

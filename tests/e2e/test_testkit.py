@@ -256,6 +256,18 @@ def test_the_example_and_the_fixture_knarr_cluster(project: Project) -> None:
     assert "4 passed" in project.run("pytest", "-p", "no:cacheprovider", "--basetemp=../pytest").stdout
 
 
+@pytest.mark.long
+def test_the_fixture_knarr_cluster_is_kept_after_a_failure(project: Project) -> None:
+    project.write({"test_own_cluster.py": "def test_fails(knarr_cluster):\n    assert False\n"})
+    output = project.run("pytest", "-p", "no:cacheprovider", "--knarr-keep-failed", check=False).stdout
+    export, remove = re.findall(r"kept the cluster of .*\n(.*)\n(.*)\n", output)[0]
+    try:
+        assert "Ready" in project.run("sh", "-c", f"{export}; ctl get nodes").stdout
+    finally:
+        project.run("sh", "-c", remove)
+    assert is_removed(export.partition("=")[2])
+
+
 @pytest.mark.parametrize(
     ("number", "flags"),
     [
