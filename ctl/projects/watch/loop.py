@@ -321,9 +321,10 @@ class Loop:
             self.overlays[name].forget_built()
         self._unbuilt -= users_of(self._project, built)
         self._undeployed |= users_of(self._project, built)
+        reported = self.error  # each of several builds may be followed by the same failure
         if built and not self._needs_load:
             self.error = ""
-        with _reporting(self._report_failure):
+        with _reporting(partial(self._report_failure, reported=reported)):
             if self._needs_load and not self.error:
                 self._load()
             elif self._needs_rules and not self.error:
@@ -362,9 +363,10 @@ class Loop:
             self._undeployed = held
             self._sync_errors = {name: text for name, text in self._sync_errors.items() if name not in due}
 
-    def _report_failure(self, text: str) -> None:
+    def _report_failure(self, text: str, reported: str = "") -> None:
         self.error = text
-        report_progress(f"{text}\nWaiting for a change to try again.")
+        if text != reported:
+            report_progress(f"{text}\nWaiting for a change to try again.")
 
     def _poll(self) -> None:
         """An error that persists, such as a stopped cluster, is printed once."""

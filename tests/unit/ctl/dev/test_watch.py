@@ -218,6 +218,31 @@ def test_the_loop(tmp_path, monkeypatch, first, edits, expected):
     assert Recorder(tmp_path, edits).run(monkeypatch) == expected
 
 
+class Refuser(Recorder):
+    def deploy(self, overlays, rebuilt, held):
+        self.calls.append("deploy")
+        raise CtlError("the target refuses")
+
+
+@pytest.mark.parametrize(("edits", "reports"), [([], 1), ([{"src/b": ""}], 2)])
+def test_a_failed_deployment_is_reported_again_after_an_edit_but_not_after_a_build(
+    tmp_path, monkeypatch, capsys, edits, reports
+):
+    write(tmp_path, {"compose.yaml": SYNC, "Dockerfile": "", "src/a": ""})
+    target = Refuser(tmp_path, [{}, {}, *edits])
+    poll = target.poll
+
+    def rebuild_once(overlays):
+        if target.calls == ["build", "deploy"]:
+            target.calls.append("request")
+            target.loop.rebuild(["web"])
+        poll(overlays)
+
+    target.poll = rebuild_once
+    assert target.run(monkeypatch)[:5] == ["build", "deploy", "request", "build", "deploy"]
+    assert "".join(capsys.readouterr()).count("the target refuses") == reports
+
+
 def test_initial_sync_files_outlast_a_build(tmp_path: Path, monkeypatch):
     text = SYNC.replace("target:", "initial_sync: true, target:")
     write(tmp_path, {"compose.yaml": text, "Dockerfile": "", "src/a": ""})
