@@ -77,7 +77,7 @@ _MIGRATIONS = {
         "a pathType for each path, service.name and service.port.number in place of serviceName "
         "and servicePort, and spec.defaultBackend in place of spec.backend"
     ),
-    "HorizontalPodAutoscaler": ("target.type and target.averageUtilization in place of targetAverageUtilization"),
+    "HorizontalPodAutoscaler": "target.type and target.averageUtilization in place of targetAverageUtilization",
     "CustomResourceDefinition": "a schema in each item of spec.versions",
     "MutatingWebhookConfiguration": _WEBHOOK,
     "ValidatingWebhookConfiguration": _WEBHOOK,
