@@ -52,4 +52,5 @@ def test_the_public_names_are_documented() -> None:
 def test_importing_knarr_loads_nothing_else() -> None:
     script = "import sys; before = set(sys.modules); import knarr; print(*(set(sys.modules) - before))"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=ROOT)
-    assert result.stdout.split() == ["knarr"]
+    only_in_a_checkout = {"knarr.installation", "knarr.installation.checkout"}
+    assert set(result.stdout.split()) - only_in_a_checkout == {"knarr"}
