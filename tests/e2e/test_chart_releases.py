@@ -20,6 +20,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.helm.history import HISTORY_MAX
 from knarr.ctl.client.helm.program import run_helm
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview, with_name
+from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import load_application
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
@@ -63,7 +64,7 @@ class Chart(Project):
         without_images = partial(prepare, project_id=self.objects.project, service_of=lambda _: None, versions={})
         releases = Releases(self.client, self.objects, None, without_images)
         errors = []
-        releases.reset(application, application.documents)
+        releases.reset(Plan(application, application.documents))
         run_blocking(self.applier.apply(plain, False, True))
         releases.request({}, ())
 
