@@ -22,7 +22,7 @@ help:
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
 	@echo 'make release-check run the long tests, with a sample of the slowest, for up to two hours; takes SEED= and FILE= (root)'
 	@echo 'make lint        run ruff, mypy and the import checks'
-	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others (root)'
+	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others; takes ARGS= (root)'
 	@echo 'make judges      install the programs that the tests compare with, such as etcd; needs apt (root)'
 	@echo 'make docs        regenerate the reference pages, and build the manual as a site in build/site'
 	@echo 'make screenshot  regenerate the picture of the web UI in the README; needs chromium'
@@ -92,8 +92,12 @@ lint: $(VENV)/tests
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-bench: $(VENV)/tests judges
-	$(BIN)/python -m tests.bench
+# For example: make bench ARGS='store pods --against main'. See tests/bench/README.md.
+ARGS ?=
+PEERS := $(CURDIR)/$(VENV)/peers
+bench: $(VENV)/tests
+	@tests/judges.sh --bench
+	PATH="$(PEERS)/bin:$(CURDIR)/$(VENV)/dockerd/bin:$$PATH" DOCKER_CONFIG="$(PEERS)" $(BIN)/python -m tests.bench $(ARGS)
 
 protos: $(VENV)/knarr
 	$(BIN)/python -m knarr.protos.generate

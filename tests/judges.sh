@@ -1,8 +1,14 @@
 #!/bin/sh
 # Install the reference implementations and third-party clients of the tests: Debian's etcd, containerd, skopeo and so on.
 # On other distributions it only reports which are missing; the tests that need them then skip with the reason.
-# Each argument PROGRAM:PACKAGE adds one that only a long test needs.
+# Each argument PROGRAM:PACKAGE adds one that only a long test needs, and --bench adds the peers of the benchmarks.
 set -eu
+
+is_for_bench=false
+if [ "${1:-}" = --bench ]; then
+    is_for_bench=true
+    shift
+fi
 
 required="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc crun:crun skopeo:skopeo umoci:umoci buildah:buildah docker-registry:docker-registry
         busybox:busybox haproxy:haproxy wrk:wrk nginx:nginx-light nft:nftables iptables:iptables ip:iproute2 faketime:faketime mkfs.ext4:e2fsprogs h2load:nghttp2-client
@@ -67,13 +73,21 @@ from_npm() {
         echo "tests: npm is missing or has failed, so the tests that need these packages will skip"
 }
 
-# Debian 12's dockerd is too old. That of Debian 14 runs there too, and is only unpacked, since it would start itself.
-unpack_dockerd() (
-    [ ! -e "$venv/dockerd/bin/dockerd" ] || return 0
-    echo "Unpacking in .venv: dockerd of Debian 14"
+# from_debian DIRECTORY PACKAGE:FILE...: unpack these files in that directory of .venv, unless it has them.
+# The programs of Debian 14 (forky) also run on Debian 12. They are not installed, since daemons would start themselves.
+from_debian() (
+    directory=$venv/$1 packages="" files=""
+    shift
+    for pair in "$@"; do
+        [ ! -e "$directory/${pair##*/}" ] || continue
+        packages="$packages ${pair%%:*}"
+        files="$files ${pair#*:}"
+    done
+    [ -n "$packages" ] || return 0
+    echo "Unpacking in .venv, from Debian:$files"
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    cd "$work" && mkdir -p lists/partial "$venv/dockerd/bin" || return 1
+    cd "$work" && mkdir -p lists/partial "$directory" || return 1
     [ -n "$(apt-get indextargets)" ] || apt-get update -qq
     # shellcheck disable=SC2016
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
@@ -81,11 +95,9 @@ unpack_dockerd() (
     options="-qq -o APT::Sandbox::User=root -o Dir::Etc::SourceList=$work/sources.list -o Dir::Etc::SourceParts=-
         -o Dir::State::Lists=$work/lists -o Dir::Cache=$work -o Acquire::Languages=none"
     # shellcheck disable=SC2086
-    apt-get $options update && apt-get $options download docker.io/forky || return 1
-    apt-get -qq -o APT::Sandbox::User=root download tini || return 1
+    apt-get $options update && apt-get $options download $packages || return 1
     for package in *.deb; do dpkg -x "$package" root || return 1; done
-    mv root/usr/bin/tini-static "$venv/dockerd/bin/docker-init" &&
-        mv root/usr/sbin/docker-proxy root/usr/sbin/dockerd "$venv/dockerd/bin"
+    for file in $files; do mv "root/$file" "$directory" || return 1; done
 )
 
 from_apt
@@ -96,7 +108,8 @@ from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
 from_conda helm3 helm:kubernetes-helm=3
 from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node kind:kubernetes-kind
 from_conda dockerd runc:runc runc:libseccomp
-unpack_dockerd || echo "tests: dockerd could not be unpacked, so the comparison with it will skip"
+from_debian dockerd/bin docker.io:usr/sbin/dockerd docker.io:usr/sbin/docker-proxy \
+    tini-static:usr/bin/tini-static || echo "tests: dockerd could not be unpacked, so the comparison with it will skip"
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
 "$venv/bin/python" "$(dirname "$0")/versions/downloads.py" ||
     echo "tests: a download has failed, so the tests of installations will skip"
@@ -104,4 +117,11 @@ if [ $# != 0 ]; then # only the long tests run these
     from_conda tools tilt:tilt k9s:k9s traefik:traefik
     from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31
     [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli
+fi
+if $is_for_bench; then # a comparison of speed is fair only with recent versions
+    from_conda tools tilt:tilt
+    from_debian peers/bin etcd-server:usr/bin/etcd \
+        containerd:usr/bin/containerd containerd:usr/bin/containerd-shim-runc-v2 containerd:usr/bin/ctr
+    plugins=usr/libexec/docker/cli-plugins
+    from_debian peers/cli-plugins docker-buildx:$plugins/docker-buildx docker-compose:$plugins/docker-compose
 fi

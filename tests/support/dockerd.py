@@ -52,7 +52,7 @@ def running(host_pid: int) -> Iterator[str]:
         (base / "daemon.json").write_text("{}")
         flags = [f"--host={host}", f"--config-file={base}/daemon.json", f"--data-root={base}/data"]
         flags += [f"--cgroup-parent={cgroup}", "--exec-opt=native.cgroupdriver=cgroupfs"]
-        flags += [f"--init-path={PROGRAMS}/docker-init", f"--userland-proxy-path={PROGRAMS}/docker-proxy"]
+        flags += [f"--init-path={PROGRAMS}/tini-static", f"--userland-proxy-path={PROGRAMS}/docker-proxy"]
         if not Path("/opt/containerd").exists():  # containerd creates it
             directories = ["/opt/containerd/bin", "/opt/containerd/lib", "/opt/containerd"]
             stack.callback(subprocess.run, ["rmdir", *directories], capture_output=True)
