@@ -26,14 +26,19 @@ from run import PROJECT, Results, compile_packages, summarize
 from support import scheduling, stopping
 
 SAMPLES = {
-    r"tests/e2e/test_interruptions.py::test_every_step.*": 10,
-    r"tests/e2e/test_good_guest.py::.*": 6,
-    r"tests/e2e/test_dev_convergence.py::test_whenever.*": 3,
+    r"tests/e2e/test_interruptions.py::test_every_step.*": 6,
+    r"tests/e2e/test_good_guest.py::.*": 4,
+    r"tests/e2e/test_dev_convergence.py::test_whenever.*": 2,
+    r"tests/e2e/test_dev_convergence.py::test_any_edits.*": 3,
+    r"tests/e2e/test_rootless.py::\w+\[(bookworm|trixie)": 1,
+    r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,
     r"tests/guest/\w+.py": 1,
     r"tests/long/.*\[guest-.*": 1,
     r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
 }
-"""The slowest tests, and how many of them run. Tests in whose IDs a pattern matches the same text count as one."""
+"""The slowest tests, and how many of them run. Tests count as one if the match, or its group, is the same text."""
+ONE_VARIANT = r"tests/e2e/test_(dev|dev_charts|dev_compose|dev_services|chart_releases|intercept).py::\w+"
+"""Each of these tests runs with one set of its parameters, such as a user and a version of helm."""
 SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
 PHASES = {"long and not serial": 4, "long and serial": 2}
 """The markers of each phase, and how many of its jobs run at once."""
@@ -114,9 +119,11 @@ def collect(markers: str, paths: list[str]) -> list[str]:
 
 def sample(tests: list[str], seed: int) -> list[str]:
     """The tests without those of the slowest that the seed does not choose. Pure."""
+    varied = {match[0] for test in tests if (match := re.match(ONE_VARIANT, test))}
+    samples = SAMPLES | {re.escape(name) + r"\[.*": 1 for name in varied}
     omitted = set()
-    for pattern, count in SAMPLES.items():
-        groups = {test: match[0] for test in tests if (match := re.match(pattern, test))}
+    for pattern, count in samples.items():
+        groups = {test: match[match.lastindex or 0] for test in tests if (match := re.match(pattern, test))}
         names = sorted(set(groups.values()))
         random.Random(f"{seed} {pattern}").shuffle(names)
         omitted |= {test for test, name in groups.items() if name in names[count:]}

@@ -8,6 +8,8 @@ from pathlib import PurePath
 ORDER = ("chaos", "e2e", "sim", "contract")
 """The directories whose tests take longest. The unit tests come last, and fill the gaps."""
 LONGEST = (
+    "guest",
+    "e2e/test_dev_growth.py",
     "e2e/test_dev_charts.py",
     "e2e/test_dev_compose.py",
     "e2e/test_dev_convergence.py",

@@ -16,6 +16,21 @@ def test_the_seed_chooses_one_whole_guest_and_keeps_the_other_tests():
     assert samples == [tuple(release.sample(tests, seed)) for seed in range(20)]
 
 
+def test_each_test_of_ctl_dev_runs_in_one_variant_and_each_variant_can_be_chosen():
+    variants = [f"tests/e2e/test_dev.py::test_{name}[{user}]" for name in ("a", "ab") for user in ("root", "rootless")]
+    plain = "tests/e2e/test_dev.py::test_c"
+    samples = {tuple(release.sample([*variants, plain], seed)) for seed in range(40)}
+    assert samples == {(first, second, plain) for first in variants[:2] for second in variants[2:]}
+
+
+def test_the_tests_without_root_share_one_distribution():
+    def tests_on(*distributions):
+        return [f"tests/e2e/test_rootless.py::test_{name}[{on}]" for on in distributions for name in "xy"]
+
+    samples = {tuple(release.sample(tests_on("bookworm", "trixie"), seed)) for seed in range(20)}
+    assert samples == {tuple(tests_on("bookworm")), tuple(tests_on("trixie"))}
+
+
 @pytest.mark.slow
 def test_a_run_continues_with_the_jobs_that_have_not_passed(tmp_path, monkeypatch, capsys):
     def check(*flags):
