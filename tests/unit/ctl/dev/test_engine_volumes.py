@@ -76,3 +76,23 @@ def test_a_transfer_covers_nothing_that_the_previous_owner_creates_later(tmp_pat
     )
     second.remove_all(None, with_volumes=True)
     assert [*engine.volumes] == ["later"] and not engine.containers
+
+
+def test_missing_external_resources_are_named_with_their_commands_before_anything_is_created(tmp_path):
+    model = {
+        "services": {"db": {"image": "db", "volumes": ["rows:/rows"], "networks": ["edge"]}},
+        "volumes": {"rows": {"external": True}, "unused": {"external": True}},
+        "networks": {"edge": {"external": True, "name": "proxy"}},
+    }
+    (tmp_path / "compose.yaml").write_text(json.dumps(model))
+    project = load(Options((), "shop"), tmp_path, {}, print)
+    engine = MemoryEngine()
+    resources = Resources(engine, Origin(tmp_path, "default"))
+    with pytest.raises(CtlError) as error:
+        resources.check(project)
+    commands = str(error.value).split("\n  ")[1:]
+    assert commands == ["ctl container network create proxy", "ctl container volume create rows"]
+
+    engine.create("/networks/create", {"Name": "proxy", "Labels": {}})
+    engine.create("/volumes/create", {"Name": "rows", "Labels": {}})
+    assert resources.check(project) == []
