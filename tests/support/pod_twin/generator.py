@@ -207,6 +207,8 @@ class _Generator:
                 mount["subPath"] = self.pick("a", "a", "missing", "missing/below", "c-dir", ".")
             elif self.is_alone and self.maybe(0.08):
                 mount["subPathExpr"] = self.pick("$(A)", "x/$(A)", "$(absent)")
+            if f"{self.name}-late" in str(volume) and "optional" in str(volume):
+                mount.pop("subPath", None)  # a race would decide whether it is the key's file or an empty directory
             mounts.append(mount)
         return mounts
 
