@@ -81,6 +81,16 @@ def refuse_proc(root: int, target: int, source: str) -> None:
         raise PermissionError(errno.EPERM, "nothing but the kernel's own may be mounted there", inside)
 
 
+def refuse_other_type(target: int, is_file: bool) -> None:
+    """Refuse a file on a directory, and the reverse, of which the kernel only says EINVAL. Raises OSError."""
+    is_on_directory = stat.S_ISDIR(os.stat(target).st_mode)
+    if is_file and is_on_directory:
+        raise OSError(errno.ENOTDIR, "a file cannot be mounted on a directory: choose the path of a file as the target")
+    if not is_file and not is_on_directory:
+        remedy = "if the source should be a file, check its path, since a missing source may be created as a directory"
+        raise OSError(errno.ENOTDIR, f"a directory cannot be mounted on a file: {remedy}")
+
+
 class Tree:
     """A mount that is first created, or copied, and then attached to its target."""
 
@@ -105,6 +115,7 @@ class Tree:
         """Attach the mount to its target beneath ``root``, which is created if missing. Raises OSError."""
         with Held(ensure(root, self.target, is_file=is_file)) as target:
             self.check(root, target)
+            refuse_other_type(target, is_file)
             with contained(target, self.may_propagate):
                 move_mount(self.tree, target, self.target)
 

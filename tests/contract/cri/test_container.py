@@ -386,6 +386,17 @@ def test_mount_targets_stay_inside_the_root(runtime: Any, sandbox: Any, tmp_path
     assert runtime.sh(container, f"ls -d {tmp_path}/victim/x") == f"{tmp_path}/victim/x"
 
 
+@pytest.mark.parametrize(
+    ("source", "target", "cause"),
+    [("file", "/bin", "a file cannot be mounted on a directory"), (".", "/bin/sh", "a directory cannot be mounted on")],
+)
+def test_a_mount_on_another_type_of_file_is_explained(runtime, runtime_name, sandbox, tmp_path, source, target, cause):
+    (tmp_path / "file").touch()
+    mount = cri.Mount(container_path=target, host_path=str(tmp_path / source))
+    with pytest.raises(grpc.RpcError, match=cause if runtime_name == "knarr" else "not a directory"):
+        runtime.run(sandbox, change=lambda config: config.mounts.append(mount))
+
+
 def test_invalid_mounts_are_rejected(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     bad = (
         cri.Mount(container_path="/x", host_path=str(tmp_path / "missing")),

@@ -26,6 +26,8 @@ RARE = (
     "--cap-add SYS_ADMIN --security-opt writable-cgroups=true --cgroupns private --device-cgroup-rule 'c 42:* rmw'",
     "--pid host --ipc host --uts host --cpu-period 50000 --ulimit locks=100 --link neighbor:other",
     "--tmpfs /data/:noatime,relatime --tmpfs /run:strictatime,sync -v named:/srv --workdir /srv/../tmp",
+    "--volume $FILES/directory:/etc/passwd",
+    "--volume $FILES/file:/srv",
 )
 """Combinations that have differed, and that a small sample is unlikely to have."""
 SAMPLE = [*map(shlex.split, RARE), *generate(1, 25)]
