@@ -227,3 +227,13 @@ def test_up_outlives_its_terminal_and_a_killed_backup_is_reported(sh: Shell) -> 
     for command in ("get nodes", "status", "why", "doctor", "dev", "up"):
         assert "'ctl backup create --full' was interrupted" in sh(f"ctl {command} 2>&1 || true")
     assert observe(sh, "") == (HEALTHY, False)
+
+
+@pytest.mark.parametrize("sh", ["user"], indirect=True)
+def test_without_root_the_store_restarts_for_peers_also_after_an_interruption(sh: Shell) -> None:
+    """The port forwarder keeps the store's port on the host for a moment after the store has stopped."""
+    sh("ctl up")
+    result = interrupt(sh, "SIGTERM", 2, SCENARIOS["peers"].words)
+    assert result["code"] == 143, result
+    assert "--certificate-key" in sh(SCENARIOS["peers"].remedy)
+    assert observe(sh, "") == (HEALTHY, False)

@@ -14,6 +14,7 @@ from knarr.ctl.local.host.clients import api_server_of, client_of, peer_of
 from knarr.ctl.local.host.ports import check_ports
 from knarr.ctl.local.host.readiness import waiting_for
 from knarr.ctl.local.host.restart import restart_components
+from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -93,7 +94,7 @@ def list_known(cluster: LocalCluster) -> Sequence["Member"]:
 def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settings:
     """Make the store of a cluster with one control plane listen for peers, which restarts it once.
 
-    Returns the new settings. Raises LocalClusterError.
+    Without root, this process enters the cluster's namespaces. Returns the new settings. Raises LocalClusterError.
     """
     layout = cluster.layout
     settings = cluster.settings
@@ -104,7 +105,12 @@ def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settin
     local = LocalCluster(layout, changed)
     if settings.store:
         return _enable_peers_on_etcd(local)
-    with survive_hangup(), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.PEERS):
+    with (
+        survive_hangup(),
+        inside(layout, unfinished.PEERS.command),  # on the host, the port forwarder still has the old store's port
+        exclusive(layout),
+        unfinished.recorded(layout.state_dir, unfinished.PEERS),
+    ):
         check_ports([replace(store(local), listens=[changed.at(changed.node_ip, "store-peer")])])
         write_settings(layout, changed)
         try:
