@@ -41,7 +41,7 @@ ONE_VARIANT = r"tests/e2e/test_(dev|dev_charts|dev_compose|dev_services|chart_re
 """Each of these tests runs with one set of its parameters, such as a user and a version of helm."""
 SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
 PHASES = {"long and not serial": 4, "long and serial": 2}
-"""The markers of each phase, and how many of its jobs run at once."""
+"""The markers of each phase, and how many jobs run at once in it. The last job of a phase may outlast that phase."""
 POLL_S = 0.2
 
 
@@ -97,9 +97,7 @@ def main() -> int:
     jobs = plan_jobs(chosen, directory)
     stopping.interrupt_on_signals()
     with suppress(KeyboardInterrupt):
-        for markers, workers in PHASES.items():
-            pending = [job for job in jobs if job.markers == markers and job.outcome != "passed"]
-            run_jobs(pending, workers, seed, deadline)
+        run_jobs([job for job in jobs if job.outcome != "passed"], seed, deadline)
     print(f"\nThe seed {seed} chose {len(chosen)} of {len(tests)} long tests.")
     return report(jobs)
 
@@ -137,15 +135,16 @@ def plan_jobs(tests: dict[str, str], directory: Path) -> list[Job]:
         name = test if test.startswith("tests/long/") else test.partition("::")[0]
         groups[name, markers].append(test)
     jobs = [Job(name, markers, tuple(ids), directory) for (name, markers), ids in groups.items()]
-    return sorted(jobs, key=lambda job: scheduling.rank(Path(job.name).relative_to("tests")))
+    jobs.sort(key=lambda job: scheduling.rank(Path(job.name).relative_to("tests")))
+    return sorted(jobs, key=lambda job: list(PHASES).index(job.markers))
 
 
-def run_jobs(pending: list[Job], workers: int, seed: int, deadline: float) -> None:
+def run_jobs(pending: list[Job], seed: int, deadline: float) -> None:
     """Run the jobs until the deadline or KeyboardInterrupt, and let those that are stopped clean up."""
     running: dict[Job, subprocess.Popen] = {}
     try:
         while (pending or running) and time.monotonic() < deadline:
-            if pending and len(running) < workers:
+            if pending and len(running) < PHASES[pending[0].markers]:
                 job = pending.pop(0)
                 running[job] = job.start(seed)
             time.sleep(POLL_S)
