@@ -136,7 +136,7 @@ def _pods() -> Iterator[str]:
         Each pod runs on both kubelets, with knarr's runtime and API server. The test compares what its containers see
         (files, modes, owners, mounts, variables, limits) and what a user sees (status, events, logs). It does so again
         after a restart of the kubelets, a change of the pod or its ConfigMaps, and its deletion. A pod that differs is
-        run once more, because load causes differences of its own. The generator omits the fields of the tables above,
+        run again, because load causes differences of its own. The generator omits the fields of the tables above,
         and the comparison ignores these deliberate differences:
     """)
     yield "\n".join(f"- {text}" for text in POD_DIFFERENCES)
