@@ -4,10 +4,12 @@ import json
 import re
 import subprocess
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 from support import preloaded
+from support.waiting import until
 
 Kubectl = Callable[..., subprocess.CompletedProcess[str]]
 
@@ -77,14 +79,19 @@ def test_ctl_prints_the_same_as_kubectl(over_http: Kubectl, kubectl: Kubectl) ->
 
 
 def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl: Kubectl, rest_url: str) -> None:
+    def is_same(*args: str) -> bool:
+        result = over_http(*args)
+        assert result.returncode == 0 and result.stdout == ctl(*args).stdout, args
+        return True
+
     for args in (
         ("why", "pod/web"),
         ("why", "deployment/shop"),
         ("tree", "service/shop"),
         ("tree", "deployment/shop"),
     ):
-        result = over_http(*args)
-        assert result.returncode == 0 and result.stdout == ctl(*args).stdout, args
+        # An explanation changes when its object is no longer new, which may happen between the two commands.
+        until(partial(is_same, *args), retry_on=AssertionError)
     error = over_http("history", "pod/web").stderr
     assert "needs knarr's API server" in error
     assert f"is running at {rest_url}\n" in over_http("cluster-info").stdout
