@@ -29,7 +29,7 @@ RARE = (
     "--volume $FILES/directory:/etc/passwd",
     "--volume $FILES/file:/srv",
 )
-"""Combinations that have differed, and that a small sample is unlikely to have."""
+"""Combinations that have differed or had unclear errors, and that a small sample is unlikely to have."""
 SAMPLE = [*map(shlex.split, RARE), *generate(1, 25)]
 LONG_SAMPLE = generate(2, 300)
 CASES = [*SAMPLE, *(pytest.param(case, marks=pytest.mark.long) for case in LONG_SAMPLE)]
