@@ -5,7 +5,7 @@ import re
 import select
 import socket
 import sys
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -37,13 +37,18 @@ def check_available(components: Sequence[Component]) -> None:
 
 def check_ports(components: Iterable[Component]) -> None:
     """Raise AddressTaken for the first address of ``components`` that cannot be bound."""
+    for error in taken_addresses(components):
+        raise error
+
+
+def taken_addresses(components: Iterable[Component]) -> Iterator[AddressTaken]:
+    """Yield an error for each address of ``components`` that cannot be bound."""
     for component in components:
         for address in component.listens:
             if not _can_bind(address):
                 owner = find_listener(int(address.rpartition(":")[2]))
-                raise AddressTaken(
-                    component.name, address, owner, as_typed(with_port_offset(sys.argv[1:], free_shift()))
-                )
+                command = as_typed(with_port_offset(sys.argv[1:], free_shift()))
+                yield AddressTaken(component.name, address, owner, command)
 
 
 def check_network(component: Component) -> None:

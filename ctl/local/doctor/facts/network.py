@@ -27,16 +27,12 @@ class Network(Program):
 
     @cached_property
     def ports_taken(self) -> list[AddressTaken]:
-        """The addresses that stopped components need, but that other programs are using."""
+        """The ports that stopped components need, but that other programs are using."""
         from knarr.ctl.local.host.converge import missing
 
-        errors = []
-        for component in missing(self.layout, components(self.cluster)):
-            try:
-                ports.check_ports([component])
-            except AddressTaken as err:
-                errors.append(err)
-        return errors
+        stopped = missing(self.layout, components(self.cluster))
+        by_port = {error.port: error for error in ports.taken_addresses(stopped)}
+        return list(by_port.values())
 
     @cached_property
     def service_conflicts(self) -> "list[Conflict] | None":

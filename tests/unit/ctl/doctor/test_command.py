@@ -5,6 +5,7 @@ import os
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -19,15 +20,19 @@ CTL = Path(sys.executable).with_name("ctl")
 
 
 @pytest.mark.root
-def test_a_taken_port_is_an_error_with_a_command_that_can_be_typed(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
+def test_each_taken_port_is_an_error_with_a_command_that_can_be_typed(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken, ExitStack() as stack:
         port = taken.getsockname()[1]
-        write_settings(Layout(tmp_path), Settings("vm", "127.0.0.1", port - PORTS["rest"], rest=True))
+        settings = Settings("vm", "127.0.0.1", port - PORTS["rest"], rest=True)
+        write_settings(Layout(tmp_path), settings)
+        # The API server's first port must not hide its second one. Another test may have taken it already.
+        with suppress(OSError):
+            stack.enter_context(socket.create_server(("127.0.0.1", settings.port("apiserver"))))
         command = [CTL, "--state-dir", tmp_path, "doctor", "-o", "json"]
         result = subprocess.run(command, capture_output=True, text=True, timeout=60)
     document = json.loads(result.stdout)
     assert result.returncode == 1 and result.stderr == "" and document["ready"] is False
-    text = f"(pid {os.getpid()}) is using port {port}"  # other processes may be using other ports
+    text = f"(pid {os.getpid()}) is using port {port},"  # other processes may be using other ports
     [finding] = [item for item in document["findings"] if item["level"] == "error" and text in item["text"]]
     assert finding["check"] == "network-ports"
     assert finding["remedy"].startswith(f"ctl --state-dir {tmp_path} up --port-offset ")
