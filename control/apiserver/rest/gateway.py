@@ -5,7 +5,7 @@ import logging
 import re
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 from aiohttp.http import SERVER_SOFTWARE
@@ -30,6 +30,7 @@ from knarr.control.apiserver.rest.websocket import token_of
 from knarr.control.apiserver.store.journal import trace_id, trace_of
 from knarr.raftstore.client import errors as etcd_errors
 from knarr.rpc.metrics_server import TEXT_FORMAT
+from knarr.rpc.request_keys import request_key
 from knarr.rpc.tls import TLS
 
 if TYPE_CHECKING:
@@ -38,13 +39,13 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 AUDIT_ID = re.compile("[ -~]{1,256}")
-RESPONSE_STARTED: Any = web.RequestKey("begun", bool) if hasattr(web, "RequestKey") else "begun"
-"""Key that marks requests whose response has started. aiohttp before 3.14 supports only strings as keys."""
+RESPONSE_STARTED = request_key("begun")
+"""Key that marks requests whose response has started."""
 
-ENTRY: Any = web.RequestKey("entry", object) if hasattr(web, "RequestKey") else "entry"
+ENTRY = request_key("entry")
 """Key of the audit log's entry for the request."""
 
-SEAT: Any = web.RequestKey("seat", object) if hasattr(web, "RequestKey") else "seat"
+SEAT = request_key("seat")
 """Key of the seat of a non-resource request. Other requests have theirs in the audit entry."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

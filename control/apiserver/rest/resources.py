@@ -52,6 +52,7 @@ from knarr.protos.k8s import policy_v1_pb2 as policy
 from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.knarr import stream_pb2 as stream
+from knarr.rpc.request_keys import request_key
 
 READS = ("GET", "HEAD", "OPTIONS")
 NOT_SERVED = {("deletecollection", "Namespace")}
@@ -105,7 +106,7 @@ ROUTES: dict[tuple[str, str], tuple[str, str]] = {
     },
 }
 
-WARNINGS: Any = web.RequestKey("warnings", list) if hasattr(web, "RequestKey") else "warnings"
+WARNINGS = request_key("warnings")
 """Key of the warnings about the request, which are also sent with an error."""
 
 

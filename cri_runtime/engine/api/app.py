@@ -29,6 +29,7 @@ from knarr.cri_runtime.engine.api.httputils import (
     ENGINE,
     NEWEST,
     OLDEST,
+    RESPONSE_STARTED,
     HijackedResponse,
     discarded_input,
     json_response,
@@ -88,7 +89,7 @@ async def _add_headers(request: web.Request, response: web.StreamResponse) -> No
     response.headers.update(HEADERS)
     for text in warnings_of(request)[:WARNING_HEADERS_MAX]:
         response.headers.add("Warning", f"299 - {json.dumps(text[:200])}")
-    request["is_answered"] = True
+    request[RESPONSE_STARTED] = True
 
 
 @web.middleware
@@ -110,7 +111,7 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
     except Exception as err:
         log.exception("request failed", extra={"method": request.method, "path": request.path})
         status, text = 500, f"internal error, see the runtime's log: {type(err).__name__}: {err}"
-    if request.get("is_answered") and request.transport:  # only a broken stream can still report the failure
+    if request.get(RESPONSE_STARTED) and request.transport:  # only a broken stream can still report the failure
         request.transport.close()
         return HijackedResponse()
     return json_response({"message": redact(text)}, status)

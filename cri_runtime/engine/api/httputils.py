@@ -13,6 +13,7 @@ from knarr.cri_runtime.engine.errors import BadRequest, discard_warning
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.go_json import decode, discarded_fields
 from knarr.cri_runtime.engine.model.record import Container
+from knarr.rpc.request_keys import request_key
 from knarr.streams.transport import LosslessProtocol
 
 T = TypeVar("T")
@@ -20,6 +21,8 @@ T = TypeVar("T")
 NEWEST, OLDEST = "1.51", "1.24"
 """The range of supported API versions. Newer clients negotiate down."""
 ENGINE = web.AppKey("engine", Engine)
+DISCARDED = request_key("discarded")
+RESPONSE_STARTED = request_key("response_started")
 RAW = "application/vnd.docker.raw-stream"
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
@@ -70,7 +73,7 @@ def discarded_input(request: web.Request) -> list[str]:
 
     The response names them in ``Warning`` headers, and also in its body where Docker's API has a place for warnings.
     """
-    names: list[str] = request.setdefault("discarded", [])
+    names: list[str] = request.setdefault(DISCARDED, [])
     return names
 
 
