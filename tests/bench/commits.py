@@ -13,6 +13,7 @@ from pathlib import Path
 from bench.cluster import CTL
 from bench.processes import folder
 from bench.report import Row, Section, median, number
+from support import dockerd
 from support.releases import PACKAGES, PROJECT, unpack
 
 WORSE = 0.9
@@ -46,6 +47,8 @@ def _create_environment(tree: Path) -> None:
     (packages / "knarr.pth").write_text(f"{tree}\n{sysconfig.get_path('purelib')}\n")
     script = Path(shutil.copy(CTL, tree / ".venv/bin"))
     script.write_text(f"#!{tree}/.venv/bin/python\n" + script.read_text().partition("\n")[2])
+    (tree / ".venv/bin/kubectl").symlink_to(Path(CTL).with_name("kubectl"))
+    (tree / ".venv/dockerd").symlink_to(dockerd.PROGRAMS.parent)
 
 
 def compare(trees: tuple[Path, Path], commit: str, name: str, rounds: int, seconds: float) -> Section:

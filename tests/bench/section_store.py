@@ -25,7 +25,7 @@ VALUE_BYTES = range(100, 4001, 100)
 VALUES = [random.Random(size).randbytes(size) for size in VALUE_BYTES]
 KEYS = 10_000
 MEMORY_KEYS = 100_000
-PROGRAMS = {"ours": [PYTHON, "-m", "knarr.raftstore"], "peer": ["etcd", "--log-level", "error"]}
+PROGRAMS = {"ours": [PYTHON, "-m", "knarr.raftstore"], "peer": ["etcd", "--log-level=error", "--snapshot-count=10000"]}
 
 PUT = "/etcdserverpb.KV/Put"
 READ = "/etcdserverpb.KV/Range"
@@ -52,7 +52,8 @@ def run(rounds: int, seconds: float) -> Section:
             f"Without TLS on loopback, random values of {VALUE_BYTES[0]} to {VALUE_BYTES[-1]:,} bytes, {KEYS:,} keys, "
             "the data of all members on the "
             "same disk. Every put is on the disks of a majority before it is acknowledged. With three members, the "
-            "leader gets all requests. Both have their default settings, which include no rate limit."
+            "leader gets all requests. Both have their default settings, which include no rate limit. "
+            "etcd has `--snapshot-count=10000`, since version 3.5 otherwise keeps 100,000 log entries in memory."
         ),
     )
     for size in MEMBERS:
