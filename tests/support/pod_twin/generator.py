@@ -299,7 +299,13 @@ class _Generator:
             spec["lifecycle"]["postStart"] = self.pick(*failing)
         elif is_killed:
             timing = {"initialDelaySeconds": 1, "periodSeconds": 1, "failureThreshold": self.pick(1, 2)}
-            spec[self.pick("livenessProbe", "startupProbe")] = self.failing_handler(port) | timing
+            handler = self.failing_handler(port)
+            kind = self.pick("livenessProbe", "startupProbe")
+            # After a restart, Kubernetes' kubelet briefly takes each running container for started. A race then decides
+            # whether the liveness probe runs although the startup probe has never passed.
+            if spec.get("startupProbe", {}).get("failureThreshold") == 1:  # it cannot be run
+                del spec["startupProbe"]
+            spec[kind] = handler | timing
         return spec
 
     def harmless_probe(self, kind, port):
@@ -344,6 +350,10 @@ class _Generator:
         return [Step("the objects change", replace=changed, patch=_generation(self.pick("2", "exit"), "changed"))]
 
     def delete_objects(self, spec):
+        # A container in a crash loop misses its variables only at its next start, and the two back-offs differ.
+        exiting = [container for container in self.containers if container["args"][0] not in ("serve", "stubborn")]
+        if any(map(_has_variables_of_objects, exiting)):
+            return self.change_objects(spec)
         self.watch(spec)
         return [Step("the objects are deleted", delete=self.objects[:2], patch=_generation(self.pick("2", "exit"), ""))]
 
@@ -364,6 +374,12 @@ class _Generator:
         added |= self.optional(0.3, targetContainerName=[spec["name"]])
         patch = {"spec": {"ephemeralContainers": [added]}}
         return [Step("a debugger is added", patch=patch, subresource="ephemeralcontainers")]
+
+
+def _has_variables_of_objects(container):
+    """Whether a container takes variables from a ConfigMap or a Secret."""
+    sources = [variable.get("valueFrom", {}) for variable in container["env"]]
+    return "envFrom" in container or any("configMapKeyRef" in item or "secretKeyRef" in item for item in sources)
 
 
 def _generation(generation, note):
