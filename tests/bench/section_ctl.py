@@ -44,7 +44,8 @@ def run(rounds: int, seconds: float) -> Section:
         facts=(
             f"The median time from start to exit, on one cluster of `ctl up` with {PODS} pods. The clients alternate, "
             f"in {rounds} rounds of {RUNS_PER_ROUND} runs. kubectl has its discovery cache filled, and ctl its warm "
-            "process running; the row 'first command' is without that."
+            "process running; the row 'first command' is without that. The manifest of `apply` is a List, for which "
+            "kubectl also reads the whole OpenAPI document."
         ),
     )
     peer = f"kubectl {version(kubectl, 'version', '--client')}"

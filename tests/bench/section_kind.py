@@ -71,7 +71,8 @@ def run(rounds: int, seconds: float) -> Section:
     facts = (
         "Each cluster has one node, and kind's default configuration. `ctl kind` runs knarr's own control plane, and "
         "loads the app's image from dockerd. The node image is already loaded, and contains the images of Kubernetes. "
-        "For the published run it was a [stand-in](conformance.md#nested-clusters). Memory and CPU time are those of "
+        "For the published run it was a [stand-in](conformance.md#nested-clusters) with etcd 3.5, and with "
+        "CoreDNS 1.8, which runs but does not become ready. Memory and CPU time are those of "
         f"the processes that the cluster has added, so without the engine's, {SETTLE_S} s after the pod is ready."
     )
     return Section(NAME, "kind", rows, facts=facts)
