@@ -180,8 +180,9 @@ class Workload:
             self.api.remove_image(name)
 
     def _build(self, name: str, tag: str | None) -> str:
-        dockerfile = io.BytesIO(f"FROM {BASE}\nRUN printf {name} >/file\n".encode())
-        output = _completed(self.api.build(fileobj=dockerfile, tag=tag, decode=True))
+        # If the client packs the context, it leaves a temporary file open when a crash interrupts the request.
+        context = io.BytesIO(archive({"Dockerfile": f"FROM {BASE}\nRUN printf {name} >/file\n"}))
+        output = _completed(self.api.build(fileobj=context, custom_context=True, tag=tag, decode=True))
         assert "Successfully built" in output, output
         return output
 
