@@ -5,7 +5,7 @@ import os
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -21,13 +21,15 @@ CTL = Path(sys.executable).with_name("ctl")
 
 @pytest.mark.root
 def test_each_taken_port_is_an_error_with_a_command_that_can_be_typed(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken, ExitStack() as stack:
+    with socket.create_server(("127.0.0.1", 0)) as taken, socket.socket() as first:
         port = taken.getsockname()[1]
         settings = Settings("vm", "127.0.0.1", port - PORTS["rest"], rest=True)
         write_settings(Layout(tmp_path), settings)
-        # The API server's first port must not hide its second one. Another test may have taken it already.
+        # The API server's first port must not hide its second one. Without SO_REUSEADDR, this leaves the port to
+        # another test that has reserved it.
         with suppress(OSError):
-            stack.enter_context(socket.create_server(("127.0.0.1", settings.port("apiserver"))))
+            first.bind(("127.0.0.1", settings.port("apiserver")))
+            first.listen()
         command = [CTL, "--state-dir", tmp_path, "doctor", "-o", "json"]
         result = subprocess.run(command, capture_output=True, text=True, timeout=60)
     document = json.loads(result.stdout)
