@@ -174,7 +174,11 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
 
         await browser.choose("2 are failing.")
         await browser.sees("The filter matches 2 pods:", "#matches")
-        await browser.press("Escape", "Tab", "/", *"bill")
+        await browser.press("Escape")
+        await until_async(partial(browser.run, "matches.hidden"), "the filter to be cleared")
+        await browser.press("Tab", "/", *"bill")
+        # The page is drawn after a delay, and so may still show the three pods that match "b".
+        await browser.sees("The filter matches 2 pods:", "#matches")
         await browser.sees("billing", "#matches")
         assert await browser.run("document.querySelectorAll('#nodes .highlighted').length") == 2
         await browser.press("Enter")
