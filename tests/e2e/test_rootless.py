@@ -27,6 +27,7 @@ from knarr.ctl.local.host.processes import identify
 
 HERE = "here"
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
+ONLY_HERE = "does not apply: the root file systems of Debian lack this program"
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
 TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
@@ -280,11 +281,12 @@ def test_with_one_id_a_program_that_is_no_longer_followed_can_still_change_its_u
     assert one.ctl("container", "run", "--rm", "python:host", "python3", "-c", program) == "0\n6 6\n"
 
 
+@pytest.mark.needs("gosu", "setpriv")
 @pytest.mark.parametrize("tool", ["gosu 999:998", "setpriv --reuid 999 --regid 998 --clear-groups --bounding-set=-all"])
 def test_with_one_id_an_entrypoint_restarts_itself_as_another_user(one: User, system: str, tool: str) -> None:
+    if system != HERE:
+        pytest.skip(ONLY_HERE)
     program = shutil.which(tool.split()[0])
-    if system != HERE or not program:
-        pytest.skip("needs that program")
     one.ctl("image", "from-host", program, "sh", "id", "chown", "stat", "--tag", "entrypoint:1")
     script = f'if [ "$(id -u)" = 0 ]; then chown 999 /; exec {tool} sh -ec "$0"; fi'
     script += "; echo $$ $(id -u) $(id -g) $(stat -c %u /)"
@@ -438,9 +440,10 @@ def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> No
     assert "You've hit" in many.sh(f"ctl container unpause web; {CURL} localhost:8081; ctl container rm -f web")
 
 
+@pytest.mark.needs("docker")
 def test_docker_runs_a_container(one: User, system: str) -> None:
-    if system != HERE or not shutil.which("docker"):
-        pytest.skip("needs docker's command")
+    if system != HERE:
+        pytest.skip(ONLY_HERE)
     script = """eval "$(ctl env)"; docker -H "${DOCKER_HOST:?}" run --rm -u 33 python:host python3 -c '%s'"""
     assert one.sh(script % "import os; print(os.getuid())").startswith("33\n")
 
