@@ -69,7 +69,8 @@ def test_a_guide_does_what_it_shows(shell: Shell, name: str) -> None:
 @pytest.mark.long
 def test_helm_tilt_and_dev_containers(shell: Shell) -> None:
     require("docker", "helm", "kubectl", "tilt", "devcontainer")
-    check_page(Shell(shell.directory, shell.state_dir, [*shell.prefix, "DO_NOT_TRACK=1"]), DOCS / "develop/tools.md")
+    variables = ["DO_NOT_TRACK=1", f"TMPDIR={shell.directory}"]  # devcontainer leaves its cache there
+    check_page(Shell(shell.directory, shell.state_dir, [*shell.prefix, *variables]), DOCS / "develop/tools.md")
 
 
 @pytest.mark.long

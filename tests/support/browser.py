@@ -48,11 +48,12 @@ class Browser:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._socket.close()
         self._reader.cancel()
-        await self._http.close()
-        self._process.terminate()
+        # After SIGTERM, Chromium would leave the directory of its socket in /tmp.
+        await self._socket.send_json({"id": 0, "method": "Browser.close"})
         await self._process.wait()
+        await self._socket.close()
+        await self._http.close()
 
     async def _read(self) -> None:
         async for message in self._socket:

@@ -107,6 +107,7 @@ def test_a_real_shell_completes_commands_values_and_files(shell: str, tmp_path: 
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "HOME": str(tmp_path),
+        "XDG_RUNTIME_DIR": str(tmp_path),  # else fish leaves a directory in /tmp
         "TERM": "dumb" if shell != "fish" else "xterm",
     }
     pid, terminal = pty.fork()
