@@ -59,30 +59,25 @@ class Registry:
         middlewares = [metrics.measure, _handle_errors, *([self._authenticate] if self._users else []), self._guard]
         app = web.Application(middlewares=middlewares, client_max_size=MANIFEST_BYTES_MAX + 1)
         name = "/v2/{name:.+}"
-        get = web.get
-        post = web.post
-        put = web.put
-        patch = web.patch
-        delete = web.delete
         app.add_routes(
             [
-                get("/metrics", metrics.page),
-                get("/v2/", self.base),
-                get("/v2", self.base),
-                get("/v2/_catalog", self.catalog),
-                post(name + "/blobs/uploads/", self.begin_upload),
-                post(name + "/blobs/uploads", self.begin_upload),
-                get(name + "/blobs/uploads/{upload}", self.upload_status),
-                patch(name + "/blobs/uploads/{upload}", self.upload_chunk),
-                put(name + "/blobs/uploads/{upload}", self.finish_upload),
-                delete(name + "/blobs/uploads/{upload}", self.cancel_upload),
-                get(name + "/blobs/{digest}", self.get_blob),
-                delete(name + "/blobs/{digest}", self.delete_blob),
-                get(name + "/manifests/{reference}", self.get_manifest),
-                put(name + "/manifests/{reference}", self.put_manifest),
-                delete(name + "/manifests/{reference}", self.delete_manifest),
-                get(name + "/tags/list", self.list_tags),
-                get(name + "/referrers/{digest}", self.list_referrers),
+                web.get("/metrics", metrics.page),
+                web.get("/v2/", self.base),
+                web.get("/v2", self.base),
+                web.get("/v2/_catalog", self.catalog),
+                web.post(name + "/blobs/uploads/", self.begin_upload),
+                web.post(name + "/blobs/uploads", self.begin_upload),
+                web.get(name + "/blobs/uploads/{upload}", self.upload_status),
+                web.patch(name + "/blobs/uploads/{upload}", self.upload_chunk),
+                web.put(name + "/blobs/uploads/{upload}", self.finish_upload),
+                web.delete(name + "/blobs/uploads/{upload}", self.cancel_upload),
+                web.get(name + "/blobs/{digest}", self.get_blob),
+                web.delete(name + "/blobs/{digest}", self.delete_blob),
+                web.get(name + "/manifests/{reference}", self.get_manifest),
+                web.put(name + "/manifests/{reference}", self.put_manifest),
+                web.delete(name + "/manifests/{reference}", self.delete_manifest),
+                web.get(name + "/tags/list", self.list_tags),
+                web.get(name + "/referrers/{digest}", self.list_referrers),
             ]
         )
         return app
