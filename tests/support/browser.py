@@ -5,6 +5,7 @@ import base64
 import json
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -50,8 +51,12 @@ class Browser:
     async def __aexit__(self, *_: object) -> None:
         self._reader.cancel()
         # After SIGTERM, Chromium would leave the directory of its socket in /tmp.
-        await self._socket.send_json({"id": 0, "method": "Browser.close"})
-        await self._process.wait()
+        with suppress(ConnectionError, TimeoutError):  # the page may have crashed
+            await self._socket.send_json({"id": 0, "method": "Browser.close"})
+            await asyncio.wait_for(self._process.wait(), 30)
+        if self._process.returncode is None:
+            self._process.terminate()
+            await self._process.wait()
         await self._socket.close()
         await self._http.close()
 
