@@ -31,6 +31,7 @@ DECLARED = {
 AVOIDABLE = {
     "needs root": "run this command as root",
     "this user may not create user namespaces": "ctl doctor explains how to allow them",
+    "needs Debian's Python": "on Debian, run make clean, and pass PYTHON=/usr/bin/python3 to make",
     "needs the commit": "run them in a clone with the whole history",
 }
 """The same for reasons that CI must not have."""
