@@ -11,7 +11,7 @@ from support.rootless_host import PROJECT, Computer
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(300), pytest.mark.needs("newuidmap", "busybox")]
 
 PYTHON = Path(f"/usr/bin/python{sysconfig.get_python_version()}")
-"""Debian's Python. It can load the packages of the one that runs the tests, which may come from pyenv or conda."""
+"""Debian's Python. It can load the packages of the one that runs the tests, which may come from pyenv."""
 LIBRARY = "libexpat.so.1"
 """Debian's Python needs it, without versioned symbols. The names that replace it have the same length."""
 

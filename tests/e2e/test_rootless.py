@@ -27,7 +27,7 @@ from knarr.ctl.local.host.processes import identify
 
 HERE = "here"
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
-ONLY_HERE = "does not apply: the root file systems of Debian lack this program"
+ONLY_HERE = "does not apply: the test uses a program of this host"
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
 TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
