@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 """Each release has a minor version of its own, by which docs/upgrading.md is ordered."""
 KUBERNETES_MINOR = "1.36"
 """The version of Kubernetes whose API knarr serves."""

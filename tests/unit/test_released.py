@@ -117,7 +117,7 @@ def test_the_list_is_that_of_the_last_release() -> None:
     listed = RELEASED.read_text().partition("\n")[0]
     major, minor, patch = map(int, listed.split("."))
     successors = (f"{major}.{minor}.{patch + 1}", f"{major}.{minor + 1}.0", f"{major + 1}.0.0")
-    remedy = "at the last release's commit, run: python tests/unit/test_released.py >tests/unit/released.txt"
+    remedy = "at the last release's commit, run: python -P tests/unit/test_released.py >tests/unit/released.txt"
     assert VERSION in (listed, *successors), f"released.txt is of version {listed}; {remedy}"
 
 
