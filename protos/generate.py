@@ -1,7 +1,7 @@
-"""Generate code and tables from the .proto files, at build time or manually: ``make protos``.
+"""Generate Python code and lookup tables from the .proto files. ``make protos`` runs this module.
 
-The output is modules and type stubs next to each file, the tables of plain messages, fields.tsv and descriptions.tsv.
-None of it is ever committed. tools/build_py.py calls this for wheels and for editable installs.
+It writes modules and type stubs next to each .proto file, and the tables that ``plain.py`` and ``jsonform.py``
+describe. The output is never committed, so tools/build_py.py runs the generator for wheels and editable installs.
 """
 
 import re
@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 def generate(root: Path = ROOT) -> None:
     """Run protoc on ``protos/*/*.proto`` under ``root``, then write the tables. Raises SystemExit on a bad file."""
+    # Remove the generated code of .proto files that no longer exist.
     for path in root.glob("protos/*/*_pb2*.py*"):
         if not path.with_name(path.name.partition("_pb2")[0].removesuffix("_plain") + ".proto").exists():
             path.unlink()
@@ -28,7 +29,7 @@ def generate(root: Path = ROOT) -> None:
 
 
 def _run_protoc(root: Path, descriptors: Path) -> None:
-    """Generate the Python code, and the file ``descriptors`` with the descriptors and comments of all files."""
+    """Run protoc to generate the Python code, and save its descriptor set, with comments, as ``descriptors``."""
     import grpc_tools
     from grpc_tools import protoc
 
@@ -42,7 +43,10 @@ def _run_protoc(root: Path, descriptors: Path) -> None:
 
 
 def _import_through_knarr(root: Path) -> None:
-    """protoc derives the names of modules from those of the .proto files, which are part of the released contracts."""
+    """Rewrite the generated modules to import from ``knarr.protos`` instead of ``protos``.
+
+    protoc derives module names from the paths of the .proto files. Those paths have been released and cannot change.
+    """
     for path in root.glob("protos/*/*_pb2*.py*"):
         code = path.read_text("utf-8")
         code = re.sub(r"^from protos\.", "from knarr.protos.", code, flags=re.MULTILINE)

@@ -13,19 +13,28 @@ from typing import Any
 from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet
 
 PACKAGES = ("k8s.io.", "knarr.custom.")
-"""Packages of messages that have a JSON form start with one of these."""
+"""The name prefixes of the protobuf packages whose messages have a Kubernetes JSON form."""
 MARKER = re.compile(r"\bjson:(.*)", re.IGNORECASE)
 MESSAGE_NUMBER, FIELD_NUMBER, NESTED_NUMBER = 4, 2, 3
-"""The numbers of ``message_type``, ``field`` and ``nested_type`` in descriptor.proto, of which paths consist."""
+"""The field numbers of ``message_type``, ``field`` and ``nested_type`` in descriptor.proto.
+
+protoc uses a path of such numbers to identify the declaration that a comment belongs to.
+"""
 
 ENCODINGS = ("duration", "fieldsv1", "intorstring", "microtime", "quantity", "rawextension", "time", "unknown", "verbs")
 SPECIALS = ("either", *ENCODINGS, "atomic")
-"""The markers for a message. With any but ``atomic``, it is a single JSON value: encoded, or ``either`` field."""
+"""The markers that are allowed after ``json:`` in the comment on a protobuf message.
+
+Every marker except ``atomic`` means that the message is written as a single JSON value, such as a timestamp string.
+"""
 
 
 @dataclass(frozen=True)
 class Form:
-    """The columns of fields.tsv after the name of the field. control/api/serialization/fields.py explains them."""
+    """How one protobuf field appears in JSON. This is a row of fields.tsv, without the field's name.
+
+    control/api/serialization/fields.py explains the columns.
+    """
 
     json: str
     written: str = ""
@@ -38,10 +47,10 @@ class Form:
 
 
 Words = dict[str, dict[str, str]]
-"""The markers that may follow ``json:`` on a field, and the columns that each sets. An uppercase word is the argument
-that replaces ``{}``.
+"""Maps each marker that may follow ``json:`` in a field's comment to the columns that it sets in fields.tsv.
 
-If two markers set ``list_type``, the later one in the table takes precedence. No other column may be set twice.
+An uppercase word in a marker, as in ``merge by KEY``, is an argument whose value replaces ``{}``. If two markers set
+``list_type``, the later one in the table wins. No other column may be set twice.
 """
 ALWAYS: Words = {"always": {"written": "always"}}
 POINTER: Words = {"pointer": {"written": "pointer"}, "null": {"written": "null"}}
@@ -87,16 +96,16 @@ class BadComment(ValueError):
 
 
 def table(files: FileDescriptorSet) -> str:
-    """The text of fields.tsv: a block of lines for each message, its name first. ``files`` need source info.
+    """Return the text of fields.tsv, which lists each message's name followed by one line per field.
 
-    Raises BadComment with the file and line of an invalid comment.
+    ``files`` must include source info. Raises BadComment with the file and line of an invalid comment.
     """
     blocks = (block for file in files.file if file.package.startswith(PACKAGES) for block in _blocks(file))
     return "\n\n".join(blocks) + "\n"
 
 
 def descriptions(files: FileDescriptorSet) -> Iterator[str]:
-    """The lines of descriptions.tsv: the full name of a message or field, and its comment without the JSON form."""
+    """Yield a line of descriptions.tsv for each commented message or field, with its name and description."""
     for file in files.file:
         if not file.package.startswith(PACKAGES):
             continue
@@ -150,7 +159,7 @@ def _message_encoding(words: Sequence[str]) -> str:
 
 
 def form(message: DescriptorProto, field: FieldDescriptorProto, words: Sequence[str]) -> Form:
-    """The JSON form of a field whose comment has the markers ``words``."""
+    """Work out how a field appears in JSON, given the markers (``words``) in its comment."""
     kind = _kind(message, field)
     settings = dict(_parse_marker(word, kind) for word in words)
     changes: dict[str, str] = {}
@@ -170,7 +179,7 @@ def _kind(message: DescriptorProto, field: FieldDescriptorProto) -> str:
 
 
 def _default_form(message: DescriptorProto, field: FieldDescriptorProto, kind: str) -> Form:
-    """The form of a field without markers."""
+    """Return the JSON settings for a field whose comment has no ``json:`` markers."""
     if kind == "list":
         is_items = field.name == "items" and message.name.endswith("List")
         return Form(field.name, "always") if is_items else Form(field.name, list_type="atomic")
@@ -189,9 +198,9 @@ def _parse_marker(word: str, kind: str) -> tuple[str, str]:
 
 
 def write(descriptors: Path, target: Path) -> None:
-    """Write the table from protoc's descriptor set, which must have source info, and descriptions.tsv next to it.
+    """Write fields.tsv to ``target``, and descriptions.tsv next to it.
 
-    Raises SystemExit for a bad comment.
+    ``descriptors`` is protoc's descriptor set, including source info. Raises SystemExit if a comment is invalid.
     """
     files = FileDescriptorSet.FromString(descriptors.read_bytes())
     try:

@@ -1,6 +1,6 @@
-"""Write the tables with which ``knarr/rpc/lite_protobuf.py`` encodes and decodes messages: ``NAME_plain_pb2.py``.
+"""Generate the ``NAME_plain_pb2.py`` tables that ``knarr/rpc/lite_protobuf.py`` uses to encode messages.
 
-They exist for the .proto files whose clients are short commands, which would wait for google.protobuf to load.
+Short-lived commands use these tables instead of google.protobuf, which is slow to import.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,9 +22,9 @@ SCALARS = {
 
 
 def write(descriptors: Path, root: Path) -> None:
-    """Write the tables of ``FILES`` below ``root``. ``descriptors`` is the descriptor set that protoc wrote.
+    """Write a ``NAME_plain_pb2.py`` module under ``root`` for each .proto file in ``FILES``.
 
-    Raises SystemExit for a field type that plain messages do not support.
+    ``descriptors`` is protoc's descriptor set. Raises SystemExit if a field has an unsupported type.
     """
     for file in FileDescriptorSet.FromString(descriptors.read_bytes()).file:
         if file.name in FILES:
@@ -64,7 +64,7 @@ def _module(file: FileDescriptorProto) -> str:
 
 
 def _with_nested(scope: str, messages: Iterable[DescriptorProto]) -> Iterator[tuple[str, DescriptorProto]]:
-    """Yield the messages and those declared within them, by name without the package."""
+    """Yield (name, message) for each message and its nested messages, with names such as ``Outer.Inner``."""
     for message in messages:
         name = scope + message.name
         yield name, message
@@ -72,7 +72,7 @@ def _with_nested(scope: str, messages: Iterable[DescriptorProto]) -> Iterator[tu
 
 
 def _field(file: FileDescriptorProto, field: FieldDescriptorProto, entries: set[str]) -> tuple[str, str, str]:
-    """The name, type and shape of a field."""
+    """Return a field's name, its type, and its shape, which is "map", "repeated", "oneof" or ""."""
     repeated = field.label == FieldDescriptorProto.LABEL_REPEATED
     if field.type == FieldDescriptorProto.TYPE_MESSAGE:
         kind = field.type_name.removeprefix(f".{file.package}.")

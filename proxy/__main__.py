@@ -1,4 +1,4 @@
-"""``python -m knarr.proxy``: the node's service proxy as a process."""
+"""The command-line entry point of the service proxy: ``python -m knarr.proxy``."""
 
 import argparse
 import socket
@@ -27,13 +27,13 @@ def borrowed_port(text: str) -> tuple[int, int]:
 
 
 def published_port(text: str) -> tuple[str, PublishedPort]:
-    """The value of ``--publish``. Raises ValueError."""
+    """Parse a ``--publish`` value into a node's IP address and a port mapping. Raises ValueError."""
     node, _, port = text.partition("=")
     return node, PublishedPort.parse(port)
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Build the parser for the proxy's command line."""
     p = argparse.ArgumentParser(
         prog="python -m knarr.proxy", description="The service proxy of one node (userspace, layer 4)."
     )

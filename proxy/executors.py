@@ -1,9 +1,11 @@
-"""Assigns each listener to its executors: the userspace proxy, and also the kernel if it supports the listener.
+"""Decides which Service listeners the kernel handles, and which are left to the userspace proxy.
 
-The proxy (``userspace/dataplane.py``) listens on every service address and applies every rule of
-``planning/balancer.py``. The kernel (``kernel/table.py``) takes connections before they reach the proxy, but only for
-listeners that pass the lists below.
-A field or a policy that the lists do not name keeps the listener in the proxy, so a new rule is never skipped.
+The userspace proxy (``userspace/dataplane.py``) listens on every Service address and supports every balancing feature.
+The kernel's nftables rules (``kernel/table.py``) intercept connections before they reach the proxy, but support fewer
+features.
+
+The tables below are allowlists. A listener that uses an unlisted field or policy stays in userspace, so the kernel
+never silently ignores a new feature.
 """
 
 import logging
@@ -21,7 +23,10 @@ from knarr.proxy.planning.services import ANY_IPV4, Listener
 log = logging.getLogger(__name__)
 
 Capabilities = Mapping[str, Callable[[Any], bool]]
-"""The fields of a listener that the kernel supports, each with a test of the value. Others must have their default."""
+"""Maps each ``Listener`` field to a function that checks whether the kernel supports the field's value.
+
+A field that is not listed is supported only with its default value.
+"""
 
 
 def _any_value(_value: object) -> bool:
@@ -47,7 +52,7 @@ KERNEL_BACKEND_FIELDS = frozenset({"address", "port", "pod", "node", "closed_to"
 
 
 def kernel_supports(listener: Listener, pods: Ranges) -> bool:
-    """Whether the kernel can execute this listener. ``pods``: the ranges of all pods of the cluster. Pure."""
+    """Return whether nftables rules can handle this listener. ``pods`` holds the cluster's pod IP ranges."""
     capabilities = KERNEL_EXTERNAL_CAPABILITIES if listener.from_outside else KERNEL_POD_CAPABILITIES
     for field in fields(listener):
         value = getattr(listener, field.name)
@@ -66,7 +71,7 @@ def _is_supported(backend: Backend) -> bool:
 
 
 def _key_of(listener: Listener) -> tuple[bool, tuple[str, str, int]]:
-    """Whether the clients are on other hosts, and the address that they connect to."""
+    """Return the key that identifies a listener in the kernel, as (serves other hosts, listening address)."""
     return listener.from_outside and not listener.node_pods, listener.endpoint
 
 
@@ -78,7 +83,10 @@ class Executor(Protocol):
 
 
 class Executors:
-    """Holds the plan of each service, and divides it between the executors. Call :meth:`keep` after changes."""
+    """Distributes each Service's listeners between the userspace proxy and the kernel.
+
+    Call :meth:`keep` to write the changes to the kernel.
+    """
 
     def __init__(self, proxy: Executor, kernel: KernelTable) -> None:
         self.proxy = proxy
@@ -110,7 +118,7 @@ class Executors:
         )
 
     def place(self, clients: Sequence[str], others: Iterable[str]) -> None:
-        """Set the ranges of this host's pods, and of all other pods."""
+        """Set the pod CIDRs of this host (``clients``) and of the other hosts (``others``)."""
         before = self.kernel.clients, self._pods
         self.kernel.place(clients)
         self._pods = ranges.union(span for cidr in (*clients, *others) for span in ranges.network(cidr))
@@ -118,7 +126,7 @@ class Executors:
             self._reassign()
 
     def keep(self) -> None:
-        """Write the changes to the kernel. If that fails, the proxy handles the connections of pods from now on."""
+        """Write pending changes to the kernel. If that fails, fall back to the userspace proxy for pod traffic."""
         try:
             self.kernel.keep()
         except NetlinkError as err:

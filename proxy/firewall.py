@@ -26,11 +26,14 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Reques
 log = logging.getLogger(__name__)
 
 POD = "10.244.0.2"
-"""The address of a sample pod, to check whether its packets would pass."""
+"""An example pod address, used to check whether the host's firewall would let pod traffic through."""
 
 
 def table_of(services: Sequence[str], kind: str) -> str:
-    """Return the name of a proxy table. It contains the first service network, because clusters may share a host."""
+    """Return the name of one of the proxy's nftables tables, such as ``knarr_services_10_96_0_0``.
+
+    The name includes the first Service CIDR, because several clusters may share a host.
+    """
     name = services[0].partition("/")[0] if services else "0"
     return f"knarr_{kind}_{name.replace('.', '_').replace(':', '_')}"
 
@@ -51,7 +54,7 @@ def replace_table(name: str) -> list[Request]:
 
 
 def remove(services: Sequence[str]) -> None:
-    """Remove the table and the rules, even those of an earlier proxy. Raises NetlinkError."""
+    """Remove the proxy's firewall table and rules, even if an earlier process added them. Raises NetlinkError."""
     with Netlink(NETLINK_NETFILTER) as socket:
         _remove(socket, services)
 
@@ -67,10 +70,13 @@ def _owner(services: Sequence[str]) -> str:
 
 
 class ServiceFilter:
-    """Keeps the table and the rules in place while the context lasts. Those of a killed proxy are adopted."""
+    """A context manager that maintains the rules that let Service traffic through the host's firewalls.
+
+    It takes over any rules that a killed proxy left behind.
+    """
 
     def __init__(self, services: Sequence[str]) -> None:
-        """``services``: the networks of service addresses."""
+        """``services`` lists the CIDRs that contain the Service addresses."""
         self._services = services
         self._table = table_of(services, "services")
         self._socket = Netlink(NETLINK_NETFILTER)
@@ -94,13 +100,14 @@ class ServiceFilter:
         await kernel.follow([self._table, *self.others], self._keep)
 
     async def _keep(self) -> None:
-        existing = await in_thread(self._check_logged)  # or it could restore what __exit__ removes
+        # in_thread waits for the thread even if canceled, so the thread cannot restore rules after __exit__.
+        existing = await in_thread(self._check_logged)
         for table, renew in self.others.items():
             if table not in existing:
                 renew()
 
     def _check_logged(self) -> set[str]:
-        """Restore what is missing, and return the names of the existing tables. Log errors."""
+        """Restore any missing firewall rules, and return the names of the existing tables. Errors are logged."""
         try:
             return self._check()
         except NetlinkError as err:

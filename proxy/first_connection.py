@@ -22,14 +22,17 @@ log = logging.getLogger(__name__)
 REPORTED_MAX = 4096
 QUEUE_MAX = 100
 PAUSE_S = 0.2
-"""The delay between two events, in seconds. If many pods start at once, most get none: they are not traced singly."""
+"""The delay between creating two events, in seconds. It limits the API load when many pods start at once."""
 
 LOOKUP_RETRY_S = 1.0
 """The delay before an unknown address is looked up again, in seconds."""
 
 
 class FirstConnections:
-    """Queues first connections; ``run`` reports them. ``slices_at`` looks up the endpoints of an address."""
+    """Creates a Kubernetes event when a pod receives its first connection.
+
+    ``note`` queues the events and ``run`` sends them. ``slices_at`` returns the EndpointSlices that contain an address.
+    """
 
     def __init__(self, client: Client, node: str, slices_at: Callable[[str], Iterable[EndpointSlice]]) -> None:
         self._client = client
@@ -41,7 +44,7 @@ class FirstConnections:
         self._wake = asyncio.Event()
 
     def begin(self, slices: Iterable[EndpointSlice]) -> None:
-        """Ignore connections to the pods in these slices, which predate this proxy."""
+        """Start tracking connections. The pods in ``slices`` are ignored, because they are older than this proxy."""
         self._old = frozenset(endpoint.targetRef.uid for item in slices for endpoint in item.endpoints)
 
     def note(self, address: str, time_s: float = 0) -> None:
@@ -66,7 +69,7 @@ class FirstConnections:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until canceled."""
+        """Send the queued events to the API server, until canceled."""
         while True:
             await self._wake.wait()
             self._wake.clear()

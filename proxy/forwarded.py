@@ -1,4 +1,4 @@
-"""Reports the ports of Services that the port forwarder of a rootless cluster cannot open on the host."""
+"""Reports Service ports that could not be opened on the host when the cluster runs without root."""
 
 import asyncio
 import json
@@ -19,8 +19,10 @@ Endpoint = tuple[str, str, int]
 
 
 def find_blocked(ports: Iterable[Mapping[str, str]]) -> dict[Endpoint, str]:
-    """Return the endpoints that no port of the host leads to, each with the cause. ``ports`` are those of the
-    forwarder's report. Pure."""
+    """Return an error message for each Service address that could not be forwarded from any host port.
+
+    ``ports`` holds the entries of the port forwarder's status file.
+    """
     causes: dict[Endpoint, str] = {}
     for port in ports:
         address, _, number = port["cluster"].removesuffix("/udp").rpartition(":")
@@ -34,7 +36,7 @@ def find_blocked(ports: Iterable[Mapping[str, str]]) -> dict[Endpoint, str]:
 
 
 async def follow(path: Path, services: Callable[[], Iterable[Service]], report: Report) -> None:
-    """Report what the forwarder's report at ``path`` has, until canceled."""
+    """Poll the port forwarder's status file, and call ``report`` for Service ports that are blocked or recover."""
     reported: dict[Endpoint, str] = {}
     reported_at = 0.0
     while True:

@@ -1,1 +1,1 @@
-"""The cluster DNS, on every node: resolves services and pods from the cluster's objects, forwards all other queries."""
+"""The cluster DNS server, which runs on every node. It resolves Services and pods, and forwards other queries."""

@@ -1,4 +1,4 @@
-"""Hand the address of the cluster DNS over between this proxy and pods such as CoreDNS's."""
+"""Switches the cluster DNS address between the built-in DNS server and user-installed pods such as CoreDNS."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -6,7 +6,7 @@ from typing import Any
 
 
 class Handover:
-    """Tracks who serves the cluster DNS address: this proxy initially, and whenever no DNS pod is ready."""
+    """Runs the built-in DNS server only while no DNS pod, such as CoreDNS, is ready to serve the address."""
 
     def __init__(self) -> None:
         self.is_owned = True
@@ -15,7 +15,7 @@ class Handover:
         self._free.set()
 
     async def give(self, is_owned: bool) -> None:
-        """Set whether this proxy serves the address. If not, returns once the address is free for the pods."""
+        """Turn the built-in DNS server on or off. When turning it off, wait until it has released the address."""
         if is_owned != self.is_owned:
             self.is_owned = is_owned
             self._changed.set()
@@ -23,7 +23,7 @@ class Handover:
             await self._free.wait()
 
     async def keep(self, serve: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run ``serve`` whenever this proxy serves the address, until canceled."""
+        """Run ``serve`` whenever the built-in DNS server is turned on, until canceled."""
         while True:
             self._changed.clear()
             if not self.is_owned:

@@ -1,6 +1,7 @@
-"""Resolve the cluster's names: from a name, a type and the cluster's objects to DNS records. Pure.
+"""Builds the DNS records for Service and pod names from the cluster's objects.
 
-Source: Kubernetes DNS-Based Service Discovery, specification 1.1.0. Pods and reverse names resolve as in CoreDNS.
+It follows Kubernetes DNS-Based Service Discovery, specification 1.1.0. Pod names and reverse lookups work as in
+CoreDNS. This module is pure (it does no I/O).
 """
 
 import ipaddress
@@ -16,10 +17,10 @@ from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.services import service_of
 
 TTL_S = 5
-"""How long clients may cache an answer, seconds. Short, because endpoints change."""
+"""How long clients may cache a DNS response, in seconds. It is short because endpoints change."""
 SPECIFICATION = "1.1.0"
 ALIASES_MAX = 8
-"""The maximum length of a chain of ExternalName services. They may form a cycle."""
+"""The maximum number of ExternalName Services that one lookup follows, in case they form a cycle."""
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
 
 
@@ -27,10 +28,10 @@ class Directory(Protocol):
     """Looks up the cluster's services, by the key ``namespace/name``, and their endpoints."""
 
     def service(self, key: str) -> Service | None:
-        """A service."""
+        """Return the Service ``namespace/name``, or None if it does not exist."""
 
     def slices(self, key: str) -> Sequence[EndpointSlice]:
-        """The endpoints of a service."""
+        """Return the EndpointSlices of the Service ``namespace/name``."""
 
     def has_namespace(self, namespace: str) -> bool:
         """Whether the namespace has any services."""
@@ -42,26 +43,30 @@ class Directory(Protocol):
         """The slices that have an endpoint with this address."""
 
     def host_address(self) -> str:
-        """The IPv4 address at which this node's pods reach its host; empty if there is none."""
+        """Return the IPv4 address at which local pods reach the host, or "" if there is none."""
 
     def node_address(self, name: str) -> str:
-        """The address of the node with this name, if it has its own network, as those of kind do; else empty."""
+        """Return a node's IP address if the node has its own network, as in kind. Otherwise return ""."""
 
     def route_address(self, name: str) -> str:
-        """The cluster IP at which an Ingress or a Gateway serves this hostname; empty if none does."""
+        """Return the cluster IP of the Ingress or Gateway that serves this hostname, or "" if there is none."""
 
 
 def resolve_route(name: str, kind: int, directory: Directory) -> LookupResult | None:
-    """Resolve the host of an Ingress or a route. Its other records, such as MX and TXT, are left to its own servers.
+    """Resolve the hostname of an Ingress or a Gateway route to the cluster IP that serves it.
 
-    This is not part of :func:`resolve`, or a route to an ExternalName Service of the same name would lead to itself.
+    Return None for other names, and for record types other than A and AAAA. This is separate from :func:`resolve`,
+    because a route to an ExternalName Service with the same hostname would otherwise loop back to itself.
     """
     address = directory.route_address(name) if kind in (QTYPE.A, QTYPE.AAAA) and name != "localhost" else ""
     return LookupResult(_addresses(name, kind, [address])) if address not in ("", "None") else None
 
 
 def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResult | None:
-    """Resolve ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None if the name is not the cluster's."""
+    """Look up a DNS name in the cluster, or return None if the name does not belong to the cluster.
+
+    ``name`` must be in lower case, without a trailing dot. ``kind`` is the record type, such as ``QTYPE.A``.
+    """
     if name.endswith(REVERSE):
         return _reverse(name, kind, zone, directory)
     if name in HOST_NAMES and (address := directory.host_address()):
@@ -88,7 +93,10 @@ def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResu
 
 
 def addresses_of_name(name: str, zone: str, directory: Directory) -> list[str]:
-    """Return the IPv4 addresses of one of the cluster's names, or the external name that it stands for."""
+    """Resolve a DNS name to IPv4 addresses, following ExternalName Services.
+
+    If the lookup leads to a name outside the cluster, return a list with just that name.
+    """
     for _ in range(ALIASES_MAX):
         name = name.lower().rstrip(".")
         answer = resolve(f"{name}.{zone}" if name.endswith(".svc") else name, QTYPE.A, zone, directory)
@@ -121,7 +129,10 @@ def _addresses(name: str, kind: int, addresses: Iterable[str]) -> tuple[RR, ...]
 
 
 def _pod(name: str, dashed: str, kind: int) -> LookupResult:
-    """Resolve ``10-244-0-5.default.pod``, for any address, like CoreDNS with ``pods insecure``."""
+    """Resolve a name such as ``10-244-0-5.default.pod`` to the IP address that it contains.
+
+    The pod does not have to exist, as with CoreDNS's ``pods insecure`` option.
+    """
     try:
         address = ipaddress.ip_address(dashed.replace("-", "." if dashed.count("-") == 3 else ":"))
     except ValueError:
@@ -133,7 +144,10 @@ def _pod(name: str, dashed: str, kind: int) -> LookupResult:
 
 
 def _service(name: str, front: list[str], kind: int, service: Service, zone: str, directory: Directory) -> LookupResult:
-    """``front`` has the labels before the service's name: none, an endpoint's host name, or ``_port._protocol``."""
+    """Resolve a Service's DNS name or one of its subdomains.
+
+    ``front`` holds any labels before the Service's name, such as ``["web-0"]`` or ``["_http", "_tcp"]``.
+    """
     spec = service.spec
     if spec.type == "ExternalName":
         alias = spec.externalName.rstrip(".")
@@ -189,7 +203,7 @@ def _fqdn(service: Service | str, zone: str) -> str:
 def _srv_records(
     name: str, service: Service, zone: str, slices: Sequence[EndpointSlice], port: str = "", protocol: str = ""
 ) -> LookupResult:
-    """Return SRV records for one port, by name and protocol, or for all ports that have a name."""
+    """Return the SRV records for the given port name and protocol, or for all named ports if ``port`` is empty."""
     base = _fqdn(service, zone)
     targets: dict[tuple[int, str], list[str]] = {}
     if _is_headless(service):
@@ -235,7 +249,7 @@ def _reverse(name: str, kind: int, zone: str, directory: Directory) -> LookupRes
 
 
 def _address_of(name: str) -> str:
-    """Return 10.244.0.5 for ``5.0.244.10.in-addr.arpa``; "" for a name that is not an address."""
+    """Convert a reverse DNS name such as ``5.0.244.10.in-addr.arpa`` to its address, or to "" if it is invalid."""
     labels = name.split(".")[:-2][::-1]
     try:
         if name.endswith(REVERSE[0]):

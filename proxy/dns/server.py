@@ -25,10 +25,10 @@ class Resolver(server.Resolver):
         self.zone = zone
         self.directory = directory
         self.on_extra_name: Callable[[str], None] = lambda _: None
-        """Called with a resolved name that Kubernetes' DNS specification does not define."""
+        """A callback that receives each resolved name that is a knarr extension, such as ``host.docker.internal``."""
 
     def find(self, name: str, kind: int) -> server.LookupResult | None:
-        """See :func:`resolve` and :func:`resolve_route`."""
+        """Resolve a cluster name or the hostname of an HTTP route. Return None for any other name."""
         in_cluster = resolve(name, kind, self.zone, self.directory)
         result = in_cluster or resolve_route(name, kind, self.directory)
         if result is not None and (in_cluster is None or name in HOST_NAMES):
@@ -37,7 +37,7 @@ class Resolver(server.Resolver):
 
 
 async def serve(resolver: Resolver, address: str, redirects: Redirects) -> None:
-    """Serve until canceled. If the port is in use, retry: the rest of the proxy does not depend on the DNS."""
+    """Run the DNS server until canceled. If it cannot listen, keep retrying so that the proxy stays up."""
     while True:
         try:
             async with serving(resolver, address, redirects.claim(resolver, address, PORT, PROTOCOLS)):
@@ -52,7 +52,7 @@ async def serve(resolver: Resolver, address: str, redirects: Redirects) -> None:
 
 @asynccontextmanager
 async def serving(resolver: Resolver, address: str, port: int = PORT) -> AsyncIterator[int]:
-    """Serve UDP and TCP for the duration of the block; yields the port. Raises OSError if it is in use."""
+    """Serve DNS over UDP and TCP within the block, and yield the port. Raises OSError if the port is in use."""
     tcp, udp = server.bind_sockets(address, port)
     mark_for_firewall(tcp)
     mark_for_firewall(udp)

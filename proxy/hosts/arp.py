@@ -1,6 +1,7 @@
-"""Announces service addresses on the link, and responds to ARP requests for them (RFC 826, RFC 5227).
+"""Announces Service addresses on the LAN, and responds to ARP requests for them (RFC 826, RFC 5227).
 
-The kernel responds for every local address. With ``arp_ignore``, it responds only for the addresses of the device.
+Normally the kernel responds for every local address. If the ``arp_ignore`` sysctl is set, the kernel ignores requests
+for Service addresses, so this module responds instead.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ log = logging.getLogger(__name__)
 BROADCAST = b"\xff" * 6
 ETH_P_ARP, ETH_P_IP, ETHERNET, REQUEST, REPLY = 0x0806, 0x0800, 1, 1, 2
 PACKET = struct.Struct("!HHBBH6s4s6s4s")
-"""Address types and lengths, operation, the sender's hardware and IP addresses, and those of the target."""
+"""The layout of an ARP packet: address types and lengths, operation, sender MAC and IP, target MAC and IP."""
 
 
 def devices_of(address: str) -> list[str]:
@@ -43,9 +44,10 @@ def announce(address: str) -> None:
 
 
 async def respond(is_local: Callable[[str, bytes], bool]) -> None:
-    """Respond to the requests that the kernel ignores, until canceled.
+    """Respond to the ARP requests that the kernel ignores, until canceled.
 
-    ``is_local`` gets the target address of each request, and the sender's hardware address if it was a broadcast.
+    ``is_local(address, mac)`` must return whether this host owns the requested address. ``mac`` is the sender's MAC
+    address if the request was a broadcast, and is empty otherwise.
     """
     loop = asyncio.get_running_loop()
     with socket.socket(AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ARP)) as link:
@@ -77,9 +79,10 @@ def _is_ignored(device: str) -> bool:
 
 
 def _send(device: str, operation: int, address: str, target: tuple[bytes, bytes] | None = None) -> None:
-    """Send an ARP packet for ``address`` to ``target``, or as a broadcast.
+    """Send an ARP packet for ``address`` to ``target``, or broadcast it if there is no target.
 
-    In an announcement the target is the sender itself. Otherwise Linux drops it within a second of an earlier reply.
+    A broadcast repeats the sender's addresses in the target fields. Without that, Linux ignores the packet if it
+    arrives within a second of an earlier reply.
     """
     try:
         with socket.socket(AF_PACKET, socket.SOCK_DGRAM) as link:

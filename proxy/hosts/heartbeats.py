@@ -1,10 +1,11 @@
-"""Detects failed hosts on the link within seconds: every second, each host broadcasts a list of its live peers.
+"""Detects failed hosts on the LAN within seconds, using heartbeats.
 
-A peer is live while its heartbeats arrive. A host is *lost* when no peer lists it any more. So one broken path between
-two hosts does not matter, and a host that is missing from the lists of its peers knows that it is the lost one. A host
-that lists no peer is *isolated*, and counts as lost for the hosts that receive its heartbeats. The heartbeats are
-Ethernet frames of a type for private use (IEEE 802, local experimental EtherType 1): no firewall blocks them, and no
-router forwards them.
+Every second, each host broadcasts the list of peers whose heartbeats it receives. A host is *lost* when no peer lists
+it any more, so a broken path between just two hosts does not count as a failure. A host also learns from its peers'
+lists when it is lost itself. A host whose list is empty is *isolated*, and its peers treat it as lost.
+
+Heartbeats are raw Ethernet frames (IEEE 802 local experimental EtherType 1), so IP firewalls do not block them and
+routers do not forward them.
 """
 
 import asyncio
@@ -23,37 +24,40 @@ log = logging.getLogger(__name__)
 
 INTERVAL_S = 1.0
 SILENCE_S = 3.0
-"""How long a host must be unreachable for all peers to count as lost, in seconds."""
+"""The number of seconds without a heartbeat after which a peer counts as unreachable."""
 
 LEFT = float("-inf")
-"""The last-seen time of a host that has announced that it is leaving."""
+"""A sentinel for the time of a host's last heartbeat, used after the host has announced its shutdown."""
 
 ETHERTYPE = 0x88B5
 HEAD = struct.Struct("!5sBI4sH")
-"""Magic, version, cluster, sender, and how many addresses follow: the sender's live peers."""
+"""The header of a heartbeat: magic bytes, version, cluster ID, sender IP, and the number of peers that follow."""
 MAGIC = b"knarr"
 VERSION = 1
 LEAVING = 0xFFFF
-"""In place of the number of addresses: the sender is leaving."""
+"""A special value for a heartbeat's peer count, which announces that the sender is shutting down."""
 REPORTED_PEERS_MAX = 350
 FRAME_BYTES = 1500
 
 
 class View(NamedTuple):
-    """The state of the hosts on the link, this one included, as this host sees it."""
+    """This host's view of the health of all hosts on the LAN, including itself."""
 
     lost: frozenset[str] = frozenset()
-    """The hosts that must not own service addresses."""
+    """The hosts that are considered failed, and so must not own Service addresses."""
     silent: frozenset[str] = frozenset()
-    """The hosts whose pods are unreachable from here. One that was never seen, or has left, may be reachable."""
+    """The hosts whose pods this host cannot reach, judging by their heartbeats.
+
+    Hosts that never sent a heartbeat, or whose proxy stopped cleanly, are excluded because they may be reachable.
+    """
     isolated: frozenset[str] = frozenset()
-    """The hosts that receive no heartbeats, and so may assume that they are the last."""
+    """The hosts that send heartbeats but receive none, and so may wrongly assume that all others have failed."""
     is_cut_off: bool = False
-    """Several hosts went silent at once, and none is left: a partition of this host is the more likely cause."""
+    """Whether this host is probably disconnected, because it lost several peers at once and has none left."""
 
 
 class FailureDetector:
-    """Tracks this host's live peers, and the peers that they list. Pure: the caller passes the time."""
+    """Decides from received heartbeats which hosts have failed. It does no I/O, and the caller passes the time."""
 
     def __init__(self) -> None:
         self._received: dict[str, tuple[float, frozenset[str]]] = {}
@@ -71,15 +75,15 @@ class FailureDetector:
         del self._isolated_beats[sender]
 
     def start_listening(self, now: float) -> None:
-        """Disregard the silence until now, because this host was not listening yet."""
+        """Record when this host began to listen, so that peers get time to send their first heartbeat."""
         self._listens_since = now
 
     def fresh(self, now: float) -> set[str]:
-        """The hosts whose heartbeats currently arrive."""
+        """Return the hosts that sent a heartbeat within the last ``SILENCE_S`` seconds."""
         return {host for host, (at, _) in self._received.items() if now - at <= SILENCE_S}
 
     def view(self, local_host: str, now: float, others: Collection[str] = ()) -> View:
-        """Evaluate the state of all hosts that were ever seen, of ``others``, and of this host."""
+        """Return the current health of all hosts. ``others`` lists the hosts that should be sending heartbeats."""
         fresh = self.fresh(now)
         isolated = {host for host in fresh if not self._received[host][1]}
         known = {host for peer in fresh for host in self._received[peer][1]}
@@ -101,7 +105,7 @@ class Heartbeats:
     """Exchanges heartbeats with the other hosts of one cluster on the link."""
 
     def __init__(self, cluster: str, devices: Callable[[], Iterable[str]], changed: Callable[[], None]) -> None:
-        """``cluster`` distinguishes the clusters on a link. ``changed`` is called when ``view`` has changed."""
+        """``cluster`` is an ID that separates clusters on the same LAN. ``changed`` is called when ``view`` changes."""
         self._cluster = zlib.crc32(cluster.encode())
         self._find_devices = devices
         self._changed = changed
@@ -109,16 +113,17 @@ class Heartbeats:
         self._detector = FailureDetector()
         self._socket: socket.socket | None = None
         self.local_host = ""
-        """The address of this host; empty while it is unknown."""
+        """This host's IP address, or an empty string until it is known."""
         self._others: frozenset[str] = frozenset()
         self.view = View()
-        self._due_at = float("inf")  # of this host's next heartbeat, by the clock of ``_now``
+        self._due_at = float("inf")  # when the next heartbeat is due, as measured by ``_now``
         self._paused_s = 0.0
 
     def expect(self, machines: Iterable[str]) -> None:
-        """Also count as lost those ``machines`` that were never seen: they are on another link, or have no proxy.
+        """Set the hosts that should send heartbeats, so that a host that never sends any counts as lost.
 
-        Heartbeats cannot carry IPv6 addresses, so hosts with one are not evaluated.
+        Such a host is on another LAN, or runs no proxy. IPv6 hosts are ignored, because heartbeats carry only IPv4
+        addresses.
         """
         self._others = frozenset(machine for machine in machines if ":" not in machine)
         self._update_view()
@@ -143,9 +148,9 @@ class Heartbeats:
                 self._broadcast(None)
 
     def _now(self) -> float:
-        """The time in seconds, by a clock that stops while this host's own heartbeat is overdue.
+        """Return a monotonic time in seconds that excludes periods when this host's own heartbeat was overdue.
 
-        So a host that was paused or starved of CPU time does not mistake its own delay for silence of its peers.
+        This prevents a host that was paused or starved of CPU time from concluding that its peers have failed.
         """
         now = asyncio.get_running_loop().time()
         self._paused_s = max(self._paused_s, now - self._due_at)
@@ -187,14 +192,20 @@ class Heartbeats:
 
 
 def encode(cluster: int, sender: str, reachable: Collection[str] | None) -> bytes:
-    """Encode a heartbeat: the live peers of ``sender``, or None if it leaves. Raises OSError for IPv6. Pure."""
+    """Encode a heartbeat that lists the ``reachable`` peers. Pass None to announce a shutdown.
+
+    Raises OSError for an IPv6 address.
+    """
     packed = [socket.inet_aton(address) for address in list(reachable or ())[:REPORTED_PEERS_MAX]]
     count = LEAVING if reachable is None else len(packed)
     return HEAD.pack(MAGIC, VERSION, cluster, socket.inet_aton(sender), count) + b"".join(packed)
 
 
 def decode(frame: bytes, cluster: int) -> tuple[str, list[str] | None] | None:
-    """The sender of a heartbeat, and its live peers. None for any other frame. Pure."""
+    """Decode a heartbeat into (sender, peers), or return None if the frame is not a heartbeat of this cluster.
+
+    ``peers`` is None if the sender is shutting down.
+    """
     if len(frame) < HEAD.size:
         return None
     magic, version, frame_cluster, sender, count = HEAD.unpack_from(frame)

@@ -1,12 +1,12 @@
-"""Service addresses on the hosts' LAN: one host announces each address, and another takes over when it fails.
+"""Makes Service addresses reachable on the LAN. One host owns each address, and another takes over if it fails.
 
-Every proxy listens on such an address, but only its owner has a route that makes it local, and responds to ARP requests
-for it. All hosts compute the same owner from the list of nodes and the heartbeats on the link, so there is no election.
+Every proxy listens on the address, but only the owner adds a local route for it and responds to ARP requests. All hosts
+compute the same owner from the node list and the heartbeats, so no election is needed.
 
-A host that receives no heartbeats cannot know whether it is the last one. If several peers went silent at once, it
-takes over an address only when a client's ARP requests for it go unanswered. If it had one peer, it takes over
-immediately; if that peer is alive and still receives heartbeats, it keeps announcing the addresses, so that clients
-stay with it.
+A host that stops receiving heartbeats cannot tell whether its peers have failed or it has been disconnected. If it lost
+several peers at once, it takes over an address only after a client's ARP requests go unanswered. If it had a single
+peer, it takes over immediately. Should that peer still be alive and receiving heartbeats, the peer repeats its
+announcements so that clients stay with it.
 """
 
 import asyncio
@@ -23,18 +23,22 @@ from knarr.proxy.hosts.routes import AnyIPRoutes, RouteError
 log = logging.getLogger(__name__)
 
 ANNOUNCE_REPEAT_S = 2.0
-"""How long to repeat an announcement, seconds, since frames get lost (RFC 5227)."""
+"""How many seconds to keep repeating a gratuitous ARP announcement, in case frames are lost (RFC 5227)."""
 
 
 def owner_of(address: str, machines: Iterable[str]) -> str:
-    """The host that owns an address, by rendezvous hashing; "" without hosts. Only a failed host's addresses move."""
+    """Choose the host that owns an address, or return "" if there are no hosts.
+
+    Rendezvous hashing ensures that when a host fails, only that host's addresses move.
+    """
     return max(machines, key=lambda machine: (zlib.crc32(f"{address} {machine}".encode()), machine), default="")
 
 
 class LanAddresses:
-    """The service addresses in ``network``. ``is_local`` returns whether a host address belongs to this host.
+    """Decides which Service addresses in the LAN range ``network`` this host owns, and announces them with ARP.
 
-    The hosts exchange heartbeats even without a ``network``. ``cluster`` then distinguishes the clusters on a link.
+    ``is_local`` returns whether an IP address belongs to this host. If ``network`` is empty, the hosts still exchange
+    heartbeats, which are then tagged with ``cluster``.
     """
 
     def __init__(self, network: str, routes: AnyIPRoutes, is_local: Callable[[str], bool], cluster: str = "") -> None:
@@ -57,7 +61,7 @@ class LanAddresses:
         """Called when ``silent`` has changed."""
 
     def cover(self, address: str, in_use: bool) -> None:
-        """Make a service's address reachable, or undo that. Addresses outside of the network are local everywhere."""
+        """Start or stop serving a Service address. An address outside the LAN range is served by every host."""
         if not self._is_in_range(address):
             self._routes.cover(address, in_use)
         elif in_use:
@@ -68,7 +72,10 @@ class LanAddresses:
             self._reconcile()
 
     def confine(self, service: str, addresses: Mapping[str, Collection[str]]) -> None:
-        """Allow only the hosts of these nodes to own a service's ``addresses``. Without addresses, all hosts may."""
+        """Restrict which hosts may own a Service's addresses.
+
+        ``addresses`` maps each address to the eligible nodes. An empty mapping removes the restriction.
+        """
         in_range = {address: nodes for address, nodes in addresses.items() if self._is_in_range(address)}
         if in_range != self._holders.get(service, {}):
             self._holders[service] = in_range
@@ -77,7 +84,7 @@ class LanAddresses:
             self._holders.pop(service, None)
 
     def follow(self, machines: Iterable[str], node_hosts: Mapping[str, str] | None = None) -> None:
-        """Set the addresses of the hosts that are ready. ``node_hosts`` has the host of each node."""
+        """Set the addresses of the ready hosts. ``node_hosts`` maps each node's name to its host's address."""
         self._machines = sorted(set(machines))
         self._node_hosts = node_hosts or {}
         if not (self._neighbors.local_host and self._is_local(self._neighbors.local_host)):
@@ -88,7 +95,7 @@ class LanAddresses:
         self._on_peers_changed()
 
     async def run(self) -> None:
-        """Detect failed hosts within seconds, until canceled. Then other hosts take over this host's addresses."""
+        """Exchange heartbeats and announce addresses. When canceled, release this host's addresses to its peers."""
         if self._network is None:
             await self._has_peers.wait()
             return await self._neighbors.run()
@@ -109,7 +116,11 @@ class LanAddresses:
                     arp.announce(address)
 
     def _on_arp_request(self, address: str, requester: bytes) -> bool:
-        """Whether this host owns an address. A client that repeats its broadcast has received no reply."""
+        """Return whether this host owns the address in an ARP request.
+
+        If this host has lost all its peers and a client repeats a request, the previous owner is evidently gone. In
+        that case, first try to take over the address.
+        """
         if requester and self._neighbors.view.is_cut_off and address in self._desired - self._owned:
             before, at = self._requests.get(address, (b"", 0.0))
             self._requests[address] = requester, time.monotonic()
@@ -125,12 +136,13 @@ class LanAddresses:
         return arp.devices_of(address) if address else []
 
     def _on_peers_changed(self) -> None:
-        """Reconcile with the hosts that are alive now. One that was partitioned has missed the announcements."""
+        """Reassign the Service addresses after the set of live hosts has changed."""
         view = self._neighbors.view
         recovered = self._lost - view.lost
         self._lost = view.lost
         before = set(self._owned)
         self._reconcile()
+        # A host that was partitioned has missed the earlier announcements.
         if recovered:
             for address in before & self._owned:
                 arp.announce(address)
@@ -151,7 +163,11 @@ class LanAddresses:
         return candidates
 
     def _reconcile(self, abandoned: Collection[str] = ()) -> None:
-        """Acquire the addresses that this host owns, and release the others. No host responds for ``abandoned``."""
+        """Acquire the addresses that this host should own, and release the others.
+
+        ``abandoned`` lists addresses whose ARP requests went unanswered. They may be acquired even if this host appears
+        to be disconnected from its peers.
+        """
         owners = {address: owner_of(address, self._candidates(address)) for address in self._desired}
         owned = {address for address, machine in owners.items() if machine and self._is_local(machine)}
         if self._neighbors.view.is_cut_off:
