@@ -1,6 +1,7 @@
-"""Aligns periodic timers, and detects jumps of the wall clock: it was set, or the host resumed from suspend.
+"""Aligns periodic timers, and detects jumps of the wall clock.
 
-Timers run on the monotonic clock, which never jumps. A delay computed from the wall clock is wrong after a jump.
+The wall clock jumps when it is set, or when the host resumes from suspend. Timers run on the monotonic clock, which
+never jumps, so a delay that was computed from the wall clock is wrong after a jump.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 JUMP_S = 30.0
-"""The smallest change that counts as a jump. Smaller changes accumulate."""
+"""The smallest change of the wall clock that counts as a jump. Smaller changes add up until they reach it."""
 POLL_S = 2.0
 EARLY_S = 0.005
-"""How early a timer may fire: event loops round to milliseconds."""
+"""How early a timer may fire, given that event loops round times to milliseconds."""
 
 
 def until_tick(period_s: float, now: float | None = None) -> float:

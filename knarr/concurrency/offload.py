@@ -1,8 +1,8 @@
-"""Run a computation for one client without blocking the other clients of the event loop.
+"""Runs a CPU-bound function for one client without blocking the event loop's other clients.
 
-Almost every computation of a request is faster than a switch to a thread, and the input size does not predict the
-exceptions. So ``compute`` starts in the loop. If a timer finds the function still running, it interrupts it and runs it
-again in a thread. For client requests, that run has a deadline.
+Most such functions finish faster than a switch to a thread would take, and the input size does not predict which ones
+are slow. So ``compute`` first calls the function in the event loop. If the function uses too much CPU time, a timer
+signal interrupts it, and it is restarted in a thread. For client requests, the second run has a deadline.
 """
 
 import asyncio
@@ -26,12 +26,12 @@ R = TypeVar("R")
 M = TypeVar("M", bound="_Copyable")
 
 LOOP_CPU_S = 0.008
-"""The maximum CPU time that a function gets in the event loop."""
+"""The CPU time that a function may use in the event loop before it is restarted in a thread."""
 DEADLINE_S = 30.0
-"""The maximum time that it may then spend waiting for a thread and running in it."""
+"""The timeout for a function that was moved to a thread, including the wait for a free thread."""
 THREADS = 4
 SWITCH_S = 0.0005
-"""How long a thread holds the GIL while the loop waits for it. A request acquires the GIL dozens of times."""
+"""The interpreter's thread switch interval. It is short because a request acquires the GIL dozens of times."""
 
 
 class TooLong(Exception):
@@ -50,7 +50,7 @@ class _Interrupted(BaseException):
 
 
 class _LoopState:
-    """The state that the functions of one event loop share: its current iteration, and the threads."""
+    """Tracks the CPU time spent in an event loop's current iteration, and limits the loop's worker threads."""
 
     def __init__(self) -> None:
         self.spent_s = 0.0
@@ -65,17 +65,19 @@ class _LoopState:
 _loop_states: WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopState] = WeakKeyDictionary()
 _is_limited = contextvars.ContextVar("limited", default=False)
 _started_s: float | None = None
-"""The CPU time of the main thread when the function that is running in the loop started."""
+"""The main thread's CPU time when the current computation started, or None if none runs in the event loop."""
 _was_interrupted = False
-"""Whether ``_Interrupted`` was raised in that function."""
+"""Whether ``_Interrupted`` was raised in the computation that is running in the event loop."""
 
 
 async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-    """Return ``function(*args)``. Raises what the function raises, and TooLong after ``limit``.
+    """Return ``function(*args)``, moving the call to a thread if it turns out to be slow.
 
-    The function may be interrupted at any point and run again in a thread. So it must not modify a message that it
-    is given, a second run must add no effect, and other state that it reads may change in the meantime. The API
-    server's tests check each call for that: see ``tests/support/offload_rule.py``.
+    The function may be interrupted at any point and restarted in a thread. So it must not modify its arguments, it must
+    be safe to run twice, and it must tolerate changes to other state that it reads. The API server's tests check each
+    call for this (``tests/support/offload_rule.py``).
+
+    Raises TooLong if the current task has called ``limit`` and the function misses its deadline.
     """
     return await _try_in_loop(
         partial(function, *args, **kwargs), _in_thread if _is_limited.get() else asyncio.to_thread
@@ -83,15 +85,15 @@ async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -
 
 
 def limit() -> None:
-    """Mark the current task as serving a client: its functions get a deadline, and share THREADS threads.
+    """Make the current task's ``compute`` calls subject to a deadline and to the shared limit on threads.
 
-    The server's own tasks have neither, so no client can make them fail.
+    Tasks that serve a client call this. The server's own tasks do not, so that no client can make them fail.
     """
     _is_limited.set(True)
 
 
 async def edit(message: M, change: Callable[[M], object]) -> None:
-    """``compute`` for a function that changes a protobuf message in place. The function gets a copy."""
+    """Modify a protobuf message through ``compute``. ``change`` works on a copy, so it can be restarted safely."""
 
     def changed() -> M:
         copy = type(message)()
@@ -152,7 +154,10 @@ def _loop_state() -> _LoopState:
 
 
 def leave_loop() -> None:
-    """Within ``compute``, switch to the thread now. Call this before long-running C code, which is uninterruptible."""
+    """Restart the current ``compute`` call in a thread now.
+
+    Call this before slow C code, which cannot be interrupted.
+    """
     if _started_s is not None and _is_main_thread():
         _raise_interrupted()
 
@@ -168,13 +173,17 @@ def _is_main_thread() -> bool:
 
 
 def _interrupt(number: int, frame: FrameType | None) -> None:
-    """Handle the timer's signal. The timer also counts the time of other threads, so the handler reads its own."""
+    """Handle SIGPROF by interrupting the current computation if it has used up its CPU time."""
+    # The timer also counts the CPU time of other threads, so check this thread's own time.
     if _started_s is not None and time.thread_time() - _started_s >= LOOP_CPU_S and not _is_loading(frame):
         _raise_interrupted()
 
 
 def _is_loading(frame: FrameType | None) -> bool:
-    """Whether a module or a file is being read. Not every module can be loaded twice, and a file would stay open."""
+    """Return whether the stack shows an import or a file operation, which must not be interrupted.
+
+    Some modules cannot be imported twice, and an interrupted read would leave its file open.
+    """
     while frame is not None:
         module = frame.f_globals.get("__name__", "")
         if "importlib._bootstrap" in frame.f_code.co_filename or module.partition(".")[0] == "pathlib":
@@ -202,7 +211,7 @@ async def _in_thread(function: Callable[[], R]) -> R:
 
 
 def _run(function: Callable[[], R], outcome: "Future[R]") -> None:
-    """The body of a thread. It is stopped with SystemExit."""
+    """Call ``function`` in a worker thread and store its outcome. SystemExit stops the thread silently."""
     with suppress(SystemExit):
         try:
             outcome.set_result(function())

@@ -14,11 +14,10 @@ E = TypeVar("E", bound=BaseException)
 
 
 def expected_errors(error: BaseException, *types: type[E]) -> list[E]:
-    """The exceptions in a group at any depth, or a single exception as a list. Raises ``error`` again unless all are
-    of these types.
+    """Flatten an exception or exception group into a list. Re-raise it unless every exception is one of ``types``.
 
-    A handler that raises another exception uses this instead of ``except*``, from which Python before 3.11.4 raises a
-    group.
+    Use this instead of ``except*`` in a handler that raises another exception. Before Python 3.11.4, ``except*`` wraps
+    that new exception in a group.
     """
     errors = _leaves(error)
     expected = [leaf for leaf in errors if isinstance(leaf, types)]
@@ -34,11 +33,10 @@ def _leaves(error: BaseException) -> list[BaseException]:
 
 
 def start_task(tasks: asyncio.TaskGroup, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Future[T]:
-    """``tasks.create_task`` for code outside the group's own ``async with`` block.
+    """Start a task in a task group, or return a canceled future if the group is shutting down or has finished.
 
-    A cancellation takes an iteration of the event loop for each level of nested groups, and never reaches timers or
-    the handlers of a server. So such code can still run when the group is shutting down or has finished. ``work`` is
-    then canceled like the group's other tasks: it never starts, and the result is a canceled future.
+    Use this in code outside the group's own ``async with`` block. Such code can outlive the group, because cancellation
+    takes one loop iteration for each level of nested groups, and never reaches timers or request handlers.
     """
     try:
         return tasks.create_task(work, name=name)
@@ -77,8 +75,7 @@ async def gather(work: Sequence[Coroutine[Any, Any, None]]) -> None:
 
 
 async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
-    """Run the coroutines concurrently, each to completion even if others fail; then raise the first error in
-    argument order."""
+    """Run all coroutines concurrently to completion, and then raise the first error in argument order, if any."""
     for outcome in await asyncio.gather(*coroutines, return_exceptions=True):
         if outcome is not None:
             raise outcome
@@ -100,16 +97,16 @@ async def shielded(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """``asyncio.to_thread`` that raises CancelledError only after ``function`` has returned.
+    """Like ``asyncio.to_thread``, but if the caller is canceled, wait for ``function`` to return first.
 
-    A thread cannot be canceled. Use this for a function that changes files or the kernel's state, or that uses a
-    descriptor of the caller. Otherwise it would still run while the caller releases its locks and cleans up.
+    A thread cannot be canceled. Use this for a function that changes files or kernel state, or that uses one of the
+    caller's file descriptors. Otherwise it would keep running while the caller releases its locks and cleans up.
     """
     return await in_executor(None, contextvars.copy_context().run, partial(function, *args, **kwargs))
 
 
 async def in_executor(executor: Executor | None, function: Callable[..., T], *args: object) -> T:
-    """:func:`in_thread` in a thread of ``executor``."""
+    """Like :func:`in_thread`, but use a thread from ``executor``."""
     running = asyncio.get_running_loop().run_in_executor(executor, function, *args)
     try:
         return await asyncio.shield(running)

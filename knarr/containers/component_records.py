@@ -1,4 +1,7 @@
-"""The file in which ``ctl up`` describes the components of a host to its kubelets, which show them as pods."""
+"""Reads and formats the list of knarr's processes on a host.
+
+``ctl up`` writes the list to a file, and the kubelets show the processes as pods.
+"""
 
 import json
 from collections.abc import Iterable, Sequence
@@ -9,12 +12,15 @@ from knarr.storage.stored_records import from_stored
 
 NAMESPACE = "kube-system"
 IMAGE_PREFIX = "components.knarr.internal/"
-"""A pod in that namespace whose image is this prefix and the name of a component stands for that component."""
+"""The image name prefix of kube-system pods that represent a knarr process. The component's name follows it."""
 
 
 @dataclass(frozen=True)
 class ComponentRecord:
-    """A process of the host. With ``mirror``, the kubelet of the node ``node`` creates a mirror pod of that name."""
+    """A knarr process on the host.
+
+    If ``mirror`` is set, the kubelet of ``node`` creates a mirror pod with that name.
+    """
 
     name: str
     command: Sequence[str]
@@ -26,10 +32,10 @@ class ComponentRecord:
 
 
 def render_records(records: Iterable[ComponentRecord]) -> str:
-    """The text of the file. Pure."""
+    """Serialize the records as JSON."""
     return json.dumps([asdict(record) for record in records], indent=2) + "\n"
 
 
 def read_records(path: Path) -> list[ComponentRecord]:
-    """Raises OSError, ValueError."""
+    """Read the records from a JSON file. Raises OSError or ValueError."""
     return [from_stored(ComponentRecord, fields) for fields in json.loads(path.read_text())]

@@ -19,7 +19,7 @@ NAMESPACE = "k8s.io"
 
 
 def settings_of(info: Mapping[str, str]) -> dict[str, Any]:
-    """Return the CRI plugin's settings from the ``info`` of a verbose status; empty for other runtimes."""
+    """Return containerd's CRI settings from a verbose status response, or an empty dict if it contains none."""
     try:
         config = json.loads(info.get("config", "{}"))
     except ValueError:
@@ -28,7 +28,7 @@ def settings_of(info: Mapping[str, str]) -> dict[str, Any]:
 
 
 def cni_conf_dir(info: Mapping[str, str]) -> Path | None:
-    """Return the CNI configuration directory; None if containerd generates the configuration from a template."""
+    """Return the CNI configuration directory, or None if containerd generates the configuration from a template."""
     cni = settings_of(info).get("cni") or {}
     return None if cni.get("confTemplate") else Path(cni.get("confDir") or CNI_CONF_DIR)
 

@@ -14,7 +14,7 @@ STREAMS = ("stdout", "stderr")
 
 @dataclass(frozen=True)
 class Entry:
-    """One entry of a log file. ``partial``: the line continues in the next entry of the same stream."""
+    """One entry of a log file. If ``partial`` is set, the line continues in the next entry of the same stream."""
 
     stamp: str
     stream: str
@@ -28,7 +28,7 @@ class Entry:
 
 
 def parse(line: bytes) -> Entry | None:
-    """Parse one line, with or without its newline. None if it is not in CRI format."""
+    """Parse a log line, with or without its newline. Return None if it is not in CRI format."""
     parts = line.removesuffix(b"\n").split(b" ", 3)
     if len(parts) < 3 or parts[1] not in (b"stdout", b"stderr"):
         return None
@@ -38,7 +38,7 @@ def parse(line: bytes) -> Entry | None:
 
 
 def stamp_ns(stamp: str) -> int:
-    """An entry's time in nanoseconds since the epoch; 0 if it cannot be parsed."""
+    """Convert a timestamp to nanoseconds since the epoch. Return 0 if it cannot be parsed."""
     try:
         seconds = int(datetime.fromisoformat(stamp).replace(microsecond=0).timestamp())
     except ValueError:
@@ -71,7 +71,7 @@ class Formatter:
         return self.bytes_left == 0
 
     def format(self, entry: Entry | None) -> bytes:
-        """The output for an entry. It is empty if the entry is filtered out, or None as for a malformed line."""
+        """Return the output for an entry, or empty bytes if the entry is None or is filtered out."""
         if entry is None or self.is_done or not self._selects(entry):
             return b""
         text = entry.text
@@ -94,10 +94,10 @@ class Formatter:
 
 
 def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int, parts: bool = False) -> int:
-    """The offset at which the last ``lines`` complete lines of a file begin.
+    """Return the offset at which the last ``lines`` complete lines of a log file begin.
 
-    Reads blocks from the end of the file with ``read(offset, length)``. A line that was written in parts counts once:
-    only entries with tag F end a line. With ``parts`` each entry counts, as in docker.
+    The file is read backward in blocks with ``read(offset, length)``. A long line that was split into several entries
+    counts as one line. If ``parts`` is set, each entry counts as a line, as in Docker.
     """
     if lines <= 0:
         return size

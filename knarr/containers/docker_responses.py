@@ -1,14 +1,14 @@
-"""The Docker API's responses, with the fields that ctl reads.
+"""Typed dictionaries for the Docker API's responses.
 
-A type that the engine also uses has all the fields that the engine sends, so that mypy checks both sides against it.
-ctl imports this module for annotations only (``if TYPE_CHECKING:``).
+Most types list only the fields that ctl reads. Types that the engine also uses list every field that it sends, so that
+mypy checks both sides. ctl imports this module only for annotations (``if TYPE_CHECKING:``).
 """
 
 from typing import NotRequired, TypedDict
 
 
 class Port(TypedDict):
-    """An exposed port of a listed container. Only a published one has an address on the host."""
+    """An exposed port in a container listing. ``IP`` and ``PublicPort`` are present only if it is published."""
 
     PrivatePort: int
     Type: str
@@ -24,7 +24,7 @@ class PortBinding(TypedDict):
 
 
 class MountPoint(TypedDict):
-    """A mount of a container. Only a volume has a name."""
+    """A mount in a container. ``Name`` is present only for volumes."""
 
     Type: str
     Name: NotRequired[str]
@@ -47,13 +47,13 @@ class Networks(TypedDict):
 
 
 class NetworkSettings(Networks):
-    """The endpoints, and the bindings of each ``PORT/PROTOCOL``."""
+    """A container's network endpoints and its port bindings, which are keyed by ``PORT/PROTOCOL``."""
 
     Ports: dict[str, list[PortBinding] | None] | None
 
 
 class ContainerSummary(TypedDict):
-    """An item of ``GET /containers/json``. It has sizes only on request."""
+    """An item of ``GET /containers/json``. The size fields are present only if the client requests them."""
 
     Id: str
     Names: list[str]
@@ -137,10 +137,10 @@ class HostConfig(TypedDict):
 
 
 class KnarrDetails(TypedDict):
-    """What knarr's engine adds to the details of a container."""
+    """The knarr-specific fields in the response to a container inspection."""
 
     ServedBy: NotRequired[str]
-    """The program of the host that has its place."""
+    """The program on the host that handles traffic in place of this container."""
 
 
 class ContainerDetails(TypedDict):
@@ -167,7 +167,7 @@ class ExecDetails(TypedDict):
 
 
 class ImageConfig(TypedDict, total=False):
-    """The defaults of an image for its containers."""
+    """The default container settings that an image defines."""
 
     Env: list[str] | None
     Volumes: dict[str, object] | None
@@ -181,7 +181,7 @@ class ImageDetails(TypedDict):
 
 
 class ImageSummary(TypedDict):
-    """An item of ``GET /images/json``. ``Containers`` and ``SharedSize`` may be -1, for not computed."""
+    """An item of ``GET /images/json``. ``Containers`` and ``SharedSize`` are -1 if they were not computed."""
 
     Containers: int
     Created: int
@@ -202,13 +202,13 @@ class Pool(TypedDict):
 
 
 class IPAM(TypedDict):
-    """The address management of a network."""
+    """A network's IP address management settings."""
 
     Config: NotRequired[list[Pool] | None]
 
 
 class Resource(TypedDict):
-    """An inspected network or volume. The optional fields are those of a network."""
+    """An inspected network or volume. The optional fields apply only to networks."""
 
     Name: str
     Labels: dict[str, str] | None
@@ -284,7 +284,10 @@ class Exit(TypedDict):
 
 
 class PruneReport(TypedDict, total=False):
-    """The response to ``POST /KIND/prune``. It has the list of that kind, and except for networks the bytes."""
+    """The response to ``POST /KIND/prune``, which lists the deleted objects.
+
+    ``SpaceReclaimed`` is absent for networks.
+    """
 
     ContainersDeleted: list[str] | None
     NetworksDeleted: list[str] | None
@@ -347,14 +350,14 @@ class JsonMessage(TypedDict, total=False):
 
 
 class Actor(TypedDict):
-    """The object of an event."""
+    """The object that an event is about, such as a container."""
 
     ID: str
     Attributes: dict[str, str]
 
 
 LegacyEventFields = TypedDict("LegacyEventFields", {"status": str, "id": str, "from": str}, total=False)
-"""What the events of containers and images repeat for old clients."""
+"""Deprecated fields that container and image events still include for old clients."""
 
 
 class Event(LegacyEventFields):
@@ -380,7 +383,7 @@ class CpuUsage(TypedDict):
 
 
 class CpuStats(TypedDict):
-    """The CPU time of a container, and while it runs also the host's."""
+    """A container's CPU statistics. The host's CPU time is included only while the container is running."""
 
     cpu_usage: CpuUsage
     throttling_data: dict[str, int]
@@ -389,7 +392,7 @@ class CpuStats(TypedDict):
 
 
 class MemoryStats(TypedDict, total=False):
-    """The memory of a container; empty unless it runs. ``stats`` has the counters of its cgroup."""
+    """A container's memory usage, which is empty unless it is running. ``stats`` holds the cgroup's counters."""
 
     usage: int
     max_usage: int

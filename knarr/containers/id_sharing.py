@@ -1,7 +1,7 @@
-"""What a client tells the runtime so that containers with a common volume get one mapping of IDs.
+"""The annotation that lets the runtime give the same user ID mapping to containers that share a volume.
 
-The engine, the kubelet and ``ctl`` write it, and ``cri_runtime/pod/keep_id`` reads it. It matters only on a rootless
-node with subordinate IDs. Pure, except for :func:`needs_owner`.
+The Docker engine, the kubelet and ``ctl`` write the annotation, and ``cri_runtime/pod/keep_id`` reads it. It matters
+only on a rootless node with subordinate IDs.
 """
 
 import json
@@ -15,7 +15,7 @@ from knarr.storage.stored_records import from_stored
 ANNOTATION = "dev.knarr/id-sharing"
 """Container annotation: a :class:`Sharing` as JSON."""
 WARNINGS = "id_warnings"
-"""The key in the ``info`` of a verbose ContainerStatus that has the warnings about the mapping, as a JSON list."""
+"""The key under which a verbose ContainerStatus reports warnings about the ID mapping, as a JSON list."""
 
 
 @dataclass(frozen=True)
@@ -26,38 +26,40 @@ class SharedVolume:
     path: str
     is_readonly: bool = False
     is_owned: bool = False
-    """Whether knarr has created the directory. Only then may the runtime change the owners in it."""
+    """Whether knarr created the directory. Only then may the runtime change the ownership of its files."""
 
 
 @dataclass(frozen=True)
 class Member:
-    """The facts that decide which mapping a container of a pod or a Compose project requires."""
+    """A container of a pod or Compose project, with the settings that determine which ID mapping it needs."""
 
     name: str
     image: str = ""
     user: str = ""
-    """``USER[:GROUP]``; an empty user is the image's."""
+    """The container's user as ``USER[:GROUP]``. If the user is empty, the image's default applies."""
     request: str | None = None
-    """``[UID]:[GID]`` if it requests a mapping."""
+    """The ID mapping that the container explicitly requests, as ``[UID]:[GID]``, or None."""
     bind_user: str = ""
-    """The user that works in its bind mounts, if that is not ``user``."""
+    """The user that accesses the container's bind mounts, if it differs from ``user``."""
     sources: Sequence[tuple[str, bool]] | None = ()
-    """The host path of each bind mount, and whether it is read-only. None if the client knows that one needs its
-    owner."""
+    """The host path and read-only flag of each bind mount.
+
+    This is None if the client already knows that a mount needs its owner's permissions (see :func:`needs_owner`).
+    """
     needs_capabilities: bool = False
     is_adjacent: bool = False
-    """Whether it has a volume in common with the annotated container, and may run at the same time."""
+    """Whether this container shares a volume with the annotated container, and may run at the same time."""
 
 
 @dataclass(frozen=True)
 class Sharing:
-    """The volumes of a container, and the other members of its pod or project."""
+    """A container's shared volumes, and the other containers in its pod or Compose project."""
 
     volumes: Sequence[SharedVolume] = field(default_factory=list)
     peers: Sequence[Member] = field(default_factory=list)
 
     def encode(self) -> str:
-        """The value of ANNOTATION."""
+        """Serialize this object as JSON for the container annotation."""
         return json.dumps(asdict(self))
 
 
@@ -77,7 +79,7 @@ def decode(text: str) -> Sharing:
 
 
 def connected(volumes: Set[str], members: Mapping[str, Set[str]]) -> set[str]:
-    """The members that have one of ``volumes``, or that share a volume with such a member, and so on."""
+    """Return the containers that are linked to ``volumes``, directly or through a chain of shared volumes."""
     reached: set[str] = set()
     volumes = set(volumes)
     while added := {name for name, own in members.items() if name not in reached and own & volumes}:
@@ -87,14 +89,15 @@ def connected(volumes: Set[str], members: Mapping[str, Set[str]]) -> set[str]:
 
 
 def record_path(volume: Path) -> Path:
-    """The file in which the runtime records the mapping of a volume. The volume's creator removes it."""
+    """Return the file in which the runtime records a volume's ID mapping. The volume's creator must remove it."""
     return volume.with_name(f"{volume.name}.owners")
 
 
 def needs_owner(source: Path, is_readonly: bool, host_user: int) -> bool:
-    """Whether the source of a bind mount is the host user's, and is mounted for writing or is private.
+    """Return whether a container needs the host user's permissions to use a bind mount.
 
-    ``host_user`` is that user's ID as this process sees it.
+    It does if that user owns the source, and the mount is writable or the source is not world-readable. ``host_user``
+    is the user's ID as this process sees it.
     """
     try:
         info = source.stat()
@@ -108,6 +111,6 @@ def needs_owner(source: Path, is_readonly: bool, host_user: int) -> bool:
 
 
 def needs_capabilities(is_privileged: bool, added: Sequence[str]) -> bool:
-    """Whether a container requests privileges over the network or mounts, which it would lose with keep-id."""
+    """Return whether a container requests network or mount privileges, which a keep-id user namespace would remove."""
     names = {name.upper().removeprefix("CAP_") for name in added}
     return is_privileged or not names.isdisjoint({"ALL", "NET_ADMIN", "NET_RAW", "SYS_ADMIN"})

@@ -1,8 +1,8 @@
-"""The parts of image names, and Docker Hub's names and logins. Pure.
+"""Splits and normalizes image names, and encodes registry credentials.
 
-Nothing here validates a name: the runtime does that (``cri_runtime/images/oci/reference.py``). Every image command
-loads this module, so it imports nothing at the top.
-Source: the grammar of distribution/reference, ``[host[:port]/]path[:tag][@digest]``.
+Names follow the grammar of distribution/reference, ``[host[:port]/]path[:tag][@digest]``. The runtime validates them
+(``cri_runtime/images/oci/reference.py``). Every image command loads this module, so it has no top-level imports. This
+module is pure (it does no I/O).
 """
 
 DOCKER_HUB = "docker.io"
@@ -10,14 +10,14 @@ HUB_API_HOST = "registry-1.docker.io"
 HUB_LOGIN_KEY = "https://index.docker.io/v1/"
 """The address under which clients store and send their login for Docker Hub."""
 HUB_SESSION_KEYS = (f"{HUB_LOGIN_KEY}access-token", f"{HUB_LOGIN_KEY}refresh-token")
-"""Entries that Docker's web login stores beside the login. The registry does not accept them as passwords."""
+"""The keys under which Docker's browser login stores its tokens. The registry rejects these tokens as passwords."""
 OFFICIAL = "library/"
 """The prefix of Docker Hub's official images, which users may omit."""
 _LEGACY_HOST = "index.docker.io"
 
 
 def split_name(name: str) -> tuple[str, str, str]:
-    """The repository as it is written, the tag and the digest. A missing part is empty."""
+    """Split an image name into repository, tag and digest, without normalizing it. Missing parts are empty."""
     rest, _, digest = name.partition("@")
     head, slash, last = rest.rpartition("/")  # a colon before the last slash belongs to a port
     last, _, tag = last.partition(":")
@@ -25,18 +25,18 @@ def split_name(name: str) -> tuple[str, str, str]:
 
 
 def base_name(name: str) -> str:
-    """The last component of the repository: ``app`` of ``quay.io/team/app:1``."""
+    """Return the last component of the repository, such as ``app`` for ``quay.io/team/app:1``."""
     return split_name(name)[0].rpartition("/")[2]
 
 
 def has_host(name: str) -> bool:
-    """Docker's rule: the first component is a host if it has a dot, a colon or an uppercase letter, or is localhost."""
+    """Return whether an image name starts with a registry host, according to Docker's rule."""
     first, slash, _ = name.partition("/")
     return bool(slash) and ("." in first or ":" in first or first == "localhost" or first != first.lower())
 
 
 def split_host(repository: str) -> tuple[str, str]:
-    """The registry and the path of a repository: ``docker.io`` and ``library/nginx`` of ``nginx``."""
+    """Split a repository into registry and path. For example, ``nginx`` becomes ``docker.io`` and ``library/nginx``."""
     host, path = repository.split("/", 1) if has_host(repository) else (DOCKER_HUB, repository)
     if host not in (DOCKER_HUB, _LEGACY_HOST):
         return host, path
@@ -44,32 +44,32 @@ def split_host(repository: str) -> tuple[str, str]:
 
 
 def login_host(host: str) -> str:
-    """The host whose logins apply to ``host``: all names of Docker Hub share one login."""
+    """Return the host name under which to look up credentials. All of Docker Hub's aliases become ``docker.io``."""
     return DOCKER_HUB if host in (_LEGACY_HOST, HUB_API_HOST) else host
 
 
 def repository_of(name: str) -> str:
-    """The repository of an image as logins name it: ``docker.io/library/nginx`` of ``nginx:1.27``."""
+    """Return an image's fully qualified repository, such as ``docker.io/library/nginx`` for ``nginx:1.27``."""
     host, path = split_host(split_name(name)[0])
     return "/".join(split_host(f"{login_host(host)}/{path}"))
 
 
 def familiar(name: str) -> str:
-    """The short form of a full name, which users type: without ``docker.io/`` and ``library/``."""
+    """Shorten a full image name to the form that users type, such as ``nginx`` for ``docker.io/library/nginx``."""
     return name.removeprefix(f"{DOCKER_HUB}/").removeprefix(OFFICIAL)
 
 
 def encode_auth(username: str, password: str) -> str:
-    """The ``auth`` field of a login."""
+    """Encode credentials as base64 for the ``auth`` field in Docker's config.json."""
     import binascii
 
     return binascii.b2a_base64(f"{username}:{password}".encode(), newline=False).decode()
 
 
 def decode_auth(auth: str, strict: bool = False) -> tuple[str, str]:
-    """The username and password in the ``auth`` field of a login. Raises ValueError.
+    """Decode the ``auth`` field in Docker's config.json into a username and password. Raises ValueError.
 
-    ``strict``: also if it has characters that are not base64, or the text is not UTF-8.
+    If ``strict`` is set, non-base64 characters and invalid UTF-8 are errors too.
     """
     import binascii
 

@@ -1,6 +1,6 @@
-"""Replicate a node's new images to the other nodes on this host, because a pod may run on any of them.
+"""Replicates a node's new images to the other nodes on this host, because a pod may run on any of them.
 
-The calls block (``rpc/blocking_client.py``): a service runs them in a thread.
+These functions make blocking calls (``rpc/blocking_client.py``), so a server must run them in a thread.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES = 1 << 20
 IMAGES: Any = load_protos(images_plain_pb2)
-"""The plain messages of ``knarr.images.v1``."""
+"""The message classes of ``knarr.images.v1``, in a lightweight form that loads quickly."""
 
 
 def replica_endpoints(state_dir: Path | str, run_dir: Path | str) -> list[str]:
-    """The endpoints of the runtimes that get the first node's images.
+    """Return the endpoints of the runtimes that should receive copies of the first node's images.
 
-    They are those of the other nodes (``ctl/local/state/nodes.py``), and the node's own if the cluster uses containerd.
+    These are the other nodes' runtimes (``ctl/local/state/nodes.py``), plus containerd if the cluster uses it.
     """
     nodes = f"{state_dir}/nodes"
     external = f"{run_dir}/node.sock"

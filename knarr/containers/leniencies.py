@@ -1,7 +1,7 @@
-"""Where knarr is more lenient than Kubernetes, so that what works here may fail on another cluster.
+"""Lists the cases in which knarr is more lenient than Kubernetes, so that a workload may fail on another cluster.
 
-A component that applies one of these records a Warning event with ``REASON``, and ``ctl`` prints a line that starts
-with ``WARNING``. The test kit reports both, and docs/reference/compatibility.md is generated from this module.
+When such a case occurs, a component records a Warning event with ``REASON``, or ``ctl`` prints a line that starts with
+``WARNING``. The test kit reports both. docs/reference/compatibility.md is generated from this module.
 """
 
 from enum import Enum
@@ -11,11 +11,14 @@ WARNING = "Warning: not portable: "
 
 
 class PortabilityWarning(UserWarning):
-    """Something has worked in a test that may fail on Kubernetes. The message names the object and the remedy."""
+    """A test relied on behavior that may fail on Kubernetes. The message identifies the object and suggests a fix."""
 
 
 class Leniency(Enum):
-    """What knarr does, what happens elsewhere, and how to be independent of the difference."""
+    """A case in which knarr is more lenient than Kubernetes.
+
+    Each value holds knarr's behavior, the behavior of other clusters, and the remedy.
+    """
 
     STUCK_STATEFULSET = (
         "knarr replaces an outdated pod of a StatefulSet that is not ready",
@@ -100,7 +103,7 @@ class Leniency(Enum):
     EXPOSE = ("ctl exposes a StatefulSet", "kubectl refuses", "write a manifest for the Service")
 
     def describe(self, subject: str) -> str:
-        """The message of an event or a warning. ``subject`` names what is affected."""
+        """Return the text for an event or warning about ``subject``, the affected object."""
         here, elsewhere, remedy = self.value
         return f"{subject}: {here}, but {elsewhere}; {remedy}"
 
@@ -119,4 +122,7 @@ UNREPORTED = (
     "Nodes and the role `view` have [more permissions](differences.md#authorization), and"
     " envtest's [default roles need no aggregation](../test/envtest.md#differences-from-kube-apiserver).",
 )
-"""The leniencies that cause no event. Most apply all the time, whether or not an application depends on them."""
+"""The cases in which knarr is more lenient than Kubernetes but records no warning event.
+
+Most apply all the time, whether or not an application depends on them.
+"""

@@ -1,8 +1,8 @@
-"""Reads the files of a container's log as one, also while the log is rotated.
+"""Reads a container's current and rotated log files as a single stream, even during a rotation.
 
-The reader opens all files at the start, so a later rotation cannot take one away. When it reaches the end of the newest
-and finds another file at the log's path, it opens the files that are newer than the one it has read. The caller says
-how rotated files are named: the runtime numbers them as Docker does, and the kubelet adds a time and compresses them.
+The reader opens all files at the start, so it can still read a file that a later rotation deletes. At the end of the
+newest file, it checks whether the log was rotated, and opens any newer files. The caller supplies the naming scheme,
+because the runtime numbers rotated files as Docker does, while the kubelet adds a timestamp and compresses them.
 """
 
 import gzip
@@ -17,13 +17,13 @@ from typing import BinaryIO, Self, cast
 from knarr.containers.crilog import parse, stamp_ns, tail_offset
 
 RotatedFiles = Callable[[str, Iterable[str]], list[str]]
-"""Takes the name of a log and the names in its directory, and returns those of its rotated files, oldest first."""
+"""A function that takes a log's file name and a directory listing, and returns the rotated files, oldest first."""
 OPEN_ATTEMPTS = 5
-"""How often to open the files again if a rotation changes them meanwhile."""
+"""The maximum number of attempts to open all log files without a rotation happening in between."""
 
 
 def numbered_files(log: str, names: Iterable[str]) -> list[str]:
-    """The files ``log.1``, ``log.2`` and so on among ``names``, oldest first. Pure."""
+    """Select the rotated files (``log.1``, ``log.2`` and so on) from ``names``, oldest first."""
     suffixes = [name.removeprefix(f"{log}.") for name in names if name.startswith(f"{log}.")]
     return [f"{log}.{number}" for number in sorted(filter(str.isdecimal, suffixes), key=int, reverse=True)]
 
@@ -51,12 +51,15 @@ class LogReader:
         self._drop(len(self._files))
 
     def skip_files_before(self, time_ns: int) -> None:
-        """Skip the files that cannot have entries of ``time_ns`` or later. Call this first."""
+        """Skip the files whose entries are all older than ``time_ns``. Call this before reading or seeking."""
         if time_ns:
             self._drop(sum(0 < _first_ns(newer) <= time_ns for _, newer in pairwise(self._files)))
 
     def seek_tail(self, lines: int, parts: bool = False) -> None:
-        """Seek to the last ``lines`` lines; a negative number means all. ``parts``: each part of a line counts."""
+        """Seek to the last ``lines`` lines, or do nothing if ``lines`` is negative.
+
+        If ``parts`` is set, each entry of a split line counts as a line.
+        """
         if lines < 0:
             return
         for index in reversed(range(len(self._files))):
@@ -169,7 +172,7 @@ def _seek_tail(file: BinaryIO, lines: int, parts: bool) -> int:
 
 
 def _first_ns(file: BinaryIO) -> int:
-    """The time of a file's first entry; 0 if it has none. Rewinds the file."""
+    """Return the time of the file's first entry, or 0 if there is none, and rewind the file."""
     line = file.readline()
     file.seek(0)
     return _time_ns(line)

@@ -1,10 +1,11 @@
-"""The files of a node that has its own directory tree (``ctl up --node-files``).
+"""Maps node paths to host paths for a node that has its own directory tree (``ctl up --node-files``).
 
-A path on such a node is a path in its tree, unless it is below a *mount*: one that the user has specified, or one of
-those that every node offers. Nothing is mounted on the host for this. The kubelet translates the path of each volume,
-and gives a container the mounts below that path as additional mounts.
+A node path normally refers to a file in that tree. The exceptions are *mounts*, which map a node path to another host
+path. Some mounts are standard, such as ``/dev``, and the user can add more. Nothing is really mounted on the host.
+Instead, the kubelet translates each volume's path, and adds any mounts below that path to the container.
 
-This keeps the host tidy. It confines no pod, because ``/dev``, ``/proc`` and the runtime's socket are the host's.
+This keeps the host tidy, but it does not confine pods, because they can reach the host's ``/dev``, ``/proc`` and
+runtime socket.
 """
 
 import errno
@@ -18,7 +19,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 TREE = "node"
-"""The name of the tree in the kubelet's directory, which only root may enter."""
+"""The name of the node's root directory. It is inside the kubelet's directory, which only root may enter."""
 ROOT = PurePosixPath("/")
 KUBELET = PurePosixPath("/var/lib/kubelet")
 SECCOMP_PROFILES = KUBELET / "seccomp"
@@ -33,19 +34,19 @@ DIRECTORIES = (
 )
 TEMPORARY_DIRECTORIES = ("tmp", "var/tmp")
 COPIED_FILES = ("etc/localtime", "etc/os-release", "etc/resolv.conf", "etc/ssl/certs/ca-certificates.crt")
-"""Pods commonly mount these, and expect every node to have them."""
+"""The host files that are copied to each node, because pods commonly mount them and expect them to exist."""
 LINKS_MAX = 40
 MOUNT_SYNTAX = "HOST_PATH:NODE_PATH[:ro][:rslave]"
 
 
 class NodeMount(NamedTuple):
-    """A file or directory of the host, which the node has at ``node_path``."""
+    """A host file or directory that appears on the node at ``node_path``."""
 
     host_path: Path
     node_path: PurePosixPath
     is_read_only: bool = False
     is_slave: bool = False
-    """Whether what pods mount or unmount in it never propagates to the host."""
+    """Whether to use slave propagation, so that mounts and unmounts by pods do not reach the host."""
 
     def __str__(self) -> str:
         paths = (quote(os.fsencode(path)) for path in (self.host_path, self.node_path))
@@ -70,7 +71,7 @@ class NodeMount(NamedTuple):
 
 
 class Location(NamedTuple):
-    """A path on the node, without symbolic links, and where it is on the host."""
+    """A fully resolved path on the node, and the corresponding path on the host."""
 
     node_path: PurePosixPath
     host_path: Path
@@ -80,14 +81,14 @@ class Location(NamedTuple):
 
 @dataclass(frozen=True)
 class NodeFiles:
-    """The files of the node whose kubelet has the directory ``kubelet``."""
+    """A node's view of the file system. ``kubelet`` is the kubelet's directory on the host."""
 
     kubelet: Path
     mounts: Sequence[NodeMount] = ()
 
     @classmethod
     def of(cls, kubelet: Path, runtime_socket: Path, extra: Sequence[NodeMount]) -> "NodeFiles":
-        """The files of a node with the standard mounts, which those of ``extra`` override."""
+        """Combine the standard mounts with ``extra``, which takes precedence for the same node path."""
         standard = [
             *(NodeMount(Path(path), PurePosixPath(path), is_slave=True) for path in ("/dev", "/proc", "/sys")),
             NodeMount(kubelet, KUBELET),
@@ -104,9 +105,9 @@ class NodeFiles:
         return self.kubelet / TREE
 
     def locate(self, path: str | PurePosixPath) -> Location:
-        """Resolve an absolute path as the node would: symbolic links and ``..`` stay on it. Raises OSError.
+        """Resolve an absolute node path, keeping symbolic links and ``..`` within the node. Raises OSError.
 
-        A path in the kubelet's directory on the host stands for itself, since drivers and claims have such paths.
+        Host paths inside the kubelet's directory are accepted too, because storage drivers and claims use such paths.
         """
         path = PurePosixPath(path)
         if path.is_relative_to(self.kubelet):
@@ -131,7 +132,7 @@ class NodeFiles:
         return self.translate(resolved)
 
     def translate(self, node_path: PurePosixPath) -> Location:
-        """The location of a path that has no symbolic links. Pure."""
+        """Map a node path that contains no symbolic links to its host location, without accessing the disk."""
         for mount in reversed(self.mounts):
             if node_path.is_relative_to(mount.node_path):
                 host_path = mount.host_path / node_path.relative_to(mount.node_path)
@@ -139,9 +140,9 @@ class NodeFiles:
         return Location(node_path, self.tree / node_path.relative_to(ROOT))
 
     def mounts_of(self, path: str) -> list[NodeMount]:
-        """The mounts that together show a path of the node: its own, and those below it, outer ones first.
+        """Return the mounts that a container needs in order to see the node's ``path``. Raises OSError.
 
-        Their node paths are relative to ``path``. Raises OSError.
+        The first mount is for ``path`` itself, and nested mounts follow. Their node paths are relative to ``path``.
         """
         top = self.locate(path)
         below = (mount for mount in self.mounts if top.node_path in mount.node_path.parents)
@@ -180,7 +181,10 @@ class NodeFiles:
         (self.tree / "etc/group").write_text("root:x:0:\n")
 
     def _create_mount_point(self, mount: NodeMount) -> None:
-        """A container could not create it below a read-only volume. Directories of the host are left alone."""
+        """Create a mount point in advance, because a container could not create it below a read-only volume.
+
+        Nothing is created outside the kubelet's directory.
+        """
         parent = self.locate(mount.node_path.parent).host_path
         point = parent / mount.node_path.name
         if not parent.is_relative_to(self.kubelet) or os.path.lexists(point):

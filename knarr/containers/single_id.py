@@ -1,13 +1,13 @@
-"""Recognizes and explains the failures of programs on a node with a single user ID. Pure.
+"""Recognizes and explains program failures on a rootless node that has only one user ID for its containers.
 
-``ctl why``, ``ctl container run`` and builds use the same test and the same words.
+``ctl why``, ``ctl container run`` and builds share this check and its message. This module is pure (it does no I/O).
 """
 
 import re
 from collections.abc import Iterable
 
 SECURITY_OPTION = "name=single-id"
-"""In ``SecurityOptions`` of the engine's /info on such a node."""
+"""The entry in ``SecurityOptions`` of Docker's /info response that marks a node with a single user ID."""
 CAUSE = "runs without root and without subordinate IDs (/etc/subuid), so containers have a single user ID"
 EXPLANATION = (
     f"the command could not change its user or a file's owner, or found an unexpected owner: this node {CAUSE}. "
@@ -23,6 +23,5 @@ _FAILURE = re.compile(rf"^(?=.*({_CHANGE}))(?=.*({_ERROR}))|{_OWNER}", re.IGNORE
 
 
 def has_id_failure(lines: Iterable[str]) -> bool:
-    """Whether a line of a program's output reports that a change of the user or of an owner has failed, or has had no
-    effect."""
+    """Return whether a program's output reports a failure to switch users or to change file ownership."""
     return any(_FAILURE.search(line[:LINE_MAX]) for line in lines)

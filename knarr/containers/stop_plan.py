@@ -1,14 +1,14 @@
-"""How a container is stopped when its node stops.
+"""Describes how to stop a container when its node shuts down.
 
-The kubelet and the container engine put a *stop plan* into an annotation of each container, because they may be gone by
-then. ``ctl down`` executes the plans through CRI, and a pod's supervisor executes them when it gets SIGTERM. For all
-containers at once, and within the grace period:
+The kubelet and the Docker engine may have exited by then, so they store a *stop plan* in an annotation on each
+container. ``ctl down`` executes the plans through CRI, and a pod's supervisor executes them when it gets SIGTERM. All
+containers go through these steps in parallel, within their grace periods:
 
-1. run the preStop hook;
-2. wait for the containers of the pod that are listed in ``after``;
-3. send the stop signal, and SIGKILL at the end of the grace period.
+1. Run the preStop hook.
+2. Wait for the pod's containers that are listed in ``after`` to stop.
+3. Send the stop signal, and then SIGKILL when the grace period ends.
 
-Pod supervisors import this module, so it loads neither ``typing`` nor ``pathlib``.
+Pod supervisors import this module, so it avoids loading ``typing`` and ``pathlib``.
 """
 
 import json
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
         headers: dict[str, str]
 
     class StopPlan(TypedDict):
-        """The content of the annotation."""
+        """The settings for stopping a container, which are stored as JSON in an annotation."""
 
         grace_s: int
         after: NotRequired[list[str]]
-        """For a sidecar: the names of the containers that stop before it."""
+        """The names of the containers that must stop before this sidecar."""
         hook: NotRequired[PreStop]
 
 
@@ -42,15 +42,15 @@ POD_GRACE = "io.kubernetes.pod.terminationGracePeriod"
 """The annotation in which every kubelet records a pod's grace period."""
 DEFAULT_GRACE_S = 30
 MIN_GRACE_S = 2
-"""The least time between the stop signal and SIGKILL, if a hook or other containers have used up the grace period."""
+"""The minimum time between the stop signal and SIGKILL, even if earlier steps have used up the grace period."""
 TIMEOUT_S = 60
-"""The default limit for all grace periods. systemd kills what is left of a session after 90 s."""
+"""The default cap on grace periods at shutdown. It is below the 90 s after which systemd kills a session."""
 
 
 def read(container: "Mapping[str, str]", sandbox: "Mapping[str, str]") -> "StopPlan":
-    """A container's plan, from its annotations and those of its sandbox. Pure.
+    """Return a container's stop plan, given the annotations of the container and its sandbox.
 
-    A container of an earlier release or of another kubelet has no plan, and gets only its grace period.
+    If an earlier release or another kubelet created the container, the result contains only the grace period.
     """
     try:
         plan: StopPlan = json.loads(container.get(ANNOTATION, ""))
@@ -63,12 +63,15 @@ def read(container: "Mapping[str, str]", sandbox: "Mapping[str, str]") -> "StopP
 
 
 def remaining_grace_s(grace_s: float, elapsed_s: float) -> float:
-    """The time between the stop signal and SIGKILL, after the earlier steps took ``elapsed_s``. Pure."""
+    """Return the time to allow between the stop signal and SIGKILL, after the earlier steps took ``elapsed_s``."""
     return max(grace_s - elapsed_s, min(grace_s, MIN_GRACE_S))
 
 
 def send_request(hook: "PreStop", timeout_s: float) -> None:
-    """Send the GET request of a hook. Like the kubelet, it verifies no certificate. Blocks. Raises OSError."""
+    """Send a preStop hook's GET request, and block until the response arrives. Raises OSError.
+
+    As in the kubelet, TLS certificates are not verified.
+    """
     import http.client
     import ssl
     from urllib.parse import quote, urlsplit
@@ -87,17 +90,17 @@ def send_request(hook: "PreStop", timeout_s: float) -> None:
             status = connection.getresponse().status
         finally:
             connection.close()
-    except (http.client.HTTPException, ValueError) as err:  # not its text, which may quote a header's value
+    except (http.client.HTTPException, ValueError) as err:  # omit the error text, which may quote a header's value
         raise OSError(f"invalid request or response ({type(err).__name__})") from err
     if status >= 400:
         raise OSError(f"HTTP status {status}")
 
 
 def is_wait_pointless(plan: "StopPlan", pid: int, stop_signal: int) -> bool:
-    """Whether the container is one idle process that will never see its stop signal, such as ``sleep``.
+    """Return whether the container is a single idle process that will never see its stop signal, such as ``sleep``.
 
-    The kernel discards a signal for process 1 of a PID namespace unless that process handles it. In case of doubt the
-    result is False, and it always is for a container with a hook or with a grace period other than the default.
+    The kernel discards signals that PID 1 of a namespace does not handle. The result is False if the check is
+    inconclusive, or if the container has a preStop hook or a custom grace period.
     """
     if plan["grace_s"] != DEFAULT_GRACE_S or "hook" in plan:
         return False
@@ -108,7 +111,10 @@ def is_wait_pointless(plan: "StopPlan", pid: int, stop_signal: int) -> bool:
 
 
 def discards_signal(pid: int, number: int) -> bool:
-    """Whether a process is an idle process 1 that does not handle a signal. Raises OSError, KeyError, ValueError."""
+    """Return whether a process is idle, is PID 1 of its namespace, and has no handler for the signal.
+
+    Raises OSError, KeyError or ValueError.
+    """
     return any(_discards_signal(pid, number) for _ in range(3))  # it may wake up during a check
 
 
@@ -120,7 +126,8 @@ def _discards_signal(pid: int, number: int) -> bool:
         len(pids) > 1
         and pids[-1] == "1"
         and not any(int(status[mask], 16) >> (number - 1) & 1 for mask in ("SigCgt", "SigIgn", "SigBlk"))
-        # The masks omit the signals for which it waits in sigtimedwait(2). So it must have slept elsewhere throughout.
+        # The masks omit signals that the process awaits in sigtimedwait(2), so check that it was asleep in another call
+        # the whole time.
         and waits_in not in ("", "0")
         and "sigtimedwait" not in waits_in
         and status["State"].startswith("S")
@@ -129,4 +136,4 @@ def _discards_signal(pid: int, number: int) -> bool:
 
 
 def _status(pid: int) -> dict[str, str]:
-    return procfs.status(pid) | {"SigQ": ""}  # SigQ counts for the whole user
+    return procfs.status(pid) | {"SigQ": ""}  # SigQ also changes with the user's other processes

@@ -17,7 +17,7 @@ from knarr.dns.upstream import NoResponse, Upstream
 UDP_BYTES = 512
 """The largest response over UDP if the client does not allow more (RFC 1035)."""
 UDP_BYTES_MAX = 1232
-"""The largest response over UDP, whatever the client allows: no network fragments it (DNS flag day 2020)."""
+"""The upper limit for UDP responses, even if the client allows more. It avoids fragmentation (DNS flag day 2020)."""
 TCP_BYTES = 65535
 RECORD_BYTES_MIN = 12
 IDLE_S = 10.0
@@ -27,7 +27,10 @@ PENDING_MAX = 1000
 
 @dataclass(frozen=True)
 class LookupResult:
-    """``exists`` is False if there is no such name. ``alias``: the external name that the records point to."""
+    """The result of a local DNS lookup.
+
+    ``exists`` is False for an unknown name, and ``alias`` is the external name that the records point to, if any.
+    """
 
     records: tuple[RR, ...] = ()
     additional: tuple[RR, ...] = ()
@@ -51,11 +54,17 @@ class Resolver:
         self._pending = 0
 
     def find(self, name: str, kind: int) -> LookupResult | None:
-        """Look up ``name`` (lower case, no trailing dot) and ``kind`` (a QTYPE). None if the name is not local."""
+        """Return the records of type ``kind`` (a QTYPE) for ``name``, or None if the name is not local.
+
+        The name is in lower case, without a trailing dot.
+        """
         raise NotImplementedError
 
     def resolve_locally(self, message: bytes, tcp: bool = False) -> bytes | None:
-        """Return the response if it is available locally; empty if none must be sent. If None, call ``resolve``."""
+        """Answer a query from local records, or return None if the caller must use ``resolve``.
+
+        Empty bytes mean that no response should be sent.
+        """
         try:
             query = DNSRecord.parse(message)
         except (DNSError, ValueError, IndexError):
@@ -104,7 +113,7 @@ class Resolver:
         return reply
 
     async def _follow(self, query: DNSRecord, local: LookupResult) -> DNSRecord:
-        """Return an alias, with the records of the name that it points to."""
+        """Build a response that contains a local CNAME record and the records of its target."""
         reply = self._reply(query, local)
         alias_query = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
         local_response = self.resolve_locally(alias_query.pack(), tcp=True)
@@ -147,7 +156,7 @@ def _error_response(query: DNSRecord, code: int) -> bytes:
 
 
 def _format_error_response(message: bytes) -> bytes:
-    """Return FORMERR with the id of the query; nothing if the message has no id or is a response."""
+    """Return a FORMERR response to a malformed query, or empty bytes if the message is too short or is a response."""
     if len(message) < 12 or message[2] & 0x80:
         return b""
     reply: bytes = DNSRecord(DNSHeader(id=struct.unpack("!H", message[:2])[0], qr=1, rcode=RCODE.FORMERR)).pack()
