@@ -21,11 +21,10 @@ class NoResponse(OSError):
 
 
 class Upstream:
-    """The name servers of a resolv.conf, which is reloaded when it changes. ``exclude`` lists addresses to skip, such
-    as this server's own.
+    """Forwards DNS queries to the name servers in a resolv.conf file, which is reloaded when it changes.
 
-    Loopback servers are used too: this process runs on the node itself, and a local resolver knows which server is
-    responsible for a VPN.
+    ``exclude`` lists addresses to skip, such as this server's own. Loopback addresses are not skipped, because this
+    process runs on the node itself, and a local resolver knows how to route queries for a VPN.
     """
 
     def __init__(self, resolv_conf: Path, exclude: Sequence[str] = (), port: int = PORT) -> None:
@@ -73,7 +72,11 @@ class Upstream:
         return sock
 
     async def _query_udp(self, server: str, query: bytes) -> bytes:
-        """Use a new connected socket for each query: only that server can respond, and the port is unpredictable."""
+        """Send a query over UDP and return the response.
+
+        Each query uses a new connected socket, so that only that server can respond and the source port is
+        unpredictable.
+        """
         loop = asyncio.get_running_loop()
         transport, exchange = await loop.create_datagram_endpoint(
             lambda: _Exchange(query, loop.create_future()), sock=await self._connect(server, socket.SOCK_DGRAM)

@@ -9,12 +9,13 @@ from jwt.algorithms import HMACAlgorithm
 
 
 class Signer:
-    """Signs and verifies with one method of RFC 7518 §3 and one key."""
+    """A JWT signature algorithm (RFC 7518 §3) together with its keys."""
 
     def __init__(self, method: str, public: Any, private: Any, key_id: str = "") -> None:
-        """The keys must match ``method``; for HS both are the same bytes. Without ``private`` it can only verify.
+        """Store the keys for the algorithm ``method``. For HMAC, both keys are the same secret.
 
-        Tokens carry ``key_id``, which verifiers use to select the public key.
+        Without ``private``, tokens can only be verified. ``key_id`` goes into each token's header, so that verifiers
+        can select the public key.
         """
         self.method = method
         self.public = public
@@ -23,7 +24,7 @@ class Signer:
 
 
 class _AnySecret(HMACAlgorithm):
-    """HMAC with any secret, as in etcd. PyJWT refuses secrets in the format of a key file."""
+    """An HMAC algorithm that accepts any secret, as etcd does. PyJWT's own rejects secrets that look like key files."""
 
     def prepare_key(self, key: Any) -> bytes:
         secret: bytes = key
@@ -49,7 +50,7 @@ def encode(claims: Mapping[str, Any], signer: Signer) -> str:
 
 
 def decode(token: str, signer: Signer, now: float) -> dict[str, Any] | None:
-    """Return the claims of a token; None unless ``signer`` signed it and it has not expired at ``now`` (Unix time)."""
+    """Verify a token and return its claims. Return None if it is invalid or has expired at ``now`` (Unix time)."""
     try:
         claims = json.loads(_SIGNATURES.decode(token, signer.public, [signer.method]))
         return claims if claims["exp"] > now else None

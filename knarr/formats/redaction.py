@@ -1,9 +1,10 @@
-"""Redact secrets from log lines, events and error messages, which are often shared widely.
+"""Redacts secrets from log lines, events and error messages, which are often shared widely.
 
-The text may come from anywhere: an error that quotes a URL, a response that repeats a header. So the patterns match
-what is a secret in any context: credentials in URLs and headers, tokens, signatures of presigned URLs.
+The text may come from anywhere, such as an error that quotes a URL. So the patterns match only values that are secret
+in any context: credentials in URLs and headers, tokens, and the signatures of presigned URLs.
 
-Redact a text where the error is created, because it is then copied to statuses, events and terminals. Pure.
+Redact a message where the error is created, before it is copied to statuses, events and terminals. This module is pure
+(it does no I/O).
 """
 
 import re
@@ -11,7 +12,7 @@ from collections.abc import Iterable
 
 HIDDEN = "xxxxx"
 _KNOWN_LENGTH_MIN = 4
-"""A shorter secret occurs in any text by chance."""
+"""The minimum length of a known secret that is redacted. Shorter strings would match ordinary text by chance."""
 
 _NAMES = (
     r"access_token|api[_-]?key|auth[_-]?token|client_secret|id_token|identity_?token|passwd|password|refresh_token|"
@@ -42,9 +43,9 @@ _SUSPECT = re.compile(r"(?i)://|=|authorization|bearer|eyJ")
 
 
 def redact(text: str, known: Iterable[str] = ()) -> str:
-    """Return ``text`` with every secret that has a recognizable form replaced by ``HIDDEN``.
+    """Replace recognizable secrets in ``text``, such as tokens and URL passwords, with a placeholder.
 
-    ``known`` are the secrets that the author of the text was given, and may have repeated in any form.
+    ``known`` lists additional secret values to replace wherever they occur.
     """
     for secret in sorted((secret for secret in known if len(secret) >= _KNOWN_LENGTH_MIN), key=len, reverse=True):
         text = text.replace(secret, HIDDEN)

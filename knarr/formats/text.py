@@ -15,7 +15,6 @@ class NotUnicode(UnicodeDecodeError):
     """The file is not Unicode but in some legacy code page, which cannot be detected."""
 
     def __str__(self) -> str:
-        """Return the message for the user."""
         line = self.object.count(b"\n", 0, self.start) + 1
         return f"line {line} is not UTF-8 text: save the file in that encoding"
 

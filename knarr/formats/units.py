@@ -11,7 +11,7 @@ _BYTES = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
 def parse_size(text: str) -> int:
-    """Bytes of a size such as ``512m`` or ``1.5GiB``. All units are binary. Raises ValueError."""
+    """Convert a size such as ``512m`` or ``1.5GiB`` to bytes. All units are powers of 1024. Raises ValueError."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)([bkmgt]?)(?:i?b)?", text.lower())
     if not match:
         raise ValueError("a size such as 512m is expected")
@@ -19,7 +19,7 @@ def parse_size(text: str) -> int:
 
 
 def parse_duration(text: str) -> int:
-    """Nanoseconds of a duration such as ``1m30s`` or ``-5s``. Raises ValueError."""
+    """Convert a duration such as ``1m30s`` or ``-5s`` to nanoseconds. Raises ValueError."""
     body = text[1:] if text.startswith(("+", "-")) else text
     if body == "0":
         return 0
@@ -31,20 +31,20 @@ def parse_duration(text: str) -> int:
 
 
 def duration_s(text: str) -> float:
-    """Seconds of a duration that must not be negative. Raises ValueError."""
+    """Convert a duration such as ``1m30s`` to seconds. Raises ValueError if it is invalid or negative."""
     if (nanos := parse_duration(text)) < 0:
         raise ValueError(f"{text} must not be negative")
     return nanos / 1e9
 
 
 def _multiply(decimal: str, unit: int) -> int:
-    """The exact product, rounded down. A float would lose digits, and ``fractions`` is slow to import."""
+    """Multiply a decimal string by ``unit`` and round down. Floats are inexact, and ``fractions`` is slow to import."""
     whole, _, fraction = decimal.partition(".")
     return int(int(whole + fraction) * unit // 10 ** len(fraction))
 
 
 def format_duration(nanos: int) -> str:
-    """Go duration text: ``1h0m0s``, ``1m30s``, ``1.5s``, ``250ms``, ``0s``."""
+    """Format a duration as Go does, for example as ``1h0m0s``, ``1.5s`` or ``250ms``."""
     sign, rest = ("-", -nanos) if nanos < 0 else ("", nanos)
     if rest < 10**9:
         return sign + _below_second(rest)
@@ -73,7 +73,7 @@ def _decimal(value: int, digits: int) -> str:
 
 
 def human_duration(seconds: float) -> str:
-    """A duration in one unit, coarser as it grows. Source: docker/go-units HumanDuration."""
+    """Format an approximate duration, such as "3 weeks". Source: HumanDuration in docker/go-units."""
     if seconds < 1:
         return "Less than a second"
     if seconds < 60:

@@ -1,7 +1,8 @@
-"""The top-level names of knarr's packages, such as ``control`` for ``knarr.control``, where nothing else has them.
+"""Lets programs import knarr's packages by short names, such as ``control`` for ``knarr.control``.
 
-knarr's own code never uses these names. A program that does reaches a stand-in package at the end of ``sys.path``,
-which calls :func:`resolve`. docs/internals/packages.md explains the design.
+A stub package for each short name sits at the end of ``sys.path`` and calls :func:`resolve`. Any other installed
+package with that name takes precedence. knarr's own code never uses the short names. docs/internals/packages.md
+explains the design.
 """
 # ruff: noqa: PTH118, PTH120 -- pathlib takes long to load
 
@@ -19,23 +20,29 @@ if TYPE_CHECKING:
     from types import CodeType, ModuleType
 
 PACKAGES = ("protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
-"""The packages below ``knarr`` that also have a top-level name, and a top-level directory in the repository."""
+"""The subpackages of ``knarr`` that can also be imported without the ``knarr.`` prefix.
+
+Each is a top-level directory in the repository.
+"""
 DIRECTORY = os.path.dirname(os.path.dirname(__file__))
 """The directory of the package ``knarr``."""
 
 
 def full_name(module: str) -> str:
-    """``knarr.proxy.worker`` for ``proxy.worker``, as an older version runs it. Other names are unchanged. Pure."""
+    """Expand a short module name such as ``proxy.worker`` to ``knarr.proxy.worker``. Other names are unchanged."""
     return f"knarr.{module}" if module.partition(".")[0] in PACKAGES else module
 
 
 def python_command(stored: Sequence[str]) -> list[str]:
-    """The command line for Python's stored arguments, such as ``-m cri_runtime.engine``, even if that name is taken."""
+    """Build a command line from saved Python arguments such as ``-m cri_runtime.engine``.
+
+    Short module names get the ``knarr.`` prefix, so that no other package can shadow them.
+    """
     return [sys.executable, "-P", *map(full_name, stored)]
 
 
 def resolve(name: str) -> None:
-    """Replace the stand-in that is being imported: by another module of that name, or else by knarr's package."""
+    """Replace the stub package ``name`` with another installed module of that name, or else with knarr's package."""
     stand_in = sys.modules.pop(name)
     other = _find_other(name, os.path.dirname(stand_in.__path__[0]))
     if other is None or not _has_code(other):
@@ -47,7 +54,7 @@ def resolve(name: str) -> None:
 
 
 def _find_other(name: str, stand_ins: str) -> ModuleSpec | None:
-    """What Python would import if the directory ``stand_ins`` were not on its path."""
+    """Find the module that Python would import as ``name`` if knarr's own directories were not on ``sys.path``."""
     own = {os.path.realpath(stand_ins), os.path.dirname(os.path.realpath(os.path.join(DIRECTORY, name)))}
     path = [entry for entry in sys.path if isinstance(entry, str) and os.path.realpath(entry) not in own]
     for finder in sys.meta_path:
@@ -69,7 +76,7 @@ def _is_package_in(spec: ModuleSpec, directories: set[str]) -> bool:
 
 
 def _has_code(spec: ModuleSpec) -> bool:
-    """False for a directory that only has the name: one with a proxy's configuration, or with leftover bytecode."""
+    """Return whether ``spec`` is a real module, rather than a directory that contains no Python code."""
     if spec.origin is not None or spec.submodule_search_locations is None:
         return True
     for location in spec.submodule_search_locations:
@@ -80,14 +87,14 @@ def _has_code(spec: ModuleSpec) -> bool:
 
 
 def _own_spec(name: str) -> ModuleSpec:
-    """The package's own directory, so that its data files are found. Its ``__init__.py`` defines nothing."""
+    """Return an import spec for knarr's real package directory, so that the package's data files can be found."""
     spec = spec_from_file_location(name, os.path.realpath(os.path.join(DIRECTORY, name, "__init__.py")))
     assert spec is not None
     return spec
 
 
 class _Submodules:
-    """Imports ``control.client`` as the very module ``knarr.control.client``, so that no class exists twice."""
+    """An import hook that makes ``control.client`` an alias of ``knarr.control.client``, so that it loads only once."""
 
     def __init__(self, package: str) -> None:
         self._prefix = f"{package}."
@@ -108,7 +115,7 @@ class _Submodules:
         sys.modules[module.__name__] = import_module(full_name(module.__name__))
 
     def get_code(self, name: str) -> CodeType:
-        """For ``python -m``."""
+        """Return the real module's code object, which ``python -m`` needs."""
         from importlib.machinery import SourceFileLoader
 
         real = find_spec(full_name(name))

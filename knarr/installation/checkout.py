@@ -1,7 +1,7 @@
-"""Makes Python run each file of a checkout at the path that git tracks: ``ctl/main.py`` for ``knarr.ctl.main``.
+"""Makes Python load the files of a source checkout from their real paths, such as ``ctl/main.py``.
 
-The links in ``knarr``, such as ``knarr/ctl``, are for editors and type checkers. If Python followed them, each file
-would have a second path, and tracebacks, breakpoints and coverage would use that one.
+Symlinks such as ``knarr/ctl`` exist for editors and type checkers. If Python followed them, tracebacks, breakpoints and
+coverage would use paths that git does not track.
 """
 # ruff: noqa: PTH114, PTH120 -- pathlib takes long to load
 
@@ -18,12 +18,15 @@ if TYPE_CHECKING:
 
 
 def use_real_directories(directory: str) -> None:
-    """Replace the finder for the directory of ``knarr``. Import hooks, such as that of pytest, ask this finder too."""
+    """Install an import finder that bypasses the symlinks in ``directory``.
+
+    Import hooks such as pytest's use it too.
+    """
     sys.path_importer_cache[directory] = _Finder(directory, (SourceFileLoader, [".py"]))
 
 
 class _Finder(FileFinder):
-    """Finds a linked package beside ``knarr``. The package's modules are then found there, too."""
+    """An import finder that loads a symlinked subpackage of ``knarr`` from its real top-level directory."""
 
     def find_spec(self, fullname: str, target: "ModuleType | None" = None) -> "ModuleSpec | None":
         name = fullname.rpartition(".")[2]

@@ -1,8 +1,8 @@
-"""What differs outside Linux, for the parts of knarr that need only POSIX.
+"""Hides the differences between Linux and other POSIX systems, such as macOS.
 
-These are the client, envtest and the test cluster without containers. All others report :func:`needs_linux`.
-``tests/contract/portability`` runs them on an imitation of macOS. Short commands load this module, so it imports only
-what the interpreter has loaded already.
+Only the client, envtest and test clusters without containers work outside Linux. Other features fail with the message
+from :func:`needs_linux`. ``tests/contract/portability`` checks this on a simulation of macOS. To keep short commands
+fast, this module imports only what the interpreter has already loaded.
 """
 # ruff: noqa: PTH115, PTH208 -- pathlib takes long to load
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 LINUX = sys.platform == "linux"
 HAS_FORK_SERVER = LINUX
-"""The fork server needs SOCK_SEQPACKET and /proc. Besides, macOS's system libraries can crash after a fork."""
+"""Whether a fork server can be used. It needs SOCK_SEQPACKET and /proc, and macOS libraries can crash after a fork."""
 CAN_RESERVE_PORTS = LINUX
 """Whether SO_REUSEADDR lets a server listen on an address to which an idle socket is bound."""
 OPEN_FILES_MAX = sys.maxsize if LINUX else 10240
-"""macOS may refuse a higher limit on open files than its OPEN_MAX, although it reports no hard limit."""
+"""The highest open-file limit to request. macOS may reject more than OPEN_MAX, although it reports no hard limit."""
 
 _SUSPEND_CLOCK = CLOCK_BOOTTIME if LINUX else time.CLOCK_MONOTONIC
 _SO_NWRITE = 0x1024
@@ -59,12 +59,15 @@ def boot_id() -> str:
 
 
 def network_id() -> str:
-    """Identifies the network namespace among those of all hosts."""
+    """Return a string that uniquely identifies the current network namespace, even across hosts."""
     return f"{boot_id()}\n{os.readlink('/proc/self/ns/net') if LINUX else ''}"
 
 
 def has_exited(pid: int) -> bool:
-    """Whether a process has exited. Outside Linux, this reaps a child, and sees other exits once they are reaped."""
+    """Return whether a process has exited.
+
+    Outside Linux, this call reaps the process if it is a child. Other processes count as running until they are reaped.
+    """
     try:
         if LINUX:
             return procfs.Stat(pid).has_exited
@@ -72,12 +75,12 @@ def has_exited(pid: int) -> bool:
         return os.waitpid(pid, os.WNOHANG)[0] == pid
     except ChildProcessError:
         return False
-    except (FileNotFoundError, ProcessLookupError, PermissionError):  # the last: another user has the pid by now
+    except (FileNotFoundError, ProcessLookupError, PermissionError):  # PermissionError: another user reused the pid
         return True
 
 
 def process_usage() -> tuple[int, int, int] | None:
-    """This process's virtual and resident memory in bytes, and its number of open files; None outside Linux."""
+    """Return this process's virtual bytes, resident bytes and number of open files, or None outside Linux."""
     if not LINUX:
         return None
     sizes = procfs.sizes("self", "status")
@@ -85,12 +88,12 @@ def process_usage() -> tuple[int, int, int] | None:
 
 
 def sync_data(fd: int) -> None:
-    """fdatasync(2). macOS's fsync leaves the data in the drive's cache, which suffices for the store of a test."""
+    """Flush a file's data to disk. On macOS the data may stay in the drive's cache, which is good enough for tests."""
     (os.fdatasync if LINUX else os.fsync)(fd)
 
 
 def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
-    """A write that includes :func:`sync_data`. Returns the number of bytes written."""
+    """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
     if LINUX:
         from knarr.linux import compat
 
@@ -118,7 +121,7 @@ def private_file(content: bytes) -> str:
     else:
         import tempfile
 
-        # An unlinked file would not do: all who open macOS's /dev/fd/N share one offset.
+        # An unlinked file would not work, because on macOS all readers of /dev/fd/N share one offset.
         fd, path = tempfile.mkstemp(prefix="knarr-credentials-")
         _remove_after_exit(path)
     with open(fd, "wb", closefd=not LINUX) as file:
@@ -127,7 +130,11 @@ def private_file(content: bytes) -> str:
 
 
 def _remove_after_exit(path: str) -> None:
-    """Leave a shell that waits on a pipe whose other end stays open in this process. ``ctl`` runs no exit handlers."""
+    """Start a background shell that deletes ``path`` when this process exits.
+
+    The shell waits for EOF on a pipe that this process keeps open. ``atexit`` would not work, because ``ctl`` skips
+    exit handlers.
+    """
     from subprocess import DEVNULL, call
 
     reader, _ = os.pipe()
@@ -137,14 +144,14 @@ def _remove_after_exit(path: str) -> None:
 
 
 def can_poll(fd: int) -> bool:
-    """False if an event loop must not wait for ``fd``: kqueue refuses /dev/null, and ignores the end of a file."""
+    """Return False if ``fd`` cannot be polled outside Linux, where kqueue rejects /dev/null and misses EOF on files."""
     import stat
 
     return LINUX or os.isatty(fd) or stat.S_IFMT(os.fstat(fd).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK)
 
 
 def keepalive_options(idle_s: int, interval_s: int, probes: int) -> dict[int, int]:
-    """The TCP socket options for these keep-alive settings, as far as the system has them."""
+    """Return the TCP socket options for these keep-alive settings, omitting any that the system does not support."""
     if LINUX:
         return {TCP_KEEPIDLE: idle_s, TCP_KEEPINTVL: interval_s, TCP_KEEPCNT: probes}
     import _socket
@@ -163,7 +170,7 @@ def has_peer_closed(fd: int) -> bool:
 
 
 def unsent_bytes(sock: TransportSocket) -> int:
-    """How much of the output of a TCP socket the peer has not acknowledged; 0 if the system does not report it."""
+    """Return the number of bytes that the TCP peer has not acknowledged, or 0 if the system does not report it."""
     import _socket
     import fcntl
     import termios

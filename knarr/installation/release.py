@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 VERSION = "0.5.0"
-"""Each release has a minor version of its own, by which docs/upgrading.md is ordered."""
+"""The version of knarr. Each release increments the minor version, and docs/upgrading.md is ordered by it."""
 KUBERNETES_MINOR = "1.36"
 """The version of Kubernetes whose API knarr serves."""
 HOME = Path(__file__).resolve().parents[2]
@@ -14,11 +14,11 @@ HOME = Path(__file__).resolve().parents[2]
 DIGITS = 8
 """The number of digits of a commit hash that are shown."""
 ARCHIVED = "$Format:%ct %H$"
-"""``git archive`` replaces this by the time and hash of its commit (see .gitattributes)."""
+"""A placeholder that ``git archive`` replaces with the commit's time and hash (see .gitattributes)."""
 
 
 def release(home: Path = HOME) -> str:
-    """The version of the installed knarr, such as ``0.3.0+fc3e2329``; just ``0.3.0`` if no commit is known."""
+    """Return the installed version, followed by the commit if it is known, as in ``0.3.0+fc3e2329``."""
     commit = _checkout_commit(home) or _installed_commit()
     return f"{VERSION}+{commit[:DIGITS]}" if commit else VERSION
 
@@ -44,7 +44,7 @@ def package_version(home: Path = HOME) -> str:
 
 
 def _checkout_commit(home: Path) -> str:
-    """Return the commit of a checkout; empty if ``home`` is not one. Source: gitrepository-layout(5)."""
+    """Return the commit that is checked out in ``home``, or an empty string. Source: gitrepository-layout(5)."""
     with suppress(OSError):
         git = home / ".git"
         if git.is_file():  # a linked worktree has a file here
@@ -62,7 +62,7 @@ def _checkout_commit(home: Path) -> str:
 
 
 def _installed_commit() -> str:
-    """The commit from which the installed package was built; empty if that is not known."""
+    """Return the commit from which the installed package was built, or an empty string if it is unknown."""
     from importlib import metadata
 
     try:

@@ -1,1 +1,1 @@
-"""The kernel's interfaces: system calls, netlink, nftables, connection tracking, firewalls of other programs."""
+"""Wrappers for Linux interfaces, such as system calls, netlink, nftables, connection tracking and host firewalls."""

@@ -1,8 +1,8 @@
-"""Packs and unpacks tar archives beneath a root, which may be that of a running container.
+"""Packs and unpacks tar archives inside a root directory, such as a running container's file system.
 
-Paths are resolved with openat2(2), and attributes are set by descriptor. So no link can escape the root, not even one
-that a process creates concurrently. Image layers have their own code (``cri_runtime/images/layers``): they have
-whiteouts and lower layers, and are read as a stream.
+Paths are resolved with openat2(2), and attributes are set through file descriptors. So no symlink can escape the root,
+even one that is created concurrently. Image layers use separate code (``cri_runtime/images/layers``), because they are
+streamed and involve whiteouts and lower layers.
 """
 
 import errno
@@ -49,11 +49,11 @@ class BadArchive(ValueError):
 def pack(
     root: int, path: str, name: str, owner: Owner | None = None, swap: IdSwap = NO_SWAP
 ) -> Generator[bytes, None, None]:
-    """Yield an archive of ``path`` beneath ``root``, in chunks. Raises OSError.
+    """Yield the chunks of a tar archive of ``path``, which is resolved inside ``root``. Raises OSError.
 
-    ``name`` is the name of ``path`` in the archive; if it is empty, the archive has only the directory's contents. A
-    link at the end of ``path`` is followed only if a slash comes after it. ``owner`` replaces that of all entries,
-    and ``swap`` translates their own.
+    ``name`` is the name of the top entry. If it is empty, only the directory's contents are archived. A final symlink
+    in ``path`` is followed only if ``path`` ends in a slash. ``owner`` overrides the owner of all entries. Without it,
+    ``swap`` translates each file's user and group ID.
     """
     chunk = bytearray()
     linked: dict[tuple[int, int], str] = {}
@@ -167,7 +167,8 @@ def unpack(
             for entry, path in entries:
                 entry.uid, entry.gid = swap(entry.uid, entry.gid)
                 _extract_entry(root, path, entry, tar, owner, replace)
-            for entry, path in reversed(entries):  # a directory's mode may forbid new entries, which change its time
+            # Directories come last, because their mode may forbid new entries, and new entries change their mtime.
+            for entry, path in reversed(entries):
                 if entry.isdir():
                     with suppress(NotADirectoryError, FileNotFoundError):  # a later entry has replaced it
                         _set_attributes(openat2(root, path, _PATH_FLAGS | os.O_DIRECTORY), entry, owner)
@@ -181,14 +182,13 @@ def unpack(
 def unpack_into(
     directory: Path, archive: BinaryIO, owner: Owner | None = None, replace: bool = False, devices: bool = True
 ) -> None:
-    """:func:`unpack` with ``directory`` as the root, so that no entry or link of the archive can lead out of it.
-    ``directory`` itself must not be a link."""
+    """Unpack an archive into ``directory``, which no entry or link can escape. ``directory`` must not be a symlink."""
     with Held(os.open(directory, _PATH_FLAGS | os.O_DIRECTORY)) as root:
         unpack(root, "/", archive, owner, replace, devices=devices)
 
 
 def _entry_path(directory: str, name: str) -> str:
-    """Return the path of an entry relative to the root. Pure. Raises BadArchive."""
+    """Return an archive entry's destination path. Raises BadArchive if it would escape ``directory``."""
     normalized = posixpath.normpath(name.lstrip("/"))
     if normalized.partition("/")[0] == ".." or "\0" in normalized:
         raise BadArchive(f"archive entry {name} escapes the destination directory")
@@ -249,7 +249,10 @@ def _link(root: int, entry: tarfile.TarInfo, parent: int, name: str) -> None:
 
 
 def _set_attributes(fd: int, entry: tarfile.TarInfo, owner: Owner | None) -> None:
-    """Set owner, mode, capabilities and time, in this order: no call resets an earlier one. Closes ``fd``."""
+    """Set a file's owner, mode, capabilities and mtime, and close ``fd``.
+
+    The owner comes first, because chown(2) clears setuid bits and capabilities.
+    """
     with Held(fd):
         path = _proc_fd_path(fd)
         try:

@@ -1,8 +1,8 @@
-"""The bridges of this thread's network namespace, and whether packets between their ports pass the packet filter.
+"""Lists network bridges, and controls whether bridged traffic goes through netfilter.
 
-The module br_netfilter passes them to it on all bridges if a sysctl is set, and otherwise on each bridge that has the
-option ``nf_call_iptables``. knarr sets only that option, because the sysctl would subject the virtual machines on other
-bridges to firewalls that were not written for them.
+The kernel module br_netfilter filters all bridges if a sysctl is set, and otherwise only bridges with the option
+``nf_call_iptables``. knarr sets only that option, because the sysctl would subject virtual machines on other bridges to
+firewalls that were not written for them. All functions act on the calling thread's network namespace.
 """
 
 import shutil
@@ -37,7 +37,7 @@ def list_bridges() -> dict[str, bool]:
 
 
 def bridges_of(networks: Iterable[IPv4Network]) -> dict[str, bool]:
-    """As :func:`list_bridges`, for the bridges that are directly connected to a part of ``networks``."""
+    """Like :func:`list_bridges`, but return only the bridges whose subnets overlap ``networks``."""
     bridges = list_bridges()
     connected = {}
     requested = list(networks) if bridges else []
@@ -50,7 +50,7 @@ def bridges_of(networks: Iterable[IPv4Network]) -> dict[str, bool]:
 
 
 def is_filtered(networks: Iterable[IPv4Network]) -> bool:
-    """Whether packets within the bridges of ``networks`` pass the packet filter."""
+    """Return whether traffic on the bridges of ``networks`` goes through netfilter."""
     with suppress(OSError):
         if (SYSCTLS / "bridge-nf-call-iptables").read_text().strip() == "1":
             return True
@@ -60,7 +60,7 @@ def is_filtered(networks: Iterable[IPv4Network]) -> bool:
 
 
 def enable_filtering(networks: Iterable[IPv4Network]) -> None:
-    """Make packets within the bridges of ``networks`` pass the packet filter. Raises OSError."""
+    """Send the traffic on the bridges of ``networks`` through netfilter. Raises OSError."""
     bridges = bridges_of(networks)
     if bridges and not SYSCTLS.exists():
         _load_module()

@@ -21,16 +21,16 @@ from knarr.storage.files import fsync
 
 MANY_FILES = 200
 BYTES_PER_FSYNC = 64 << 10
-"""A disk writes about this much in the time that one more fsync takes."""
+"""The estimated cost of one fsync call, expressed as the bytes that a disk could write in the same time."""
 THREADS = 16
-"""Concurrent fsyncs share journal commits and flushes of the disk's cache."""
+"""The number of threads that call fsync. Concurrent calls share journal commits and disk cache flushes."""
 SYNC_FILE_RANGE_WRITE = 2
 CLOCK_TICK_NS = 2 * 10**9
 """How far a file's timestamps may lag behind the clock, on the coarsest file system."""
 
 
 def sync_tree(top: Path, changed_since_ns: int = 0) -> None:
-    """Make a directory and all below it durable, or only what has changed since a time. Blocks. Raises OSError."""
+    """Flush a directory tree to disk, or only the files changed since ``changed_since_ns``. Raises OSError."""
     with Held(os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
         try:
             changed = {
@@ -48,7 +48,7 @@ def sync_tree(top: Path, changed_since_ns: int = 0) -> None:
 
 
 def sync_counted_tree(top: Path, files: int, size_bytes: int) -> None:
-    """:func:`sync_tree` for a caller that knows about how much it has written. This saves listing a large tree."""
+    """Flush a directory tree to disk, using its approximate file count and size to avoid listing a large tree."""
     if not _is_syncfs_faster(files, size_bytes):
         sync_tree(top)
         return
@@ -61,8 +61,11 @@ def _is_syncfs_faster(files: int, size_bytes: int) -> bool:
 
 
 def sync_paths(root: int, paths: Sequence[str]) -> None:
-    """Make the files and directories at ``paths`` durable. They are resolved beneath ``root``, which may be that of a
-    running container. Other kinds of files, and those that are gone, are skipped. Blocks. Raises OSError."""
+    """Flush the files and directories at ``paths`` to disk. Raises OSError.
+
+    The paths are resolved inside ``root``, which may be a running container's root. Special and missing files are
+    skipped.
+    """
     _apply(_start_writing, root, paths)
     if len(paths) < MANY_FILES:
         _apply(fsync, root, paths)
@@ -73,7 +76,7 @@ def sync_paths(root: int, paths: Sequence[str]) -> None:
 
 
 def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
-    """The relative path and the lstat of everything below ``top``. Links are not followed. Raises OSError."""
+    """Yield the relative path and lstat result of each entry below ``top``, without following links. Raises OSError."""
     directories = [""]
     while directories:
         directory = directories.pop()
@@ -101,12 +104,12 @@ def _apply(action: Callable[[int], None], root: int, paths: Sequence[str]) -> No
 
 
 def _start_writing(fd: int) -> None:
-    """Send a file's data to the disk without waiting, so that the fsyncs that follow find it there."""
+    """Start writing a file's data to disk without waiting, which speeds up the following fsync."""
     with suppress(OSError):
         syscall("sync_file_range", fd, 0, 0, SYNC_FILE_RANGE_WRITE)
 
 
 def _unwritten_bytes() -> int:
-    """How much data of the whole host is waiting for a disk."""
+    """Return the number of bytes in the host's page cache that are not yet written to disk."""
     memory = procfs.meminfo()
     return memory.get("Dirty", 0) + memory.get("Writeback", 0)

@@ -21,7 +21,7 @@ F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW, F_SEAL_WRITE = 1, 2, 4, 8
 _POSIX_SPAWN_SETSIGDEF = 0x04
 _POSIX_SPAWN_SETSID = 0x400 if sys.platform == "darwin" else 0x80
 _OPAQUE_WORDS = 128
-"""More than the size of any of posix_spawn's structures, in glibc and in musl."""
+"""The buffer size, in 64-bit words, for posix_spawn's opaque structures. It is large enough for glibc and musl."""
 
 
 def _syscall(name: str, *args: object) -> int:
@@ -31,12 +31,12 @@ def _syscall(name: str, *args: object) -> int:
 
 
 def pidfd_open(pid: int) -> int:
-    """pidfd_open(2)."""
+    """Return a file descriptor that refers to the process. See pidfd_open(2)."""
     return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _syscall("pidfd_open", pid, 0)
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:
-    """pidfd_send_signal(2)."""
+    """Send a signal to the process that ``pidfd`` refers to."""
     import signal
 
     if hasattr(signal, "pidfd_send_signal"):
@@ -46,21 +46,21 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
 
 
 def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
-    """memfd_create(2)."""
+    """Create an anonymous in-memory file, and return its descriptor."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, flags)
     return _syscall("memfd_create", os.fsencode(name), flags)
 
 
 def splice(source: int, target: int, count: int, flags: int) -> int:
-    """splice(2), at the current offsets. Returns the number of bytes moved."""
+    """Move up to ``count`` bytes between two descriptors with splice(2). Return the number of bytes moved."""
     if hasattr(os, "splice"):
         return os.splice(source, target, count, flags=flags)
     return _syscall("splice", source, None, target, None, count, flags)
 
 
 def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
-    """pwritev2(2) with RWF_DSYNC, or else a write and fdatasync(2). Returns the number of bytes written."""
+    """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
     if hasattr(os, "RWF_DSYNC"):
         return os.pwritev(fd, [data], offset, os.RWF_DSYNC)
     written = os.pwrite(fd, data, offset)
@@ -71,7 +71,7 @@ def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
 def spawn_session(
     argv: Sequence[str], env: Mapping[str, str], file_actions: Sequence[Any], setsigdef: Sequence[int] = ()
 ) -> int:
-    """``os.posix_spawn`` of the program ``argv[0]`` in a new session. Returns its pid."""
+    """Start a program in a new session with posix_spawn, and return its pid."""
     try:
         return os.posix_spawn(argv[0], [*argv], env, file_actions=file_actions, setsid=True, setsigdef=setsigdef)
     except NotImplementedError:

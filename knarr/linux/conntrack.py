@@ -1,15 +1,14 @@
-"""Delete or mark tracked connections when rules change: the kernel keeps applying the old rules to them.
+"""Deletes or marks conntrack entries, because the kernel keeps applying old rules to existing connections.
 
-A TCP client whose server is gone reconnects from a new port, which creates a new connection. A UDP client keeps its
-port: while packets flow, its connection still leads to the deleted pod or, if it began before the pod existed, bypasses
-the pod. So when a UDP host port is added or removed, its connections are deleted.
+A TCP client whose server is gone reconnects from a new port, which creates a new entry. A UDP client keeps its port, so
+its old entry stays in use as long as packets flow. That entry may point to a deleted pod, or bypass a new one. So when
+a UDP host port is added or removed, its entries are deleted.
 
-Connections that a new network policy forbids are marked instead, and a rule drops what is marked. If they were deleted,
-the next packet would count as the first of a new connection. A packet from the server would then be checked as a
-connection to the client, which may be allowed.
+Connections that a new network policy forbids are marked instead, and a rule drops marked traffic. If they were deleted,
+the server's next packet would look like a new connection to the client, which the policy may allow.
 
-Source: Linux uapi header linux/netfilter/nfnetlink_conntrack.h. The flags that filter a dump are those of
-libnetfilter_conntrack; they need kernel 5.8.
+Source: Linux uapi header linux/netfilter/nfnetlink_conntrack.h. The flags that filter a dump come from
+libnetfilter_conntrack, and need kernel 5.8.
 """
 
 import errno
@@ -41,11 +40,11 @@ End = tuple[IPv4Address, int]
 
 @dataclass(frozen=True)
 class Connection:
-    """An IPv4 connection: ``client`` opened it; ``server`` and ``port`` are its destination after address translation.
+    """An IPv4 connection in the kernel's conntrack table. Addresses are stored as integers.
 
-    Addresses are integers, ``protocol`` is the IP protocol number, and ``port`` is 0 for protocols without ports.
-    ``original_address`` and ``original_port`` are the destination before address translation. ``is_open`` is false for
-    a TCP connection that is not established yet, or has ended.
+    ``server`` and ``port`` are the destination after NAT, and the ``original_`` fields are the destination before NAT.
+    ``protocol`` is the IP protocol number, and ``port`` is 0 for protocols without ports. ``is_open`` is False for a
+    TCP connection that is not yet established or has ended.
     """
 
     client: int
@@ -69,8 +68,7 @@ def connections(kernel: Netlink, protocol: int = 0) -> list[Connection]:
 def original_destination(
     kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]
 ) -> tuple[str, int]:
-    """Return the address and port that the client of ``server`` connected to, before address translation. Raises
-    NetlinkError."""
+    """Return the address and port that the client originally connected to, before NAT. Raises NetlinkError."""
     addresses = attr(CTA_IP_V4_SRC, socket.inet_aton(server[0])) + attr(CTA_IP_V4_DST, socket.inet_aton(client[0]))
     ports = attr(CTA_PROTO_SRC_PORT, server[1].to_bytes(2)) + attr(CTA_PROTO_DST_PORT, client[1].to_bytes(2))
     transport = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([protocol])), ports)
@@ -80,13 +78,13 @@ def original_destination(
 
 
 def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:
-    """Delete connections; ignore those that no longer exist. Raises NetlinkError."""
+    """Delete conntrack entries, ignoring any that no longer exist. Raises NetlinkError."""
     for connection in stale:
         kernel.request(_request(DELETE, 0, connection.identity, "delete a connection", GONE))
 
 
 def mark(kernel: Netlink, targets: Iterable[Connection], number: int) -> None:
-    """Set the mark of connections to ``number``; ignore those that no longer exist. Raises NetlinkError."""
+    """Set the conntrack mark of connections, ignoring any that no longer exist. Raises NetlinkError."""
     value = attr(CTA_MARK, struct.pack("!I", number))
     for connection in targets:
         kernel.request(_request(SET, 0, connection.identity + value, "mark a connection", GONE))
@@ -97,6 +95,7 @@ def _parse(message: Message) -> Connection:
     original, reply = (parse_attrs(attributes[kind]) for kind in (CTA_TUPLE_ORIG, CTA_TUPLE_REPLY))
     protocol = parse_attrs(reply[CTA_TUPLE_PROTO])
     client = parse_attrs(original[CTA_TUPLE_IP])
+    # Attribute 1 is CTA_PROTOINFO_TCP, and attribute 1 inside it is CTA_PROTOINFO_TCP_STATE.
     states = parse_attrs(parse_attrs(attributes.get(CTA_PROTOINFO, b"")).get(1, b""))
     return Connection(
         client=int.from_bytes(client[CTA_IP_V4_SRC]),
@@ -130,8 +129,10 @@ def forget_ports(kernel: Netlink, ports: Collection[int]) -> None:
 
 
 def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> int:
-    """Delete the UDP connections whose server is the pod at ``address``, or its unreplied TCP connections, and return
-    how many. Raises NetlinkError."""
+    """Delete the conntrack entries that lead to a pod, and return their number. Raises NetlinkError.
+
+    For TCP, only connections that have not received a reply are deleted.
+    """
     number = TCP if protocol == "TCP" else UDP
     ip = nested(CTA_TUPLE_IP, attr(CTA_IP_V4_SRC, address.packed))
     proto = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([number])))
@@ -142,8 +143,11 @@ def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> 
 def forget_unanswered(
     kernel: Netlink, protocol: int, client: End, server: End, is_translated: bool
 ) -> Connection | None:
-    """Delete a UDP connection or an unreplied TCP connection, and return it; None if there is none. ``server`` is the
-    original destination or, if ``is_translated``, the translated one. Raises NetlinkError."""
+    """Delete and return the entry of a UDP connection or an unanswered TCP connection, or return None.
+
+    ``server`` is the destination after NAT if ``is_translated`` is set, and otherwise the original destination. Raises
+    NetlinkError.
+    """
     kind, source, target = (CTA_TUPLE_REPLY, server, client) if is_translated else (CTA_TUPLE_ORIG, client, server)
     ip = nested(CTA_TUPLE_IP, attr(CTA_IP_V4_SRC, source[0].packed), attr(CTA_IP_V4_DST, target[0].packed))
     ports = attr(CTA_PROTO_SRC_PORT, struct.pack("!H", source[1])) + attr(

@@ -1,10 +1,11 @@
-"""The only reader of YAML. It reads a file as the Go program does for which the file was written. Pure.
+"""Reads YAML files the way Go programs such as kubectl and Compose do. knarr has no other YAML reader.
 
-libyaml, from which Go's libraries derive, splits the text into events. ``composer`` builds nodes from them, and a
-``Dialect`` names where the programs differ. Every command with a kubeconfig in YAML loads this package, so it
-avoids ``dataclasses``, whose import takes longer than all the rest.
+libyaml, from which Go's libraries derive, parses the text into events, and ``composer`` builds nodes from them. A
+``Dialect`` selects the behavior where the Go programs differ. Valid input that loses a value, such as a repeated key,
+is reported to the ``warn`` callback. If there is no callback, such input is an error.
 
-Input that is valid but loses a value, such as a repeated key, is passed to ``warn``. Without ``warn`` it is an error.
+Every command that reads a YAML kubeconfig loads this package, so it avoids the slow import of ``dataclasses``. This
+module is pure (it does no I/O).
 """
 
 from collections.abc import Callable
@@ -28,7 +29,7 @@ __all__ = [
 ]
 
 Convert = Callable[[Node, Any], Any]
-"""Returns the value to use for a node, given its plain data."""
+"""A callback that receives a YAML node and its plain Python value, and returns the value to use instead."""
 
 
 def load(
@@ -38,13 +39,13 @@ def load(
     duplicates: list[str] | None = None,
     convert: Convert | None = None,
 ) -> list[Any]:
-    """The documents as plain data, without empty ones. Each alias becomes a copy. Raises as ``compose``."""
+    """Parse all non-empty documents into plain Python data, expanding each alias into a copy. Raises YamlError."""
     documents = compose(text, dialect, warn, duplicates)
     return [_to_data(node, convert) for node in documents if node.value is not None]
 
 
 def compose_first(text: str, dialect: Dialect, warn: Warn) -> Node | None:
-    """The first document, for a program that ignores the rest of its file. None if it is empty. Raises YamlError."""
+    """Return the first document, or None if it is empty, and warn if more documents follow. Raises YamlError."""
     documents = compose(text, dialect, warn)
     first = next(documents, None)
     try:

@@ -21,9 +21,9 @@ _MERGE = "<<"
 def compose(
     text: str, dialect: Dialect, warn: Warn | None = None, duplicates: list[str] | None = None
 ) -> Iterator[Node]:
-    """The documents, each read when it is requested. Raises YamlError.
+    """Parse the text lazily, and yield the root node of each document. Raises YamlError.
 
-    ``duplicates`` receives Kubernetes' message for each repeated key, in place of ``warn``.
+    If ``duplicates`` is given, messages about repeated keys are appended to it instead of being passed to ``warn``.
     """
     if "\ufeff" in text:  # files that are joined keep their byte order marks
         text = re.sub("(?m)^(---.*\n)\ufeff", r"\1", text)
@@ -34,7 +34,7 @@ def compose(
 
 
 class _Anchored(NamedTuple):
-    """A node, and its extent with all aliases expanded."""
+    """An anchored node, with its size and depth after all aliases are expanded."""
 
     node: Node
     node_count: int
@@ -43,7 +43,7 @@ class _Anchored(NamedTuple):
 
 
 class _Open:
-    """A list or mapping whose end has not been read, and the composer's counts at its start."""
+    """A list or mapping that is still being parsed, with the running node and byte counts from when it began."""
 
     def __init__(self, start: Any, node_count: int, size_bytes: int) -> None:
         self.start = start
@@ -178,7 +178,7 @@ class _Composer:
         return name
 
     def _merge(self, merge: Member, members: dict[str, Member], own: set[str]) -> None:
-        """Add the members that ``<<`` names. Of several mappings in a list, the first that has a key wins."""
+        """Apply a merge key (``<<``) to ``members``. If several merged mappings define a key, the first one wins."""
         line = merge.key.line
         sources = merge.value.value if isinstance(merge.value.value, list) else [merge.value]
         merged: dict[str, Member] = {}

@@ -15,7 +15,7 @@ _INVISIBLE = {
     "\u3000": "an ideographic space (U+3000)",
     "\ufeff": "a byte order mark (U+FEFF)",
 }
-"""Characters that look like a space when copied from a web page, but are letters to YAML."""
+"""Characters that look blank in text copied from a web page, but that YAML does not treat as whitespace."""
 _AFTER_COLON = rf"[\s-]*+[\w./-]+:[{''.join(_INVISIBLE)}]"
 _HINTS = {
     r"\s*\t": "is indented with a tab: YAML requires spaces",
@@ -23,11 +23,11 @@ _HINTS = {
     r"\s*```": "is a Markdown code fence: remove it",
     r"\s*//": "is a comment in another language: YAML comments begin with #",
 }
-"""Common mistakes: a pattern for the beginning of the line, and the error message."""
+"""The error messages for common YAML mistakes, keyed by a pattern that matches the start of the line."""
 
 
 class YamlError(ValueError):
-    """The text cannot be read. ``message`` has the line but quotes no value, which may be a secret."""
+    """The YAML text is invalid. The message includes the line number but no values, because they may be secrets."""
 
     def __init__(self, message: str, key: str = "") -> None:
         super().__init__(f"{key}: {message}" if key else message)
@@ -40,7 +40,7 @@ class LimitError(YamlError):
 
 
 def syntax_error(err: yaml.YAMLError, text: str) -> YamlError:
-    """The error for one of the library."""
+    """Convert a PyYAML error to a YamlError, with a hint if it looks like a common mistake."""
     mark = getattr(err, "problem_mark", None)
     if mark is None:
         return YamlError(f"not YAML: {' '.join(str(err).split())}")
@@ -55,7 +55,7 @@ def syntax_error(err: yaml.YAMLError, text: str) -> YamlError:
 
 
 def check_invisible(member: Member) -> None:
-    """Raise YamlError if an invisible character is part of a key, or has turned ``note:\u00a0x`` into a string."""
+    """Raise YamlError if a character such as a no-break space is used as indentation or after a colon."""
     key, value = member
     if not value.style and not value.text.isascii() and re.match(_AFTER_COLON, value.text):
         raise YamlError(f"line {value.line} {_HINTS[_AFTER_COLON]}", key.text)

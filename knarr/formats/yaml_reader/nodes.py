@@ -1,4 +1,4 @@
-"""A YAML document as it is written, and the options for reading one."""
+"""The node types of a parsed YAML document, and the parsing options."""
 
 from typing import NamedTuple
 
@@ -6,29 +6,35 @@ Scalar = str | int | float | bool | None
 
 
 class Dialect(NamedTuple):
-    """Where Go's programs differ. tests/contract/ctl/test_yaml_spellings.py compares the reader with them."""
+    """The YAML parsing rules on which Go programs differ. tests/contract/ctl/test_yaml_spellings.py checks them against
+    the real programs.
+    """
 
     has_word_booleans: bool
     """Whether ``y``, ``yes``, ``on`` and their opposites are booleans, as in YAML 1.1."""
     converts_keys: bool
-    """Whether a key is the JSON text of its value, so that ``1.10`` is "1.1". Otherwise it stays as it is written."""
+    """Whether keys are parsed as values and then converted back to strings, so that ``1.10`` becomes "1.1"."""
     last_key_wins: bool
-    """Whether a key may be set again, also by a later ``<<``. Otherwise that is an error, and ``<<`` gives defaults."""
+    """Whether a repeated key or a later merge (``<<``) overrides an earlier value.
+
+    If not, a repeated key is an error, and a merge only supplies defaults.
+    """
     tags: tuple[str, ...] = ()
-    """The program's own tags. Any other tag that YAML does not define is ignored with a warning."""
+    """The custom YAML tags that the program supports. Other non-standard tags are ignored with a warning."""
 
 
 KUBERNETES = Dialect(has_word_booleans=True, converts_keys=True, last_key_wins=True)
-"""kubectl, helm and Kubernetes' components, which convert YAML to JSON with version 2 of Go's library."""
+"""The dialect of kubectl, Helm and Kubernetes components, which convert YAML to JSON with go-yaml version 2."""
 GO_YAML_3 = Dialect(has_word_booleans=False, converts_keys=False, last_key_wins=False)
-"""kind, Compose, Skaffold, and kustomize for its resources, which use version 3 or later."""
+"""The dialect of go-yaml version 3 and later, used by kind, Compose, Skaffold, and kustomize (for resources)."""
 
 
 class Node:
-    """A scalar, a list or a mapping. The keys of ``<<`` are merged, and an alias is the node of its anchor.
+    """A parsed scalar, list or mapping, with merge keys and aliases already resolved.
 
-    ``tag`` is empty unless one is written. ``style`` is a scalar's quote, ``|`` or ``>``, and ``FLOW`` for a list or
-    mapping in brackets; otherwise it is empty. ``text`` is a scalar as it is written: 1.10, where the value is 1.1.
+    ``tag`` is the explicit tag, if any. ``style`` is a scalar's quote character, ``|`` or ``>``, or ``FLOW`` for a
+    collection in brackets, and is otherwise empty. ``text`` is a scalar's source text, such as "1.10" for the value
+    1.1.
     """
 
     __slots__ = ("line", "style", "tag", "text", "value")

@@ -1,4 +1,4 @@
-"""The values of scalars, by the rules that all versions of Go's YAML library share. Times stay strings."""
+"""Converts YAML scalars to Python values, following Go's YAML library. Timestamps remain strings."""
 
 import binascii
 import math
@@ -8,7 +8,7 @@ from typing import Any
 from knarr.formats.yaml_reader.nodes import Dialect, Scalar
 
 STANDARD_TAG = "tag:yaml.org,2002:"
-"""What ``!!`` stands for."""
+"""The prefix of standard YAML tags, which documents abbreviate as ``!!``."""
 
 
 def _spellings(words: str, value: Scalar) -> dict[str, Scalar]:
@@ -53,21 +53,24 @@ def resolve_tagged(text: str, tag: str, dialect: Dialect) -> Scalar:
 
 
 def key_text(value: Scalar) -> str:
-    """The key in JSON for a key of YAML that is not null."""
+    """Convert a non-null YAML key to a JSON key string."""
     if isinstance(value, bool):
         return str(value).lower()
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
 def quote_as_go(dumper: Any) -> None:
-    """Make a class of PyYAML's dumpers also quote the strings that only Go reads as other types, such as 1e3."""
+    """Configure a PyYAML dumper class to quote strings such as "1e3", which Go would read as another type."""
     number = rf"[-+]?(?:0[xX][0-9a-fA-F_]+|0[oObB][0-7_]+)|{_FLOAT.pattern.replace('[0-9]', '[0-9_]')}"
     dumper.add_implicit_resolver(f"{STANDARD_TAG}bool", re.compile("[yYnN]$"), list("yYnN"))
     dumper.add_implicit_resolver(f"{STANDARD_TAG}float", re.compile(f"(?:{number})$"), list("-+.0123456789"))
 
 
 def _resolve_number(text: str) -> Scalar:
-    """A number, or else the text. An integer that does not fit in 64 bits is a float, as is one such as 089."""
+    """Parse a number, or return the text unchanged if it is not one.
+
+    Integers beyond 64 bits and invalid octals such as 089 become floats.
+    """
     digits = text if text.startswith("._") else text.replace("_", "")
     if match := _INTEGER.fullmatch(digits):
         integer = int(digits, 8 if match["octal"] else 0)
