@@ -25,9 +25,10 @@ ZONE = "topology.kubernetes.io/zone"
 
 
 def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "") -> tuple[list[Host], list[Host]]:
-    """(nodes of this host, nodes of other hosts), among those that have an address and a pod CIDR.
+    """Divide the nodes into those on this host and those on other hosts.
 
-    The node named ``own`` is on this host, as are those with the same address. The host's address may have changed.
+    Nodes without an address or a pod CIDR are skipped. The node named ``own``, and any node with the same host address,
+    always counts as local, even if the host's IP address has since changed.
     """
     here: list[Host] = []
     others: list[Host] = []
@@ -44,7 +45,7 @@ def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "")
 
 
 def is_local(address: str) -> bool:
-    """Whether this host has the address."""
+    """Return whether an IP address belongs to this host."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
@@ -56,11 +57,11 @@ def is_local(address: str) -> bool:
 
 
 class NodeRoutes:
-    """Maintains routes to the pods of all other hosts, and reports to ``addresses`` which hosts are ready.
+    """Watches the nodes, maintains routes to the pods on other hosts, and tells ``addresses`` which hosts are ready.
 
-    ``cluster`` distinguishes the tunnels of several clusters. ``place`` is called with the nodes of this host, and the
-    pod CIDRs of all other nodes. ``key`` is this host's key, if the cluster encrypts. ``node`` is the name of its
-    first node.
+    ``cluster`` is an ID from which the tunnel devices are named. The callback ``place`` receives this host's nodes and
+    the pod CIDRs of all other nodes. ``key`` is the WireGuard key, if traffic is encrypted. ``node`` is the name of
+    this host's first node.
     """
 
     def __init__(
@@ -80,7 +81,7 @@ class NodeRoutes:
         self._nodes = Informer(client, Node)
         self._wake = asyncio.Event()
         self._routes = PodRoutes(cluster, key)
-        self._thread = ThreadPoolExecutor(1, "routes")  # one, so that the removal at the end follows a running change
+        self._thread = ThreadPoolExecutor(1, "routes")  # a single thread, so that route changes never overlap
         self._matched: tuple[list[Host], list[Host]] | None = None
 
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
@@ -89,12 +90,12 @@ class NodeRoutes:
             self._wake.set()
 
     def renew(self) -> None:
-        """Check the kernel's routes again, because they have changed."""
+        """Schedule a reconciliation of the routes. Call this when the kernel's routing table has changed."""
         self._matched = None
         self._wake.set()
 
     async def run(self) -> None:
-        """Watch the nodes until canceled. The routes stay, because the kernel's service rules still need them."""
+        """Keep the routes up to date until canceled. They are left in place, because nftables rules rely on them."""
         self._nodes.add_handler(self._node_changed)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._nodes.run(), name="nodes")
@@ -125,7 +126,7 @@ class NodeRoutes:
 
 
 def zone_of(node: Node) -> str:
-    """The zone of a node, or ""."""
+    """Return the value of the node's zone label, or "" if it has none."""
     return node.metadata.labels.get(ZONE, "")
 
 
@@ -136,7 +137,7 @@ def _site(node: Node) -> LocalNode:
 
 
 def _routing_fields(node: Node | None) -> tuple[str | bool, ...] | None:
-    """The fields of a node that the routes depend on; None for a node that was deleted, or has no host."""
+    """Return the node's fields that affect routing, or None if the node is deleted or has no host address."""
     if node is None or not (machine := host_address(node)):
         return None
     is_ready = meta.condition_is(node.status.conditions, "Ready")

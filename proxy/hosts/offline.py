@@ -1,7 +1,8 @@
-"""Keeps the address of a single-host cluster local while the host has no network, as when Wi-Fi is turned off.
+"""Keeps a single-host cluster's IP address usable while the host is offline, as when Wi-Fi is turned off.
 
-The kubelet and the API server listen on that address, so logs, exec and the API for pods depend on it. As soon as the
-host has a network again, the route is removed. If the address has changed then, the supervisor moves the cluster.
+The kubelet and the API server listen on that address, so logs, exec and API access from pods depend on it. This module
+adds a local route for the address, and removes the route when the network returns. If the host then has a new address,
+the supervisor moves the cluster to it.
 """
 
 import logging
@@ -15,16 +16,19 @@ log = logging.getLogger(__name__)
 
 
 class OfflineAddress:
-    """The local route for a node address that no interface has."""
+    """Maintains a local route for the node's IP address while the host is offline."""
 
     def __init__(self, local_routes: AnyIPRoutes) -> None:
         self._routes = local_routes
         self._saved = ""
 
     def keep(self, address: str) -> None:
-        """Add or remove the route. ``address`` is that of the cluster's only host; empty if it has several."""
+        """Add a local route for ``address`` if the host is offline, and remove the route otherwise.
+
+        Pass an empty address if the cluster has several hosts.
+        """
         desired = address if address and _is_offline(address) else ""
-        for stale in {self._saved, address} - {"", desired}:  # a killed proxy may have left the second
+        for stale in {self._saved, address} - {"", desired}:  # a killed proxy may have left a route for ``address``
             if _is_routable(stale):
                 self._routes.remove(stale)
         if desired and desired != self._saved:

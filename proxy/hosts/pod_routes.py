@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 VXLAN_PORT = 8472
 NTF_SELF = 2
-"""The forwarding entry belongs to the tunnel, not to a bridge that it may be attached to."""
+"""The netlink flag that adds a forwarding entry to the VXLAN device itself, rather than to its bridge."""
 SIOCETHTOOL, ETHTOOL_STXCSUM = 0x8946, 0x17
 OVERHEAD_BYTES = 50
 """The number of bytes that VXLAN adds to each packet."""
@@ -38,8 +38,10 @@ OVERHEAD_BYTES = 50
 
 @dataclass(frozen=True)
 class Host:
-    """A host: its address, and the pod CIDR of one of its nodes. ``wireguard`` is its public key and port if it
-    encrypts, as ``KEY:PORT``."""
+    """A host's IP address, and the pod CIDR of one of its nodes.
+
+    ``wireguard`` is ``PUBLIC_KEY:PORT`` if the host encrypts pod traffic.
+    """
 
     address: str
     pod_cidr: str
@@ -48,18 +50,20 @@ class Host:
 
     @property
     def tunnel_ip(self) -> str:
-        """Its address in the tunnel: the first of the range, which no pod has."""
+        """The host's IP address inside the tunnel. It is the pod CIDR's network address, which no pod uses."""
         return own_address(self.pod_cidr)
 
     @property
     def tunnel_mac(self) -> str:
-        """Its hardware address in the tunnel, derived from :attr:`tunnel_ip`."""
+        """The host's MAC address inside the tunnel, derived from :attr:`tunnel_ip`."""
         return ":".join(["0a", "59", *(f"{int(part):02x}" for part in self.tunnel_ip.split("."))])
 
 
 class PodRoutes:
-    """The routes of this host. ``cluster`` distinguishes the tunnels of several clusters. With a ``key``, all traffic
-    is encrypted."""
+    """Manages the kernel routes and the tunnel through which this host reaches pods on other hosts.
+
+    ``cluster`` is an ID from which the tunnel devices are named. If ``key`` is given, WireGuard encrypts the traffic.
+    """
 
     def __init__(self, cluster: str, key: Key | None = None) -> None:
         self._identifier = tunnels.identifier_of(cluster)
@@ -68,9 +72,9 @@ class PodRoutes:
         self._failures: dict[str, str] = {}  # subject -> cause
 
     def match(self, here: list[Host], others: list[Host]) -> bool:
-        """Reconcile the kernel's routes. Returns False if one could not be created.
+        """Update the kernel's routes to the pods on ``others``. Return False if any change failed.
 
-        A directly connected network keeps its route, even if a node claims that range.
+        A pod CIDR that equals a directly connected network is skipped, so that the network keeps its route.
         """
         present = routes.read()
         attached = {route.network for route in present if route.protocol == routes.RTPROT_KERNEL}
@@ -78,7 +82,7 @@ class PodRoutes:
         has_tunnel = any(name in (self._device, self._encrypted) for _, name in socket.if_nameindex())
         if not (others or has_tunnel or any(route.protocol == RTPROT_PODS for route in present)):
             return True
-        from pyroute2 import IPRoute  # 12 MiB, which the proxy of a single-host cluster saves
+        from pyroute2 import IPRoute  # imported late, which saves 12 MiB in a single-host cluster
 
         before, self._failures = self._failures, {}
         with IPRoute() as kernel:
@@ -105,7 +109,7 @@ class PodRoutes:
             self._failures[subject] = str(err)
 
     def _add_routes(self, kernel: "IPRoute", here: list[Host], others: list[Host]) -> None:
-        """Route the packets for pods to their host: directly on the same link, otherwise through the tunnel."""
+        """Add a route to each remote pod CIDR, either directly through its host or through the VXLAN tunnel."""
         remote = []
         for machine in others:
             with self._recording_failure(machine.address):
@@ -133,7 +137,7 @@ class PodRoutes:
     def _add_encrypted_routes(
         self, kernel: "IPRoute", tunnel: Tunnel, here: list[Host], others: list[Host]
     ) -> list[Host]:
-        """Route the packets for all pods into the encrypted tunnel. Return the hosts that it reaches."""
+        """Route the remote pod CIDRs through the WireGuard tunnel. Return the hosts for which a route was added."""
         reached = [machine for machine in others if machine.wireguard] if here else []
         for machine in others:
             if machine not in reached:
@@ -151,7 +155,7 @@ class PodRoutes:
         return route.get_attr("RTA_GATEWAY") is not None
 
     def _tunnel(self, kernel: "IPRoute", own: Host, remote: Host) -> int:
-        """Create or adopt the local end of the tunnel, and return its index. One with old addresses is replaced."""
+        """Ensure that the VXLAN device exists with the current addresses, and return its interface index."""
         for link in (kernel.get_links(index)[0] for index in kernel.link_lookup(ifname=self._device)):
             local = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "IFLA_VXLAN_LOCAL")
             if (local, link.get_attr("IFLA_ADDRESS")) != (own.address, own.tunnel_mac):
@@ -167,7 +171,7 @@ class PodRoutes:
         return index
 
     def _add_tunnel_route(self, kernel: "IPRoute", tunnel: int, machine: Host) -> None:
-        """Route the packets for a pod CIDR into the tunnel, to the host that has it."""
+        """Route a remote host's pod CIDR through the VXLAN tunnel."""
         kernel.fdb("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.address, flags=NTF_SELF)
         kernel.neigh("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.tunnel_ip, state="permanent")
         onlink = {"gateway": machine.tunnel_ip, "oif": tunnel, "flags": ["onlink"]}
@@ -182,10 +186,10 @@ class PodRoutes:
 
 
 def _disable_checksum_offload(device: str) -> None:
-    """``ethtool -K DEVICE tx off``. Raises OSError.
+    """Turn off transmit checksum offloading, like ``ethtool -K DEVICE tx off``. Raises OSError.
 
-    The kernel offloads the checksums of encapsulated packets to the network card. A packet that a userspace socket
-    forwards may never pass one.
+    The kernel normally leaves checksums to the network card. In a rootless cluster a userspace process forwards the
+    packets, so the checksums might never be filled in.
     """
     off = array.array("I", [ETHTOOL_STXCSUM, 0])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:

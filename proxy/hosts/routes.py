@@ -1,10 +1,10 @@
-"""AnyIP routes: they make whole networks of service addresses local to the node, without an address on any interface.
+"""Manages AnyIP routes, which make a whole range of Service addresses local without assigning them to a device.
 
-Like ``ip route add local 10.96.0.0/16 dev lo``: packets to any address of the network are delivered to this host, where
-a listener accepts them or the kernel refuses them with RST. The routes have a protocol number of their own, so that the
-proxy removes only routes that it (or a predecessor that was killed) created.
+The effect is that of ``ip route add local 10.96.0.0/16 dev lo``. Packets for any address in the range are delivered to
+this host, where a listener accepts them or the kernel refuses them. The routes carry knarr's own protocol number, so
+the proxy never removes another program's routes.
 
-Other programs change routes, too, and the kernel drops those of a link that goes down. ``follow`` reports both.
+Routes can disappear when another program deletes them or a link goes down. ``follow`` detects both cases.
 
 Source: rtnetlink(7), linux/rtnetlink.h.
 """
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 Network = IPv4Network | IPv6Network
 
 RTPROT_KNARR = 75
-"""``rtm_protocol`` of our routes: not registered, not used by the routing daemons of rt_protos."""
+"""The routing protocol number that identifies the proxy's routes. No routing daemon in rt_protos uses it."""
 
 RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
 RTPROT_KERNEL, RTMGRP_IPV4_ROUTE = 2, 0x40
@@ -37,13 +37,13 @@ RT_TABLE_LOCAL, RT_SCOPE_HOST, RTN_LOCAL = 255, 254, 2
 RTA_DST, RTA_OIF = 1, 4
 
 POLL_S = 3.0
-"""How often to poll what changes without a notification, in seconds: sysctls, and the routes of a link that is down."""
+"""The polling interval, in seconds, for changes that the kernel does not announce, such as to sysctls."""
 DEBOUNCE_S = 0.05
-"""How long to wait after a notification, seconds. A program that configures a link makes many changes."""
+"""The delay after a route notification, in seconds, so that a burst of changes is handled once."""
 
 
 class Route(NamedTuple):
-    """An IPv4 route of the kernel. ``protocol`` identifies its creator. ``is_local``: it delivers to this host."""
+    """An IPv4 route in the kernel. ``protocol`` identifies its creator, and a local route delivers to this host."""
 
     network: str
     protocol: int
@@ -55,15 +55,15 @@ class RouteError(OSError):
 
 
 class AnyIPRoutes:
-    """The networks that we make local to the node. A context manager: leaving it removes the routes."""
+    """A context manager that adds local routes for the Service CIDRs on entry, and removes them on exit."""
 
     def __init__(self, networks: Iterable[str]) -> None:
-        """``networks``: made local on entering. Raises ValueError for one that is not a network."""
+        """``networks`` lists the CIDRs to route locally. Raises ValueError for an invalid CIDR."""
         self._networks = {ip_network(network) for network in networks}
         self._created: set[Network] = set()
 
     def __enter__(self) -> "AnyIPRoutes":
-        """Create the routes; those that exist already are adopted. Raises RouteError."""
+        """Create the routes, or take them over if they already exist. Raises RouteError."""
         try:
             for network in sorted(self._networks, key=str):
                 self._make(network)
@@ -78,8 +78,10 @@ class AnyIPRoutes:
             self._remove(network)
 
     def cover(self, address: str, in_use: bool) -> None:
-        """Make one service address local, or undo that. Only addresses outside of our networks need it: external IPs,
-        or the address of another load balancer. A failure is logged, because it concerns one service only."""
+        """Add or remove the local route for a Service address outside the Service CIDRs, such as an external IP.
+
+        A failure is only logged, because it affects a single Service.
+        """
         network = ip_network(address)
         if not in_use and network in self._created:
             self._remove(network)
@@ -98,11 +100,11 @@ class AnyIPRoutes:
             log.warning("service address is not reachable", extra={"cause": str(err)})
 
     def make(self, address: str) -> None:
-        """Make one address local. Raises RouteError."""
+        """Add a local route for a single IP address. Raises RouteError."""
         self._make(ip_network(address))
 
     def remove(self, address: str) -> None:
-        """Undo :meth:`make`."""
+        """Remove the local route for a single IP address."""
         self._remove(ip_network(address))
 
     def _needs_route(self, address: str) -> bool:
@@ -140,7 +142,7 @@ def own_addresses() -> list[str]:
 
 
 async def follow(*changed: Callable[[], None]) -> None:
-    """Call each of ``changed`` when the routes have changed, as they do with addresses and links. Until canceled."""
+    """Call the ``changed`` callbacks whenever the kernel's IPv4 routes change, until canceled."""
     loop = asyncio.get_running_loop()
     seen = _dump()
     with socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK) as notifications:
@@ -151,7 +153,7 @@ async def follow(*changed: Callable[[], None]) -> None:
                     await loop.sock_recv(notifications, 1)
                 seen = []
                 await asyncio.sleep(DEBOUNCE_S)
-                while True:  # BlockingIOError ends it
+                while True:  # drain the socket until it raises BlockingIOError
                     notifications.recv(1)
             before, seen = seen, _dump()
             if seen != before:
@@ -166,7 +168,7 @@ def _dump() -> list[bytes]:
 
 
 def _request(kind: int, flags: int, network: Network) -> int:
-    """Send one route message; return the errno of the kernel's response, 0 for success."""
+    """Send a netlink request to add or delete a local route. Return the errno, or 0 on success."""
     family = socket.AF_INET if network.version == 4 else socket.AF_INET6
     body = struct.pack(
         "=BBBBBBBBI",

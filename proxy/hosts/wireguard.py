@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 OVERHEAD_BYTES = {socket.AF_INET: 60, socket.AF_INET6: 80}
-"""The number of bytes that the tunnel adds to each packet, by the IP version between the hosts."""
+"""The number of bytes that WireGuard adds to each packet, keyed by the address family of the hosts."""
 
 
 @dataclass(frozen=True)
 class Key:
-    """This host's private key, in a file in wg(8)'s format, and the port that it listens on."""
+    """The file that contains this host's WireGuard private key, and the UDP port that WireGuard listens on."""
 
     file: Path
     port: int
@@ -40,9 +40,9 @@ class Peer:
 
 
 def peers_of(machines: Sequence[tuple[str, str, str]]) -> list[Peer]:
-    """The peers, from (public key and port, address, pod CIDR) of each node. Pure.
+    """Build one WireGuard peer per host from each node's (``KEY:PORT``, host address, pod CIDR).
 
-    A node without a key is omitted, because its packets would not be encrypted.
+    Nodes without a key are omitted, because their traffic cannot be encrypted.
     """
     by_machine: dict[tuple[str, str], list[str]] = {}
     for wireguard, address, pod_cidr in machines:
@@ -56,7 +56,7 @@ def peers_of(machines: Sequence[tuple[str, str, str]]) -> list[Peer]:
 
 
 class Tunnel:
-    """The local end of the tunnel. A device that a killed predecessor created is adopted."""
+    """This host's WireGuard device. If an earlier proxy process left the device behind, it is reused."""
 
     def __init__(self, device: str, key: Key) -> None:
         self._device = device
@@ -64,8 +64,10 @@ class Tunnel:
         self._peers: dict[str, Peer] | None = None
 
     def match(self, kernel: "IPRoute", own: str, peers: Sequence[Peer]) -> int:
-        """Reconcile the device and its peers; ``own`` is this host's address in the tunnel. Return the device's index,
-        0 for none. Raises NetlinkError, OSError."""
+        """Configure the WireGuard device with the IP address ``own`` and these peers, and return its index.
+
+        If there are no peers or no address, delete the device and return 0. Raises NetlinkError or OSError.
+        """
         links = kernel.link_lookup(ifname=self._device)
         if not peers or not own:
             for old in links:
@@ -103,7 +105,7 @@ class Tunnel:
 
 
 def _keys(responses: Iterable[Any]) -> list[str]:
-    """The public keys of the peers that the device has."""
+    """Extract the peers' public keys from the kernel's description of a WireGuard device."""
     keys = []
     for response in responses:
         for peer in response.get_attr("WGDEVICE_A_PEERS") or ():
@@ -119,6 +121,8 @@ def mtu_towards(kernel: "IPRoute", address: str) -> int:
 
 
 def own_address(pod_cidr: str) -> str:
-    """The address of a host in the tunnel: the first of its pod CIDR, which no pod has. So replies to it come back
-    through the tunnel."""
+    """Return a host's IP address inside the tunnel, which is the network address of its pod CIDR.
+
+    No pod uses that address, and replies to it are routed back through the tunnel.
+    """
     return str(IPv4Network(pod_cidr).network_address)

@@ -1,1 +1,1 @@
-"""Ingresses: HTTP by host and path, in a separate process that runs while there are ingresses. See README.md."""
+"""The HTTP reverse proxy for Ingresses and Gateways. It runs in a separate process while there are routes."""

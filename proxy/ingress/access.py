@@ -15,8 +15,10 @@ VERIFIED_MAX = 1024
 
 
 class Access:
-    """The restrictions of one Ingress. ``rules`` is a result of ``ingress_annotations.access_of``, or has
-    ``blocked``."""
+    """Enforces one Ingress's IP allowlist, IP denylist and basic authentication.
+
+    ``rules`` comes from ``ingress_annotations.access_of``, or is ``{"blocked": True}`` to refuse every request.
+    """
 
     def __init__(self, rules: Mapping[str, Any]) -> None:
         self.rules = rules
@@ -30,7 +32,7 @@ class Access:
         self._verified: set[bytes] = set()
 
     def check_source(self, address: str) -> LocalResponse | None:
-        """The response for a client at ``address``, if it is refused whatever its credentials."""
+        """Return an error response if requests from this IP address are not allowed, or None if they are."""
         if self.rules.get("blocked"):
             return LocalResponse(503, "the access restrictions of this Ingress cannot be enforced; see its events")
         if not self._allow and not self._deny:

@@ -1,4 +1,8 @@
-"""Gives the listeners of the HTTP server ports of their own, behind redirects (``proxy/userspace/redirects.py``)."""
+"""Chooses the ports that the ingress HTTP server binds.
+
+Where possible the server binds a spare port, and the kernel redirects the public port to it
+(``proxy/userspace/redirects.py``).
+"""
 
 from collections.abc import Callable, Collection
 
@@ -10,7 +14,7 @@ from knarr.proxy.userspace.redirects import Redirects
 from knarr.proxy.userspace.sockets import host_port
 
 Key = tuple[str, str, int]
-"""The router, the address and the port of a listener."""
+"""Identifies an HTTP listener as (router name, IP address, port)."""
 
 
 def _all_addresses(port: int) -> list[str]:
@@ -18,12 +22,12 @@ def _all_addresses(port: int) -> list[str]:
 
 
 class Addresses:
-    """The claims of the HTTP server's listeners."""
+    """Tracks the port that each HTTP listener really binds, and reports listeners that cannot be opened."""
 
     def __init__(
         self, redirects: Redirects, report: Report, node_port_addresses: Callable[[int], list[str]] = _all_addresses
     ) -> None:
-        """``node_port_addresses`` returns where to listen for a node port."""
+        """``node_port_addresses`` returns the IP addresses on which to serve a given node port."""
         self._node_port_addresses = node_port_addresses
         self._redirects = redirects
         self._report = report
@@ -33,11 +37,14 @@ class Addresses:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every listener of the last plan has a port."""
+        """Whether a port could be assigned to every required listener."""
         return self._errors.keys() <= self._ports.keys()
 
     def assign(self, plan: Plan, host_addresses: Collection[str]) -> Plan:
-        """Return ``plan`` with the ports to listen on. On the host's addresses, other programs have precedence."""
+        """Return a copy of ``plan`` in which each listener's port is replaced by the port to bind.
+
+        On the host's own addresses, Ingresses use a port only while no other program needs it.
+        """
         listeners: dict[Key, Plan] = {}
         for entry in plan.get("listeners", ()):
             is_node_port = entry["address"] == ANY_IPV4
@@ -60,7 +67,7 @@ class Addresses:
         return {**plan, "listeners": assigned}
 
     def on_unavailable(self, router: str, address: str, cause: str) -> None:
-        """Handle the server's report that it cannot listen on ``address``, or, without a cause, that it now does."""
+        """Handle the HTTP server's report that it cannot listen on ``address``. An empty ``cause`` means recovery."""
         for key, port in list(self._ports.items()):
             if key[0] == router and address in (host_port(key[1], port), f"{key[1]}:{port}"):
                 if port == key[2]:

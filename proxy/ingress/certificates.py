@@ -21,12 +21,12 @@ _server_names: WeakKeyDictionary[ssl.SSLObject, str] = WeakKeyDictionary()
 
 
 def server_name_of(connection: ssl.SSLObject | None) -> str:
-    """The server name that a client sent in its TLS handshake; "" if none."""
+    """Return the server name (SNI) from the client's TLS handshake, or "" if there is none."""
     return _server_names.get(connection, "") if connection is not None else ""
 
 
 class Certificates:
-    """The certificates of one router. ``context`` always serves the current ones."""
+    """The TLS certificates of one HTTPS port. ``context`` is an SSLContext that selects among them by SNI."""
 
     def __init__(self) -> None:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -37,9 +37,10 @@ class Certificates:
         self._issuer: Issuer | None = None
 
     def update(self, certificates: Iterable[Sequence[str]], local_ca: str = "") -> None:
-        """Serve these certificates, each as a hostname pattern and a PEM with the key. Log an unusable one once.
+        """Replace the certificates with these (hostname pattern, PEM) pairs. Each PEM includes the private key.
 
-        A pattern without a PEM gets its certificates from the CA in the directory ``local_ca``, which never changes.
+        If a PEM is empty, the CA in the directory ``local_ca`` issues certificates on demand. That directory must be
+        the same in every call. An unusable certificate is logged once.
         """
         if local_ca and self._issuer is None:
             self._issuer = Issuer(Path(local_ca), _load)
@@ -55,8 +56,11 @@ class Certificates:
                 self._by_hostname.setdefault(pattern, context)
 
     def _choose(self, client: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
-        """Choose a certificate for the hostname that a client requests; the most specific match wins. Without a match
-        the client gets the first of a user, so that its error message shows which names exist."""
+        """Select the certificate that most specifically matches the hostname in a TLS handshake.
+
+        If none matches, use the first user-provided certificate, so that the client's error message shows which names
+        are served.
+        """
         requested = _server_names[client] = hostnames.normalize(name or "")
         selected = hostnames.most_specific(self._by_hostname, requested)
         if isinstance(selected, Issuer):

@@ -31,7 +31,7 @@ from knarr.proxy.ingress.state import Listener, ServerState
 from knarr.proxy.userspace.sockets import keep_alive
 
 HEAD_BYTES_MAX = 64 << 10
-"""The maximum size of a request head."""
+"""The maximum size of a request's headers and request line."""
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 """The connection preface of an HTTP/2 client, sent after ALPN or with prior knowledge (RFC 9113, 3.4)."""
 REQUEST_LINE = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+) +([!-~\x80-\xff]+) +HTTP/(1\.[01])\r\n")
@@ -56,13 +56,13 @@ class ClientConnection(asyncio.Protocol):
         """Whether the write buffer to the client is full."""
         self._parser: Any = HttpRequestParser(self)
         self._exchanges: deque[Http1Exchange] = deque()  # the first is running, the others wait for it (pipelining)
-        self._reading: Http1Exchange | None = None  # the one whose request is being read; None within a head
+        self._reading: Http1Exchange | None = None  # the exchange whose request is being read; None during headers
         self._tunnel: asyncio.Transport | None = None
         self._held: bytes | None = None  # data that followed a request to switch protocols
         self._is_read_closed = False  # nothing more is read
         self._is_held_back = False
         self._head_bytes = 0  # the size of an incomplete head
-        self._replayed_head = b""  # a head without its request to switch protocols
+        self._replayed_head = b""  # request headers to parse again, without the Upgrade header
         self._line = b""  # an incomplete request line
         self._request_line: re.Match[bytes] | None = None
         self._body_left = 0  # the remaining bytes of a body with a known length
@@ -80,7 +80,7 @@ class ClientConnection(asyncio.Protocol):
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: Any) -> None:
-        """See asyncio.Protocol."""
+        """Register the new client, and abort the connection if its source address is not allowed."""
         self.transport = transport
         keep_alive(transport.get_extra_info("socket"))
         self.address = (transport.get_extra_info("peername") or ("",))[0]
@@ -92,7 +92,7 @@ class ClientConnection(asyncio.Protocol):
         self.state.clients.add(self)
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Parse bytes from the client as HTTP, or forward them unchanged if the connection was upgraded."""
         if self._is_read_closed:
             return None
         if self._is_new:
@@ -129,20 +129,20 @@ class ClientConnection(asyncio.Protocol):
             self.transport.close()
 
     def connection_lost(self, err: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Unregister the client, and cancel the request in progress."""
         self.state.clients.discard(self)
         self._parser = self._reading = None  # break the reference cycles, so that no garbage collection is needed
         if self._exchanges:
             self._exchanges[0].abandon()
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol: the client is slower than the backend."""
+        """Pause reading from the backend, because the client is not keeping up."""
         self.is_full = True
         if self._exchanges:
             self._exchanges[0].throttle_backend(True)
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Resume reading from the backend, because the client has caught up."""
         self.is_full = False
         if self._exchanges:
             self._exchanges[0].throttle_backend(False)
@@ -163,10 +163,10 @@ class ClientConnection(asyncio.Protocol):
             self._fail(TOO_LARGE)
 
     def _feed(self, data: bytes, start: int) -> int:
-        """Parse ``data`` from ``start``, at most to the end of a request, and return where to continue.
+        """Parse ``data`` from ``start`` up to the end of one request at most, and return the offset to continue at.
 
-        The parser knows only a fixed list of methods, and only ASCII in targets. So it gets a substitute for the
-        request line. Raises HttpParserError.
+        httptools rejects unknown methods and non-ASCII URLs. So the request line is parsed here, and httptools is given
+        a placeholder line. Raises HttpParserError.
         """
         substitute = b""
         if self._is_between:
@@ -195,7 +195,8 @@ class ClientConnection(asyncio.Protocol):
             if self._reading is not None:
                 self._held = data[end:]
                 return len(data)
-            self._parser = HttpRequestParser(self)  # it stays HTTP: parse the head again, or the body is skipped
+            # The upgrade was declined. Parse the headers again without it, or the parser would skip the body.
+            self._parser = HttpRequestParser(self)
             self._head = self._replayed_head
             self._parser.feed_data(self._head)
         return end
@@ -216,11 +217,11 @@ class ClientConnection(asyncio.Protocol):
         self._is_between = False
 
     def on_url(self, target: bytes) -> None:
-        """The target, or a part of it."""
+        """Collect a fragment of the request URL from the parser."""
         self._target += target
 
     def on_headers_complete(self) -> None:
-        """The head is complete."""
+        """Validate the parsed request headers, and queue the request for forwarding."""
         parser, head, self._head = self._parser, self._head, b""
         headers = RequestHeaders(extract_block(head, HttpRequestParser)[0])
         if self._request_line is not None:
@@ -231,7 +232,7 @@ class ClientConnection(asyncio.Protocol):
             version = parser.get_http_version().encode()
         is_modern = version == b"1.1"
         upgrades = parser.should_upgrade()
-        is_last = not (is_modern and parser.should_keep_alive())  # RFC 9112, 9.3: a proxy closes those of HTTP/1.0
+        is_last = not (is_modern and parser.should_keep_alive())  # RFC 9112, 9.3: no keep-alive for HTTP/1.0
         request = Request(method, target, headers, is_modern, is_last, upgrades)
         size = len(target) + len(headers.text)
         error = TOO_LARGE if size > HEAD_BYTES_MAX else validate_request(request)
@@ -245,13 +246,13 @@ class ClientConnection(asyncio.Protocol):
         self._exchanges.append(self._reading)
 
     def on_body(self, data: bytes) -> None:
-        """A part of a body."""
+        """Forward a chunk of the request body from the parser."""
         self._body_left = max(self._body_left - len(data), 0)
         if self._reading is not None:
             self._reading.body(data)
 
     def on_message_complete(self) -> None:
-        """The request is complete."""
+        """Handle the parser's notification that the whole request has been read."""
         if self._reading is not None:
             self._is_between = not self._reading.is_last
             self._reading.end()
@@ -259,7 +260,7 @@ class ClientConnection(asyncio.Protocol):
     # -- called by exchanges -------------------------------------------------------------------------------------
 
     def finish_exchange(self, is_last: bool) -> None:
-        """Finish the active exchange: begin the next one, or close the connection."""
+        """Move on to the next request after a response, or close the connection if ``is_last`` is true."""
         self.last_active_at = self.state.clock()
         self._exchanges.popleft()
         if is_last:
@@ -287,7 +288,7 @@ class ClientConnection(asyncio.Protocol):
             self._update_reading()
 
     def _advance(self) -> None:
-        """Begin the next exchange, unless one is running."""
+        """Start forwarding the next queued request, unless one is already in progress."""
         if self.transport.is_closing():
             return
         if self._held is not None and not self._exchanges:  # the backend did not upgrade, so the data is HTTP
@@ -298,7 +299,7 @@ class ClientConnection(asyncio.Protocol):
         self._update_reading()
 
     def _update_reading(self) -> None:
-        """Read from the client only if its data does not have to be buffered here."""
+        """Pause reading from the client if its data cannot be forwarded yet, and resume otherwise."""
         is_saturated = self._is_held_back or len(self._exchanges) > 1 or bool(self._held)
         self.transport.pause_reading() if is_saturated else self.transport.resume_reading()
 
@@ -317,7 +318,7 @@ class Http1Exchange(Exchange):
 
     @property
     def has_chunks(self) -> bool:
-        """See Exchange."""
+        """Whether the request body uses chunked transfer encoding."""
         return b"transfer-encoding" in self.request.headers.control
 
     def break_off(self, error: LocalResponse) -> None:
@@ -333,12 +334,12 @@ class Http1Exchange(Exchange):
     # -- the response --------------------------------------------------------------------------------------------
 
     def interim(self, response: Response) -> None:
-        """See Exchange."""
+        """Queue a 1xx response, unless the client uses HTTP/1.0."""
         if self.request.is_modern:
             self._out.append(response_head(response))
 
     def head(self, response: Response) -> None:
-        """See Exchange. This determines how the body is delimited."""
+        """Queue the response's status line and headers, and decide whether to use chunked encoding."""
         self.has_head = True
         has_body = response.status not in WITHOUT_BODY and self.request.method != b"HEAD"
         self._makes_chunks = has_body and response.length is None and self.request.is_modern
@@ -349,17 +350,17 @@ class Http1Exchange(Exchange):
         self.has_response = self.request.method == b"HEAD"
 
     def data(self, data: bytes) -> None:
-        """See Exchange."""
+        """Queue a part of the response body."""
         self._out.append(chunk(data) if self._makes_chunks else data)
 
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
-        """See Exchange. Trailers are dropped."""
+        """End the response body. Trailers are not forwarded to HTTP/1 clients."""
         self.has_response = True
         if self._makes_chunks:
             self._out.append(LAST_CHUNK)
 
     def join(self, response: Response, rest: bytes, tunnel: asyncio.Transport) -> asyncio.Transport | None:
-        """See Exchange."""
+        """Turn the connection into a raw tunnel to the backend, if the client requested a protocol upgrade."""
         if not self.request.upgrades or self._upstream is None:
             return super().join(response, rest, tunnel)
         self._cancel_timeout()
@@ -369,7 +370,7 @@ class Http1Exchange(Exchange):
         return transport
 
     def abandon(self) -> None:
-        """See Exchange."""
+        """Cancel the request, and discard any unsent part of the response."""
         self._out.clear()
         super().abandon()
 
@@ -392,7 +393,7 @@ class Http1Exchange(Exchange):
         return self.client.is_full
 
     def throttle_client(self, is_full: bool) -> None:
-        """See Exchange."""
+        """Pause or resume reading from the client's socket."""
         self.client.hold_back(is_full)
 
     def _done(self) -> None:

@@ -1,8 +1,8 @@
-"""Translate the HTTPS names of ``ctl dev`` into the routing table. Pure.
+"""Adds the local HTTPS hostnames that ``ctl dev`` assigns to Services to the HTTP routing table.
 
-They share the Ingresses' router for TLS, because both need port 443 of the loopback address. But they must not open a
-Service to anyone who could not reach it before. So their routes are private: they exist only on the listeners for this
-host and its pods, and not for the clients that a network policy keeps from the Service's pods.
+These hostnames share a router with the Ingresses, because both need port 443 on loopback. They must not expose a
+Service to new clients, so their routes are private. Only this host and its pods may use a private route, and network
+policies still apply. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,11 +18,14 @@ from knarr.proxy.ingress.plan import AUTOMATIC, INGRESS_SERVICE, LOCALHOST, Plan
 
 ROUTER = f"{INGRESS_SERVICE}:{HTTPS_PORT}"
 GRPC = {"name": "content-type", "type": "RegularExpression", "value": "application/grpc([+;].*)?"}
-"""The header of gRPC requests, which need HTTP/2 to the backend. gRPC-Web has other types."""
+"""A header match that detects gRPC requests, which must be forwarded over HTTP/2. It excludes gRPC-Web."""
 
 
 class DevNames(NamedTuple):
-    """The Services that have names. They are served at ``ports`` of loopback, and of ``pod_address`` if it is set."""
+    """The Services to which ``ctl dev`` has assigned HTTPS hostnames, and where to serve them.
+
+    The server listens on ``ports`` at 127.0.0.1, and also at ``pod_address`` if that is set.
+    """
 
     services: Sequence[Service] = ()
     ports: Sequence[int] = ()
@@ -30,14 +33,18 @@ class DevNames(NamedTuple):
 
 
 def ports_left_by(load_balancers: Iterable[Service], ports: Sequence[int]) -> list[int]:
-    """The ``ports`` that none of these Services needs, on a host that publishes them on loopback."""
+    """Return the ``ports`` that no LoadBalancer Service uses for TCP, ignoring the built-in ingress Service."""
     others = (service for service in load_balancers if meta.key(service) != INGRESS_SERVICE)
     taken = {port.port for service in others for port in service.spec.ports if port.protocol in ("", "TCP")}
     return [port for port in ports if port not in taken]
 
 
 def add_dev_names(planner: Planner, dev_names: DevNames) -> None:
-    """Add the names, after the Ingresses and Gateways, which keep their hostnames. The oldest Service wins a name."""
+    """Add routes for the HTTPS hostnames of ``ctl dev``.
+
+    Call this after adding Ingresses and Gateways, whose hostnames take precedence. If two Services request the same
+    hostname, the older Service gets it.
+    """
     services, ports, pod_address = dev_names
     if not services or not ports or not planner.local_ca:
         return
@@ -60,7 +67,7 @@ def add_dev_names(planner: Planner, dev_names: DevNames) -> None:
             planner.hostnames[name.host] = pod_address
     for port in ports:
         planner.add_listener(ROUTER, LOCALHOST, port)
-    if pod_address:  # the host's URL may have any of these ports, also through the listeners of the Ingresses
+    if pod_address:  # pods must be able to use the host's URL, whichever of these ports it contains
         numbers = {HTTPS_PORT, *ports}
         for number in sorted(numbers | {shift_port(number, planner.lowest_port) for number in numbers}):
             planner.add_listener(ROUTER, pod_address, number, is_private=True)

@@ -1,8 +1,8 @@
-"""A request and its response, between a client and a backend. Bodies are streamed.
+"""Forwards one HTTP request to a backend, and streams the response back to the client.
 
-This module has the logic that is independent of the HTTP version on either side: choosing a backend, and retrying on
-another if it fails. A subclass writes to the client (``client.py``, ``http2_client.py``), and an ``Upstream`` writes to
-the backend (``upstream.py``, ``http2_upstream.py``).
+This module contains the logic that does not depend on the HTTP version: routing, choosing a backend, and retrying.
+Subclasses of ``Exchange`` write to the client (``client.py``, ``http2_client.py``), and an ``Upstream`` writes to the
+backend (``upstream.py``, ``http2_upstream.py``).
 """
 
 import asyncio
@@ -26,40 +26,44 @@ IDEMPOTENT_METHODS = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b
 
 
 class Client(Protocol):
-    """The client's connection, as an exchange uses it."""
+    """The attributes that HTTP/1.1 and HTTP/2 client connections have in common."""
 
     state: ServerState
     listener: Listener
     scheme: bytes
     address: str
     server_name: str
-    """The name of the TLS handshake; "" if there is none."""
+    """The server name (SNI) from the TLS handshake, or "" if there is none."""
 
 
 class Upstream(Protocol):
-    """The connection to a backend, as an exchange uses it."""
+    """The interface for sending a request to a backend, over either HTTP/1.1 or HTTP/2."""
 
     is_used: bool
-    """Whether it has carried a request before: the backend may be about to close it."""
+    """Whether the connection is being reused, in which case the backend may be about to close it."""
 
     def send_request(self, exchange: "Exchange", body: Sequence[bytes]) -> None:
-        """Send the request of ``exchange`` with the body received so far, and deliver the response to it."""
+        """Send the request headers and the ``body`` received so far. The response is delivered to ``exchange``."""
 
     def send(self, data: bytes) -> None:
         """Send more of the request's body."""
 
     def finish(self) -> None:
-        """The request is complete."""
+        """Signal the end of the request body to the backend."""
 
     def hold_back(self, is_full: bool) -> None:
         """Pause reading the response while the write buffer to the client is full (``is_full``)."""
 
     def release(self, is_reusable: bool) -> None:
-        """Release the connection. ``is_reusable``: the exchange completed normally on the client's side."""
+        """Release the backend connection. ``is_reusable`` is true if the request and response completed normally."""
 
 
 class Exchange:
-    """The client connection starts an exchange and feeds it the request body; the upstream feeds it the response."""
+    """One HTTP request and its response, as they pass through the proxy.
+
+    The client connection calls ``begin``, ``body`` and ``end`` to deliver the request. The backend connection calls
+    ``head``, ``data`` and ``finish`` to deliver the response.
+    """
 
     def __init__(self, client: Client, request: Request, error: LocalResponse | None = None) -> None:
         """``error`` is the response that rejects the request, if it is invalid."""
@@ -67,13 +71,13 @@ class Exchange:
         self.request = request
         self._error = error
         self.outgoing = request
-        """The request for the backend. ``request`` stays as the client sent it, except that its path is normalized."""
+        """The request to send to the backend, after any rewrites and header changes."""
         self._unsent: list[bytes] = []  # the body not yet sent to a backend; retained while a retry is possible
         self.is_started = False
         self.is_request_complete = False
-        """The request has been read completely."""
+        """Whether the whole request has been read from the client."""
         self.has_head = False
-        """The head of the response has been sent or queued to the client."""
+        """Whether the response headers have been sent to the client, or queued for sending."""
         self.has_response = False
         self._balancer: Balancer | None = None
         self._slot: Slot | None = None
@@ -84,7 +88,7 @@ class Exchange:
         self._filters: Sequence[Filter] = ()
         self._name = ""
         self._is_replayable = False
-        """``_unsent`` has the whole body, so the request can be sent again."""
+        """Whether the whole request body is still buffered, so that the request can be retried."""
 
     @property
     def has_chunks(self) -> bool:
@@ -94,7 +98,7 @@ class Exchange:
     # -- the request ---------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Find a backend."""
+        """Route the request and start forwarding it, or respond with an error."""
         self.is_started = True
         if self._error is not None:
             return self._refuse(self._error)
@@ -134,7 +138,7 @@ class Exchange:
         return self._authorize(router, route, host, path) if router.has_restrictions else self._choose()
 
     def _check_private(self, route: Route, host: str) -> LocalResponse | None:
-        """The response for a client that may not use a private route."""
+        """Return a 403 response if the client may not use this local-only route, or None if it may."""
         if not self.client.listener.is_private or not self.client.address:
             return LocalResponse(403, f"{host} is served only to its own host and its pods")
         if route.is_closed_to(self.client.address):
@@ -142,7 +146,7 @@ class Exchange:
         return None
 
     def _normalize_path(self) -> bytes:
-        """Give the request its normalized path, and return that. Raises InvalidPath."""
+        """Normalize the request's path, and return the new path. Raises InvalidPath."""
         sent, mark, query = self.request.target.partition(b"?")
         path = sent if sent == b"*" and self.request.method == b"OPTIONS" else paths.normalize(sent)
         if path != sent:
@@ -150,7 +154,7 @@ class Exchange:
         return path
 
     def _filter_request(self) -> LocalResponse | None:
-        """Apply the filters to ``outgoing``. Returns the response if one of them responds itself."""
+        """Apply the route's filters to the request. If a filter produces a response, such as a redirect, return it."""
         self.outgoing = prepare(self.request, self.client.address, self.client.scheme)
         for filter_ in self._filters:
             result = filter_.request(self.outgoing, self.client.listener)
@@ -161,6 +165,7 @@ class Exchange:
 
     def _authorize(self, router: Router, route: Route, host: str, path: bytes) -> None:
         """Enforce the restrictions of the request's Ingress, then find a backend."""
+        # A backend may interpret the path differently, which must not bypass another route's restrictions.
         for reading in paths.other_readings(path):
             other = router.route(host, reading, self.request)
             if other is not None and other.access not in (None, route.access):
@@ -193,14 +198,14 @@ class Exchange:
             self._refuse(access.unauthorized)
 
     def body(self, data: bytes) -> None:
-        """A part of the request's body."""
+        """Forward a chunk of the request body, or buffer it until a backend is connected."""
         if self._upstream is not None:
             self._upstream.send(data)
         elif not self.has_response:
             self._unsent.append(data)
 
     def end(self) -> None:
-        """The request is complete."""
+        """Record that the client has sent the whole request, and notify the backend."""
         self.is_request_complete = True
         if self._upstream is not None:
             self._upstream.finish()
@@ -251,7 +256,7 @@ class Exchange:
     # -- the response --------------------------------------------------------------------------------------------
 
     def filter(self, response: Response) -> Response:
-        """Apply the route's filters to the head of the backend's final response."""
+        """Apply the route's filters to the backend's response headers."""
         if not self._filters:
             return response
         upgrades = response.status == SWITCHING
@@ -270,23 +275,23 @@ class Exchange:
         return headers
 
     def interim(self, response: Response) -> None:
-        """A response with a status below 200, before the final one."""
+        """Forward an informational (1xx) response to the client."""
         raise NotImplementedError
 
     def head(self, response: Response) -> None:
-        """The final response begins."""
+        """Forward the status and headers of the final response to the client."""
         raise NotImplementedError
 
     def data(self, data: bytes) -> None:
-        """A part of the response's body."""
+        """Forward a chunk of the response body to the client."""
         raise NotImplementedError
 
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
-        """The response is complete. ``fields``: its trailers."""
+        """End the response. ``fields`` holds any trailers."""
         raise NotImplementedError
 
     def flush(self) -> None:
-        """Forward what has been received; end the exchange if the response is complete."""
+        """Send buffered response data to the client, and release the backend if the response is complete."""
         self._write()
         if self.has_response and self._upstream is not None:
             upstream, self._upstream = self._upstream, None
@@ -294,14 +299,19 @@ class Exchange:
             self._complete()
 
     def join(self, response: Response, rest: bytes, tunnel: asyncio.Transport) -> asyncio.Transport | None:
-        """Handle an upgrade by the backend. From now on, bytes are forwarded unchanged to ``tunnel`` and to the
-        returned transport. Returns None if the client did not request an upgrade."""
+        """Handle a 101 Switching Protocols response by joining the client to the backend's transport, ``tunnel``.
+
+        Return the client's transport, or None if the client did not request an upgrade.
+        """
         self.on_invalid_response("it switched protocols without a request to upgrade")
         return None
 
     def on_backend_close(self, is_complete: bool = False, is_unseen: bool = False) -> None:
-        """Handle the close of the backend connection. ``is_complete``: this also completes the response. ``is_unseen``:
-        the backend has not processed the request."""
+        """Finish, retry or fail the request after the backend has closed its connection.
+
+        ``is_complete`` means that the close marks the normal end of the response. ``is_unseen`` means that the backend
+        did not process the request.
+        """
         self._upstream = None
         can_retry = self._is_replayable and (is_unseen or self.request.method in IDEMPOTENT_METHODS)
         if is_complete:
@@ -315,7 +325,7 @@ class Exchange:
             self._fail(LocalResponse(502, f"the backend of {self._name} closed the connection without a response"))
 
     def on_invalid_response(self, reason: str) -> None:
-        """The backend's response is invalid."""
+        """Fail the request with a 502 error, because the backend sent an invalid response."""
         if not self.has_response:
             self._fail(LocalResponse(502, f"the backend of {self._name} sent an invalid response: {reason}"))
 
@@ -338,7 +348,7 @@ class Exchange:
     # -- completion ----------------------------------------------------------------------------------------------
 
     def _fail(self, error: LocalResponse) -> None:
-        """Abort. A client that has part of the response must see that it is incomplete."""
+        """Respond with ``error``, or abort the response if it has already started."""
         self.abandon()
         if self.has_head:
             self._break_off()
@@ -352,7 +362,7 @@ class Exchange:
         self._complete()
 
     def _complete(self) -> None:
-        """Finish after the response. If the client is still sending its request, first read and discard the rest."""
+        """Clean up after the response has been sent. Any remaining request body is read and discarded."""
         self._cancel_timeout()
         self._release_slot()
         self.throttle_client(False)
@@ -387,7 +397,7 @@ class Exchange:
         raise NotImplementedError
 
     def _write_refusal(self, refusal: LocalResponse) -> None:
-        """Send a complete response of the proxy itself."""
+        """Send a response that the proxy generated, such as an error or a redirect."""
         raise NotImplementedError
 
     def _break_off(self) -> None:
@@ -395,5 +405,5 @@ class Exchange:
         raise NotImplementedError
 
     def _done(self) -> None:
-        """Request and response are complete."""
+        """Called when both the request and the response are complete."""
         raise NotImplementedError
