@@ -1,9 +1,9 @@
-"""The kernel's constants under the kernel's names, for x86-64 and aarch64.
+"""Linux kernel constants for x86-64 and aarch64.
 
-Take every constant that POSIX does not define from here, even if your Python has it. CPython has those that the
-headers of its build had, and portable builds such as uv's and conda-forge's are compiled on old systems.
+Import every non-POSIX constant from here, even if your Python defines it. CPython includes only the constants from the
+headers that it was compiled with, and portable builds such as uv's and conda-forge's are compiled on old systems.
 
-The manual page above each group explains them (``man 2 mount``). Source: the kernel's uapi headers.
+The comment above each group gives its manual page (``man 2 mount``). Source: the kernel's uapi headers.
 """
 
 import os
@@ -156,7 +156,7 @@ RLIMITS = {
     "RLIMIT_RTTIME": 15,
 }
 
-# signal(7): the standard signals, in the order of their numbers, and then the other names of some
+# signal(7): the standard signals in numerical order, followed by their aliases
 _SIGNAL_NAMES = """
     HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT
     CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS
@@ -227,7 +227,7 @@ CAPABILITIES = (
     "BPF",
     "CHECKPOINT_RESTORE",
 )
-"""Capability names without ``CAP_``; the index is the number."""
+"""The capability names without the ``CAP_`` prefix, indexed by capability number."""
 
 RTPROT_PODS = 76
 """``rtm_protocol`` of the routes to pods on other nodes. No routing daemon uses this number."""

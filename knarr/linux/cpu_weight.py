@@ -5,6 +5,6 @@ WEIGHT_MIN, WEIGHT_MAX = 1, 10_000
 
 
 def pod_weight_of(shares: int) -> int:
-    """The cpu.weight of a pod's cgroup. As in Kubernetes' kubelet it is linear, so pods share the CPU by request."""
+    """Convert a pod's cpu.shares to cpu.weight. The mapping is linear, as in Kubernetes' kubelet."""
     above_min = min(max(shares, SHARES_MIN), SHARES_MAX) - SHARES_MIN
     return WEIGHT_MIN + above_min * (WEIGHT_MAX - WEIGHT_MIN) // (SHARES_MAX - SHARES_MIN)

@@ -1,31 +1,24 @@
-"""Packet forwarding for pods that does not make the host a router, and that other programs can take over.
+"""Enables IP forwarding for pods without turning the host into a router.
 
-The kernel forwards for all programs or for none, and keeps no count of them. Docker, libvirt and VPN servers turn the
-host's switch on when they find it off. So knarr forwards in a way that leaves a switch off, and can see when another
-program sets it:
+Forwarding is a shared setting, and the kernel does not track which programs need it. Docker, libvirt and VPN servers
+turn on the global sysctl if they find it off. So knarr enables forwarding in a way that leaves one sysctl off, and
+notices when another program sets it:
 
-=======  ==========================================================  =====================================
-family   knarr sets                                                  the switch that stays off
-=======  ==========================================================  =====================================
-IPv4     ``forwarding`` of every device, also of new ones            ``net.ipv4.ip_forward``
-IPv6     ``all.forwarding``; the devices remain hosts, not routers   ``net.ipv6.conf.default.forwarding``
-=======  ==========================================================  =====================================
+- For IPv4, knarr sets ``forwarding`` on each device, including new ones, and leaves ``net.ipv4.ip_forward`` off.
+- For IPv6, knarr sets ``all.forwarding``, keeps the devices in host mode, and leaves ``default.forwarding`` off.
 
-Meanwhile an nftables table, the guard, drops the forwarded packets that neither come from nor go to a pod. All runtimes
-of the network namespace share it, under a lock. The comments of its rules record what is needed for the undo.
+An nftables table, the *guard*, drops forwarded packets that neither come from nor go to a pod. All runtimes in the
+network namespace share it under a lock. Its rule comments record the previous settings, so that they can be restored.
+There are three states:
 
-========  ===========================  ==========================================================================
-state     how it is recognized         transitions
-========  ===========================  ==========================================================================
-off       no guard, no forwarding      the first pod network creates the guard, and then enables forwarding: *ours*
-ours      the guard exists             the last pod network disables forwarding, and then deletes the guard: *off*;
-                                       another program sets the switch, and the guard is deleted: *theirs*
-theirs    no guard, forwarding is on   knarr changes nothing. When the other program disables it: *off*
-========  ===========================  ==========================================================================
+- *Off*: there is no guard and no forwarding. The first pod network creates the guard and then enables forwarding.
+- *Managed by knarr*: the guard exists. The last pod network disables forwarding and then deletes the guard. If another
+  program sets the sysctl that knarr left off, knarr deletes the guard and leaves forwarding on.
+- *Managed by another program*: forwarding is on without a guard. knarr changes nothing until it is turned off.
 
-The CNI plugins of an external runtime set ``ip_forward`` themselves, and so did earlier releases. In that *host-wide*
-variant of *ours* no switch is left. A bridge that appears later is taken for another program that forwards: its packets
-pass the guard, and forwarding stays on for it in the end.
+The CNI plugins of an external runtime set ``ip_forward`` themselves, as earlier releases did. In this *host-wide* mode,
+no sysctl is left to watch. So knarr assumes that any bridge that appears later belongs to a program that needs
+forwarding. That bridge's packets pass the guard, and forwarding stays on after knarr stops.
 """
 
 import asyncio
@@ -50,7 +43,7 @@ from knarr.linux.netlink import NETLINK_ROUTE, RECEIVE_BYTES, Netlink, Request, 
 
 
 class Family(NamedTuple):
-    """An IP version: the name of its guard, and the directory of its devices' sysctls."""
+    """An IP version, with the name of its nftables guard table and the directory of its per-device sysctls."""
 
     table: str
     devices: Path
@@ -60,11 +53,11 @@ class Family(NamedTuple):
         return _read(self.devices / device / "forwarding") == "1"
 
     def set(self, device: str, is_on: bool) -> None:
-        """Change ``forwarding``. Raises OSError."""
+        """Set the ``forwarding`` sysctl of a device. Raises OSError."""
         _write(self.devices / device / "forwarding", str(int(is_on)))
 
     def names(self) -> list[str]:
-        """``default``, and then the devices."""
+        """Return ``default``, followed by the names of all network devices."""
         return ["default", *(path.name for path in self.devices.iterdir() if path.name not in ("all", "default"))]
 
 
@@ -74,33 +67,33 @@ IPV6 = Family("knarr_turned_on_ipv6_forwarding", Path("/proc/sys/net/ipv6/conf")
 IPV6_ADDRESSES = Path("/proc/thread-self/net/if_inet6")
 
 EXTERNAL_PREFIX = f"{TABLE_PREFIX}external_"
-"""Begins the name of an empty table that stands for a cluster on an external runtime."""
+"""The name prefix of the empty nftables tables that record which clusters use an external container runtime."""
 EXTERNAL_DEVICES = ("veth*", "cni*", "cali*", "lxc*", "cilium*")
-"""The pods' devices with the common CNI plugins."""
+"""Name patterns for the network devices that common CNI plugins create for pods."""
 POD_DEVICE = re.compile(r"veth[0-9a-f]{11}")
-"""The ports of knarr's bridges, which are many, and need no setting."""
+"""Matches the veth devices of knarr's pods. They are bridge ports, so they need no forwarding setting."""
 CHAIN = "guard"
 SAME_DEVICE = "same_device"
 HOST_WIDE = "host-wide"
 FORWARDED_BEFORE = "forwarded before: "
 BRIDGE_BEFORE = "bridge before: "
 NETCONF_GROUPS = 1 << 23 | 1 << 24
-"""RTNLGRP_IPV4_NETCONF and RTNLGRP_IPV6_NETCONF."""
+"""The netlink multicast groups that report changes to IPv4 and IPv6 device settings (RTNLGRP_IPV*_NETCONF)."""
 
 
 @dataclass(frozen=True)
 class Record:
-    """What the host was like before knarr enabled forwarding."""
+    """The host's network settings before knarr enabled forwarding."""
 
     is_host_wide: bool
     forwarded: frozenset[str] = frozenset()
-    """The devices on which the administrator had enabled it. They are not reset, and for IPv4 not guarded."""
+    """The devices that already had forwarding enabled. knarr leaves it on, and does not filter their IPv4 traffic."""
     bridges: frozenset[str] = frozenset()
-    """The bridges of other programs, which did not need it."""
+    """The bridges that existed before knarr enabled forwarding, and so do not depend on it."""
 
 
 class Users(NamedTuple):
-    """What needs forwarding: the devices of knarr's networks, and whether there is a cluster on an external runtime."""
+    """The knarr network devices that need forwarding, and whether a cluster on an external runtime needs it too."""
 
     devices: list[str]
     has_external: bool
@@ -115,7 +108,7 @@ class Forwarding:
         self._record: Record | None = None  # outlives a flush of the packet filter
 
     def keep(self) -> bool:
-        """Enable forwarding for each bridge that has a table ``knarr_BRIDGE``, and return whether it was off."""
+        """Ensure that forwarding is enabled for knarr's bridges. Return True if it had to be turned on."""
         family = self._family
         tables = self._tables
         with _lock():
@@ -131,20 +124,24 @@ class Forwarding:
             if users.has_external and family is IPV4:
                 record = replace(record, is_host_wide=True)
             self._record = record
-            _write_guard(family, tables, record, users, comments)  # first, so that a crash in between opens nothing
+            # first, so that a crash cannot leave forwarding unguarded
+            _write_guard(family, tables, record, users, comments)
             if family is IPV6:
                 return _enable_ipv6()
             return _enable_host_wide() if record.is_host_wide else _enable_devices()
 
     def keep_external(self, cluster: str) -> None:
-        """As :meth:`keep`, for the pods that ``cluster`` runs on an external runtime."""
+        """Record that ``cluster`` runs pods on an external runtime, and enable forwarding for them."""
         if not self._tables.request(nft.get_table(EXTERNAL_PREFIX + cluster)):
             self._tables.request(*nft.transaction([nft.add_table(EXTERNAL_PREFIX + cluster)]))
         self.keep()
 
 
 def release(tables: Netlink, external: str = "") -> None:
-    """Undo :meth:`Forwarding.keep` for the bridges that are gone, and for the cluster ``external``. Raises OSError."""
+    """Stop forwarding for deleted bridges, and restore the host's settings if nothing else needs forwarding.
+
+    ``external`` is the name of a cluster on an external runtime that no longer needs it. Raises OSError.
+    """
     with _lock():
         if external:
             _delete_table(tables, EXTERNAL_PREFIX + external)
@@ -166,7 +163,7 @@ def release(tables: Netlink, external: str = "") -> None:
 
 @contextmanager
 def _lock() -> Iterator[None]:
-    """Keep other runtimes out. One that exits could otherwise disable forwarding just after another has found it on."""
+    """Lock the forwarding settings, so that an exiting runtime cannot disable them while another one is starting."""
     with locks.open_lock(locks.FORWARDING) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
@@ -215,7 +212,10 @@ def _write(sysctl: Path, value: str) -> None:
 
 
 def _enable_devices() -> bool:
-    """``default`` stays off: new network namespaces inherit it, and would forward with ``ip_forward`` at 0."""
+    """Enable IPv4 forwarding on each device, and return whether it was off.
+
+    The ``default`` setting stays off, because new network namespaces would inherit it and forward unexpectedly.
+    """
     was_off = not IPV4.is_set("lo")
     for name in IPV4.names()[1:]:
         if not POD_DEVICE.fullmatch(name) and not IPV4.is_set(name):
@@ -230,8 +230,11 @@ def _enable_host_wide() -> bool:
 
 
 def _enable_ipv6() -> bool:
-    """The kernel makes all devices routers, and deletes the default routes that they have from advertisements unless
-    ``accept_ra`` is 2. Both would cut the host off."""
+    """Enable IPv6 forwarding without disconnecting the host, and return whether it was off.
+
+    Setting ``all.forwarding`` puts every device in router mode, and deletes default routes learned from router
+    advertisements unless ``accept_ra`` is 2. This function reverts the first effect and prevents the second.
+    """
     if IPV6.is_set("all"):
         return False
     hosts = [name for name in IPV6.names() if name == "default" or not IPV6.is_set(name)]
@@ -250,7 +253,7 @@ def _enable_ipv6() -> bool:
 
 
 def _read_guard(family: Family, tables: Netlink) -> list[str] | None:
-    """The comments of the guard's rules; None if there is no guard."""
+    """Return the rule comments in knarr's forwarding guard table, or None if the table does not exist."""
     if not tables.request(nft.get_table(family.table)):
         return None
     rules = ruleset.rules(tables.request(nft.dump(nft.GETRULE, nft.NFPROTO_INET, family.table)))
@@ -273,7 +276,7 @@ def _write_guard(family: Family, tables: Netlink, record: Record, users: Users, 
 
 
 def _guard_rules(family: Family, record: Record, allowed: list[str]) -> dict[str, list[bytes]]:
-    """The rules, by their comments. Pure."""
+    """Build the nftables rules that restrict forwarding to the allowed devices, keyed by rule comment."""
     accept = nft.verdict(nft.ACCEPT)
     # br_netfilter shows the frames within a bridge to this hook. nftables compares two values only by way of a set.
     within_bridge = [
@@ -326,7 +329,7 @@ def _delete_table(tables: Netlink, name: str) -> None:
 
 
 class Monitor:
-    """Reports new devices, which need forwarding, and changed sysctls, so that no guard delays a takeover."""
+    """Watches for new network devices, which need forwarding, and for sysctl changes made by other programs."""
 
     def __enter__(self) -> Self:
         self._socket = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_ROUTE)

@@ -12,11 +12,13 @@ from knarr.linux.addresses import source_address
 HOST_NAMES = ("host.docker.internal", "host.knarr.internal")
 """The DNS names of the host, for pods and containers."""
 FORWARDED_HOST = "169.254.1.2"
-"""The address at which a rootless cluster reaches the servers that listen on all addresses of the host. Podman uses the
-same one."""
+"""The address that rootless containers use to reach the host, as in Podman.
+
+It reaches only servers that listen on all of the host's addresses.
+"""
 LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 SHIFT = 20_000
-"""The number that is added to a port on which the user may not listen."""
+"""The offset added to privileged ports without root, so that port 80 is published as 20080."""
 
 
 def is_forwarded() -> bool:
@@ -25,20 +27,20 @@ def is_forwarded() -> bool:
 
 
 def is_localhost_exported() -> bool:
-    """Whether this is a virtual machine of WSL or Lima, which forward the listening ports of its localhost."""
+    """Return whether this is a WSL or Lima VM, whose localhost ports are forwarded to the physical host."""
     return "microsoft" in os.uname().release.lower() or Path("/mnt/lima-cidata").is_dir()
 
 
 def host_address(gateway: str) -> str:
-    """The address of ``HOST_NAMES``. ``gateway`` is the node's address in the containers' network."""
+    """Return the address for ``host.docker.internal``. ``gateway`` is the node's address on the container network."""
     return FORWARDED_HOST if is_forwarded() else gateway
 
 
 def lowest_host_port() -> int:
-    """The lowest port that can be published on the host with its own number. Raises OSError."""
+    """Return the lowest port that can be published without being shifted to an unprivileged port. Raises OSError."""
     return int(LOWEST_PORT.read_text()) if is_forwarded() else 0
 
 
 def shift_port(number: int, lowest: int) -> int:
-    """The host's port for the requested ``number``. Pure."""
+    """Return the host port on which to publish port ``number``. Ports below ``lowest`` are shifted up by 20000."""
     return number + SHIFT if 0 < number < lowest else number

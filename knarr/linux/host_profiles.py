@@ -1,10 +1,10 @@
-"""The host's AppArmor profiles that attach to programs by their path.
+"""Finds the host's AppArmor profiles that could accidentally confine programs in containers.
 
-The kernel compares the path that a process sees. So in a container that has no profile of its own, as in every one
-without root, the host's profile for /usr/sbin/mysqld confines the image's /usr/sbin/mysqld, with rules for other files.
+AppArmor attaches profiles by the path that a process sees. If a container has no profile of its own, which is always
+the case without root, the host's profile for /usr/sbin/mysqld also applies to the image's /usr/sbin/mysqld.
 
-Every user may read the names and modes of the loaded profiles. The kernel does not keep their patterns as text, so
-these come from the profiles' source files. Source: apparmor.d(5); kernel, security/apparmor/apparmorfs.c.
+Any user may read the names and modes of the loaded profiles. The kernel does not keep their path patterns as text, so
+these are read from the profiles' source files. Source: apparmor.d(5), and security/apparmor/apparmorfs.c in the kernel.
 """
 
 import functools
@@ -33,27 +33,27 @@ _REGEX_OF_TOKEN = {"**": ".*", "*": "[^/]*", "?": "[^/]", "{": "(?:", ",": "|", 
 
 
 class HostProfile(NamedTuple):
-    """``pattern`` selects its programs, in AppArmor's syntax. ``file`` is its source; empty if that was not found."""
+    """An AppArmor profile, with the path pattern of the programs that it confines, and its source file if known."""
 
     name: str
     pattern: str
     file: str = ""
 
     def attaches_to(self, path: str) -> bool:
-        """Whether the profile confines the program with this real path. Pure."""
+        """Return whether the profile applies to the program at ``path``, which must not contain symlinks."""
         regex = _compile(self.pattern)
         return regex is not None and regex.fullmatch(path) is not None
 
 
 def unload_command(name: str, file: str) -> str:
-    """The command that unloads a profile until the host restarts. Pure."""
+    """Return the shell command that unloads an AppArmor profile until the host restarts."""
     if file:
         return f"sudo apparmor_parser -R {quote(file)}"
     return f"printf %s {quote(name)} | sudo tee {SECURITYFS}/apparmor/.remove"
 
 
 def read_enforced(loaded: Path = LOADED, sources: Path = SOURCES) -> list[HostProfile]:
-    """The profiles that attach to a path and deny access, by name; none if the kernel does not show any."""
+    """Return the enforced AppArmor profiles that attach to programs by path, sorted by name."""
     names = sorted(_enforced_names(loaded))
     declared: dict[str, HostProfile] = {}
     for file in _entries(sources) if names else ():
@@ -64,13 +64,13 @@ def read_enforced(loaded: Path = LOADED, sources: Path = SOURCES) -> list[HostPr
 
 
 def _guess_profile(name: str) -> HostProfile:
-    """A profile without a source, on the assumption that it is named after its program."""
+    """Guess the path pattern of a profile whose source was not found, assuming that it is named after its program."""
     attachment = name if name.startswith("/") else f"**/{name}"
     return HostProfile(name, attachment)
 
 
 def parse_source(text: str, file: str) -> Iterator[HostProfile]:
-    """The profiles of a source file that have a pattern. Variables of other files match any path. Pure."""
+    """Yield the profiles in an AppArmor source file that attach by path. Undefined variables become wildcards."""
     values: dict[str, list[str]] = {}
     for variable, words in _ASSIGNMENT.findall(text):
         values.setdefault(variable, []).extend(word.strip('"') for word in re.findall(_WORD, words))

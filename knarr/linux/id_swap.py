@@ -1,4 +1,7 @@
-"""The ID mapping of keep-id (``cri_runtime/pod/keep_id``): a user and a group trade places with root. Pure."""
+"""The user namespace mapping for keep-id containers, which swaps one user ID and one group ID with root's.
+
+See ``cri_runtime/pod/keep_id``. This module is pure (it does no I/O).
+"""
 
 
 class IdSwap:
@@ -8,7 +11,7 @@ class IdSwap:
         self.uid, self.gid = uid, gid
 
     def __call__(self, uid: int, gid: int) -> tuple[int, int]:
-        """The same owner, as the other side sees it."""
+        """Translate a user and group ID from the container to the node, or the reverse."""
         return _swap(uid, self.uid), _swap(gid, self.gid)
 
 
@@ -20,7 +23,7 @@ def _swap(number: int, kept: int, other: int = 0) -> int:
 
 
 def swapped_map(parent_map: str, kept: int, other: int = 0) -> str:
-    """The uid_map or gid_map of a namespace that has all IDs of its parent, with ``kept`` and ``other`` exchanged."""
+    """Return a uid_map or gid_map that swaps ``kept`` and ``other``, and maps the parent's remaining IDs unchanged."""
     lines = []
     for line in parent_map.splitlines():  # the kernel refuses a range that spans two of the parent's
         start, _, count = map(int, line.split())

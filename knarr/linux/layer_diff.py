@@ -1,7 +1,8 @@
-"""Lists what a container has changed in its image, read from its writable layer.
+"""Lists the files that a container has changed, by comparing its writable layer with its image layers.
 
-Source: the kernel's overlayfs documentation. A character device 0:0, a whiteout, deletes the entry of the same name in
-lower layers. A directory with ``trusted.overlay.opaque`` hides all that lower layers have in it.
+In overlayfs, a *whiteout* (a character device 0:0) marks a file from a lower layer as deleted. An *opaque* directory
+(``trusted.overlay.opaque``) hides that directory's contents in all lower layers. Source: the kernel's overlayfs
+documentation.
 """
 
 import os
@@ -13,11 +14,11 @@ from knarr.linux.privileges import PRIVILEGES
 
 OPAQUE = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"  # a user reads only their own cluster
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
-"""The runtime creates these mount points if the image lacks them; Docker puts them in a separate layer."""
+"""Mount points that the runtime creates if the image lacks them. As in Docker, they do not count as changes."""
 
 
 def changes_in(upper: str, lowers: Iterable[str], runtime_paths: Iterable[str]) -> list[tuple[str, str]]:
-    """Return (A, C or D; path) for each added, changed or deleted file.
+    """Return a ``(kind, path)`` pair for each file that the container added (A), changed (C) or deleted (D).
 
     ``runtime_paths`` are the mount points and links that the runtime has created. They do not count as changes.
     """
@@ -26,8 +27,7 @@ def changes_in(upper: str, lowers: Iterable[str], runtime_paths: Iterable[str]) 
 
 
 def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[str, str]]:
-    """Filter out mount points, and directories that changed or exist only because a mount point was created in them.
-    Pure."""
+    """Filter out mount points, and directories that changed only because a mount point was created in them."""
     parents = {path.rpartition("/")[0] for _, path in differences if path in hidden}
     visible_changes: list[tuple[str, str]] = []
     changed_dirs: set[str] = set()
@@ -44,7 +44,7 @@ def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[
 
 
 def changes(upper: Path, lowers: Sequence[Path]) -> Iterator[tuple[str, str]]:
-    """(A, C or D; path) of each change, parents first, in order."""
+    """Yield ``(kind, path)`` for each added (A), changed (C) or deleted (D) file, with parent directories first."""
     yield from _changes(upper, lowers, "")
 
 
@@ -80,7 +80,7 @@ def _is_opaque(path: str) -> bool:
 
 
 def _hidden_by(upper: Path, lowers: Sequence[Path], path: str) -> Iterator[tuple[str, str]]:
-    """The entries that an opaque directory hides: each entry counts as deleted, unless it exists again."""
+    """Yield a deletion for each image file that an opaque directory hides and that the container has not recreated."""
     names: set[str] = set()
     for layer in lowers:
         directory = layer / path.lstrip("/")
@@ -93,7 +93,7 @@ def _hidden_by(upper: Path, lowers: Sequence[Path], path: str) -> Iterator[tuple
 
 
 def _lookup(lowers: Sequence[Path], path: str) -> bool:
-    """Whether the image has ``path``: the topmost layer with an entry for it decides. Links are not followed."""
+    """Return whether ``path`` exists in the merged image layers. Symlinks are not followed."""
     parts = path.strip("/").split("/")
     for layer in lowers:
         current = layer

@@ -1,5 +1,4 @@
-"""libc functions and raw system calls, declared once at import. Each failure becomes an OSError that names the call and
-its object."""
+"""Calls libc functions and raw system calls through ctypes, and raises OSError when they fail."""
 
 import ctypes
 import os
@@ -30,8 +29,10 @@ _libc.syscall.argtypes = (c_long, *[c_void_p] * _ARGUMENTS)
 
 
 def check(result: int, call: str, subject: str | int | None = None) -> int:
-    """Return ``result``, or raise OSError from errno if it is -1. ``call`` names the failed call, and ``subject`` its
-    target."""
+    """Return ``result``, or raise OSError from errno if it is -1.
+
+    ``call`` and ``subject`` go into the error message.
+    """
     if result != -1:
         return result
     code = ctypes.get_errno()  # before anything else can run
@@ -45,8 +46,7 @@ def libc(name: str, *args: object, subject: str | int | None = None) -> int:
 
 
 def syscall(name: str, *args: object, subject: str | int | None = None) -> int:
-    """Make a system call by number. Arguments are integers, bytes, None, and what ctypes.byref returns. Raises
-    OSError."""
+    """Make a raw system call. Arguments may be integers, bytes, None or ``ctypes.byref`` results. Raises OSError."""
     if sys.platform != "linux":  # the number would select another call
         raise OSError(f"{name} needs Linux")
     unused = [0] * (_ARGUMENTS - len(args))

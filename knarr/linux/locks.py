@@ -1,8 +1,8 @@
-"""Locks that span a network namespace, and that only its administrator can take.
+"""Locks that are shared by all privileged processes in a network namespace.
 
-Runtimes and commands of different state directories share the devices and settings of their network namespace, but no
-file. So they lock sysctl files, which exist once per namespace. Any process that can open a file can lock it, so these
-are files that only root may open. Their content is neither read nor written.
+Clusters with different state directories share the namespace's devices and settings, but have no lock file in common.
+So they lock sysctl files, which exist once per namespace. Any process that can open a file can lock it, so only files
+restricted to root are used. Their content is never read or written.
 """
 
 import fcntl
@@ -14,9 +14,11 @@ from typing import BinaryIO
 from knarr.linux.constants import F_OFD_SETLK
 
 FORWARDING = "/proc/sys/net/ipv4/tcp_fastopen_key"
-"""Locked while a runtime reads or changes packet forwarding."""
+"""The file that a runtime locks while it reads or changes the IP forwarding settings."""
 ALLOCATION = "/proc/sys/net/ipv4/route/flush"
-"""Locked as a whole while an engine chooses subnets, and by byte for :func:`reserve`. The two kinds are independent."""
+"""The file that a Docker engine locks while it chooses subnets. :func:`reserve` takes independent byte-range locks on
+the same file.
+"""
 
 
 def open_lock(path: str) -> BinaryIO:
@@ -25,7 +27,7 @@ def open_lock(path: str) -> BinaryIO:
 
 
 def reserve(name: str) -> BinaryIO | None:
-    """Reserve a name until the returned file is closed; None if it is reserved already. Raises OSError."""
+    """Reserve a name until the returned file is closed, or return None if it is already reserved. Raises OSError."""
     file = open_lock(ALLOCATION)
     byte = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, zlib.crc32(name.encode()), 1, 0)
     try:

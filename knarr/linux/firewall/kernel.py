@@ -52,38 +52,39 @@ log = logging.getLogger(__name__)
 NFNLGRP_NFTABLES = 1 << 6
 LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 STRUCTURE = frozenset({nft.NEWTABLE, nft.DELTABLE, nft.NEWCHAIN, nft.DELCHAIN, nft.NEWRULE, nft.DELRULE})
-"""Messages about tables, chains and rules. Those about set elements are frequent, and ignored."""
+"""The netlink message types for changes to tables, chains and rules. The frequent changes to sets are ignored."""
 DEVICES = Path("/proc/sys/net/ipv4/conf")
 COMMAND_TIMEOUT_S = 20.0
 DEBOUNCE_S = 0.05
-"""How long to wait after a change before reading the rules: a firewall that loads its rules makes many changes."""
+"""The delay between a change notification and rereading the rules, since a firewall reload makes many changes."""
 RECHECK_S, RECHECK_LEGACY_S = 60.0, 5.0
-"""How often to check the rules without a notification. iptables-legacy sends none."""
+"""How often to poll the firewall rules. iptables-legacy is polled more often because it sends no notifications."""
 SIOCGIFMTU, DEFAULT_MTU = 0x8921, 1500
 TUNNEL_BYTES = 80
 """The maximum overhead that a tunnel between nodes adds to a pod's packet: WireGuard over IPv6."""
 
 
 class Firewall:
-    """Lets the packets of one ``owner`` pass foreign firewalls. Its methods block.
+    """Adds rules to other programs' firewalls so that cluster traffic can pass. Its methods block.
 
-    ``kernel`` is a netfilter socket. The caller creates it and keeps it open, because closing one takes the kernel some
-    10 ms.
+    ``owner`` identifies these rules in their comments. ``kernel`` is a netfilter socket that the caller keeps open,
+    because closing one takes the kernel about 10 ms.
     """
 
     def __init__(self, owner: str, kernel: Netlink) -> None:
         self._owner = owner
         self._kernel = kernel
         self._logged: list[Obstacle] = []
-        self._trusted: set[tuple[str, int]] = set()  # Trust steps done: (bridge, table); a new table needs new ones
+        # the (bridge, table handle) pairs that firewalld was asked to trust
+        self._trusted: set[tuple[str, int]] = set()
         self.tables: list[Table] = []
-        """The foreign tables at the end of the last :meth:`open`."""
+        """The other programs' tables, as they were after the last call to :meth:`open`."""
 
     def open(self, packets: Sequence[Packet], known: list[Table] | None = None) -> list[Obstacle]:
-        """Let ``packets`` pass as far as possible. Return the remaining obstacles, and log those that are new.
+        """Add the rules that let ``packets`` pass, and return the obstacles that remain. New obstacles are logged.
 
-        ``known`` are the :attr:`tables` that another owner has just read. They are reread before any change. Raises
-        NetlinkError if the rules cannot be read.
+        To save a read, pass another instance's fresh :attr:`tables` as ``known``. They are reread before any change.
+        Raises NetlinkError if the rules cannot be read.
         """
         tables = read(self._kernel) if known is None or plan(known, packets, self._owner) else known
         if steps := [step for step in plan(tables, packets, self._owner) if self._is_new(step)]:
@@ -98,10 +99,9 @@ class Firewall:
         return remaining
 
     def close(self, bridge: str = "") -> None:
-        """Delete all rules of the owner. Raises NetlinkError.
+        """Delete all firewall rules that were added for this owner. Raises NetlinkError.
 
-        ``bridge`` is the bridge that the caller removes, if any, and that firewalld should stop trusting. An earlier
-        process, or another owner's process, may have requested that trust.
+        If ``bridge`` is given, also remove it from firewalld's trusted zone, even if another process added it there.
         """
         tables = read(self._kernel)
         steps: list[Step] = [*withdraw(tables, self._owner)]
@@ -118,18 +118,18 @@ class Firewall:
 
 
 def find_obstacles(packets: Sequence[Packet]) -> list[Obstacle]:
-    """Return the obstacles that currently drop ``packets``. Raises NetlinkError if the rules cannot be read."""
+    """Return the firewall chains that currently drop ``packets``. Raises NetlinkError if the rules cannot be read."""
     with Netlink(NETLINK_NETFILTER) as kernel:
         return obstacles(read(kernel), packets)
 
 
 def uplink() -> str:
-    """Return the device of the default route; empty if there is none."""
+    """Return the device of the default route, or an empty string if there is none."""
     return next((route.device for route in procfs.routes() if route.destination == 0), "")
 
 
 def uplink_mtu() -> int:
-    """Return the MTU of the default route's device, or that of Ethernet if there is none."""
+    """Return the MTU of the default route's device, or 1500 if there is no default route."""
     return mtu_of(uplink()) or DEFAULT_MTU
 
 
@@ -142,9 +142,9 @@ def mtu_of(device: str) -> int:
 
 
 def pod_bridges() -> list[str]:
-    """Return the bridges of this node's pod networks, or one empty name if there are none.
+    """Return the names of this node's pod bridges, or ``[""]`` if there are none.
 
-    Our bridges have ``route_localnet`` set, which lets the node's localhost reach pods.
+    They are recognized by the sysctl ``route_localnet``, which knarr sets so that the node's localhost can reach pods.
     """
     bridges = []
     for path in DEVICES.glob("*/route_localnet"):
@@ -158,7 +158,7 @@ def pod_bridges() -> list[str]:
 
 
 def read(kernel: Netlink) -> list[Table]:
-    """Return the tables that have foreign filter chains, with all their rules. Raises NetlinkError."""
+    """Return other programs' tables that contain filter chains, with all their rules. Raises NetlinkError."""
     foreign = ruleset.tables(filter(_is_foreign, kernel.request(nft.dump(nft.GETTABLE))))
     # Each network adds a dozen chains. The kernel cannot list those of one table, only those of one family.
     dumps = (kernel.request(nft.dump(nft.GETCHAIN, family)) for family in {table.family for table in foreign})
@@ -168,7 +168,8 @@ def read(kernel: Netlink) -> list[Table]:
 
 
 def _is_foreign(message: Message) -> bool:
-    """Whether a message is about a table of another program. The first attribute of each is the name of its table."""
+    """Return whether a netlink message concerns a table that does not belong to knarr."""
+    # The table name is the first attribute. It follows the 4-byte netfilter header and its own 4-byte header.
     return not message.payload.startswith(TABLE_PREFIX.encode(), 8)
 
 
@@ -219,7 +220,7 @@ def _run(argv: Sequence[str], stdin: str = "") -> str:
 
 
 def apply(kernel: Netlink, steps: Iterable[Step]) -> None:
-    """Execute ``steps``, those of each table in one transaction. A refusal is logged, and remains as an obstacle."""
+    """Apply firewall changes in one transaction per table. Failures are logged instead of raised."""
     by_table: dict[tuple[int, str, bool], list[Insert | Delete]] = {}
     for step in steps:
         if isinstance(step, Trust | Distrust):
@@ -249,9 +250,9 @@ def _request(step: Insert | Delete) -> Request:
 
 
 async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) -> None:
-    """Call ``check`` now, whenever another program changes its rules or deletes a table in ``own``, and periodically.
+    """Call ``check`` now, periodically, and whenever another program changes its rules or deletes a table in ``own``.
 
-    Runs until canceled. An OSError of ``check`` is logged, and ``check`` is called again next time.
+    This runs until it is canceled. If ``check`` raises OSError, the error is logged and the loop continues.
     """
     changed = asyncio.Event()
     changed.set()
@@ -299,7 +300,7 @@ def _drain_notifications(sock: socket.socket, own: Container[str]) -> bool:
 
 
 def is_relevant(message: Message, own: Container[str]) -> bool:
-    """Whether the change in this notification can block our packets. Pure."""
+    """Return whether the nftables change in this notification could block cluster traffic."""
     kind = message.kind & 0xFF
     if message.kind >> 8 != nft.SUBSYSTEM or kind not in STRUCTURE:
         return False

@@ -1,6 +1,6 @@
-"""Parse and change the filter table of iptables-legacy, as text: nftables does not list it. Pure.
+"""Parses and generates the text format of iptables-legacy, whose tables are not visible through nftables.
 
-Source: iptables(8), iptables-extensions(8).
+Source: iptables(8), iptables-extensions(8). This module is pure (it does no I/O).
 """
 
 import shlex
@@ -75,7 +75,7 @@ def _expressions(words: Sequence[str]) -> Iterator[Expression]:
 
 
 def _options(words: Sequence[str]) -> Iterator[tuple[bool, str, list[str]]]:
-    """Yield each option: whether ``!`` precedes it, its name and its values."""
+    """Split a rule's arguments into ``(is_negated, option, values)`` tuples."""
     index = 0
     while index < len(words):
         negated = words[index] == "!"

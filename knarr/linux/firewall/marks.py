@@ -1,7 +1,7 @@
-"""The mark on packets that must pass the firewalls of other programs: the expressions that set, match and clear it.
+"""Builds the nftables rules for the packet mark that lets cluster traffic through other programs' firewalls.
 
-The mark is one bit. It is set just before the filter chains run and cleared after them, so routing and address
-translation, ours and others', never see it.
+The mark is a single bit. It is set just before the filter chains run and is cleared after them, so routing and NAT
+never see it.
 """
 
 import struct
@@ -10,14 +10,17 @@ from knarr.linux import nft
 from knarr.linux.netlink import Request
 
 MARK = 0x1000
-"""The bit. Kubernetes, Cilium, Calico, Tailscale and Docker use others by default."""
+"""The packet mark bit that knarr uses. Kubernetes, Cilium, Calico, Tailscale and Docker use other bits by default."""
 
 BEFORE, AFTER = -140, 290
-"""Priorities of the chains that set the mark, after conntrack and mangling, and that clear it. Filters have 0 or 10."""
+"""The priorities of the chains that set and clear the packet mark.
+
+The mark is set after conntrack and mangling. Ordinary filter chains run in between, at priority 0 or 10.
+"""
 
 
 def set_mark() -> list[bytes]:
-    """``meta mark set meta mark or MARK``"""
+    """Return the expressions that set knarr's bit in the packet mark."""
     return nft.change_mark(MARK, MARK)
 
 
@@ -30,10 +33,10 @@ def clear(table: str, name: str, hook: int) -> list[Request]:
 
 
 def accept(comment: str, is_xtables: bool) -> tuple[list[bytes], bytes]:
-    """Return the expressions and the user data of the rule that accepts marked packets.
+    """Return the expressions and user data for a rule that accepts marked packets.
 
-    With ``is_xtables`` the rule uses iptables' own matches: older versions of iptables refuse to work on a table that
-    contains others.
+    If ``is_xtables`` is set, the rule uses iptables matches, because older versions of iptables reject a table that
+    contains native nftables matches.
     """
     if is_xtables:
         marked = struct.pack("=IIB7x", MARK, MARK, 0)

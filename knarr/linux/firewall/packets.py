@@ -1,4 +1,4 @@
-"""Sample packets to check a ruleset with: each is the first of its connection, or a reply. Pure."""
+"""Sample packets for testing whether firewall rules block cluster traffic. This module is pure (it does no I/O)."""
 
 import struct
 from dataclasses import dataclass, replace
@@ -8,15 +8,15 @@ from knarr.linux import nft
 from knarr.linux.firewall.marks import MARK
 
 ESTABLISHED, NEW = 1 << 1, 1 << 3
-"""Connection states, as the kernel's bits."""
+"""The kernel's bit values for conntrack states."""
 NODE_PORT = 30000
 EXTERNAL, EXTERNAL_IPV6 = "192.0.2.1", "2001:db8::1"
-"""Addresses outside the node: they are reserved for documentation, so no real host has them."""
+"""Example addresses for hosts outside the node. They are reserved for documentation, so no real host uses them."""
 
 
 @dataclass(frozen=True)
 class Packet:
-    """One packet at one hook. ``consequence`` tells the user what does not work if the packet is dropped."""
+    """A sample packet at a netfilter hook. ``consequence`` tells the user what breaks if the packet is dropped."""
 
     consequence: str
     hook: int
@@ -57,8 +57,10 @@ class Packet:
 
 
 def pod_packets(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
-    """The packets that must pass for pods on ``bridge``. ``pod`` is the address of one of them; ``uplink`` is the
-    device that leads out of the node."""
+    """Return sample packets for the traffic that pods on ``bridge`` need.
+
+    ``pod`` is the address of any such pod, and ``uplink`` is the node's external network device.
+    """
     pod_to_pod = Packet("pods cannot reach each other", nft.FORWARD, bridge, bridge, pod, pod)
     external = EXTERNAL_IPV6 if ":" in pod else EXTERNAL
     return (
@@ -71,7 +73,7 @@ def pod_packets(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
 
 
 def service_packets(bridge: str, pod: str, service: str, uplink: str) -> tuple[Packet, ...]:
-    """The packets that must reach the processes on the node that serve services; ``service`` is the address of one."""
+    """Return sample packets for traffic to a Service address and to a node port."""
     from_pod = Packet("pods cannot reach services and the cluster DNS", nft.INPUT, bridge, "", pod, service)
     consequence = "node ports are unreachable from other hosts"
     return from_pod, Packet(consequence, nft.INPUT, uplink, destination=service, port=NODE_PORT)

@@ -10,14 +10,14 @@ from knarr.linux.firewall.ruleset import Chain, Rule, Table
 from knarr.linux.firewall.verdicts import first_drop
 
 COMMENT_PREFIX = "knarr: "
-"""The prefix of the comments of our rules; the rest of a comment is the rule's owner."""
+"""The comment prefix that identifies knarr's firewall rules. The name of the rule's owner follows it."""
 TABLE_PREFIX = "knarr_"
 FIREWALLD = "firewalld"
 
 
 @dataclass(frozen=True)
 class Insert:
-    """Add the rule that accepts marked packets, before the rule with the handle ``before``; 0 means at the end."""
+    """A step that inserts the accept rule before the rule whose handle is ``before``, or at the end if that is 0."""
 
     table: Table
     chain: str
@@ -27,7 +27,7 @@ class Insert:
 
 @dataclass(frozen=True)
 class Delete:
-    """Delete the rule with the handle ``handle``."""
+    """A step that deletes a firewall rule, identified by its handle."""
 
     table: Table
     chain: str
@@ -37,7 +37,10 @@ class Delete:
 
 @dataclass(frozen=True)
 class Trust:
-    """Have firewalld trust a bridge, because only firewalld may change its table; ``table`` is that table's handle."""
+    """A step that asks firewalld to trust a bridge, since knarr may not edit firewalld's table.
+
+    ``table`` is that table's handle.
+    """
 
     device: str
     table: int
@@ -45,7 +48,7 @@ class Trust:
 
 @dataclass(frozen=True)
 class Distrust:
-    """Undo :class:`Trust`."""
+    """A step that removes a bridge from firewalld's trusted zone."""
 
     device: str
 
@@ -55,7 +58,7 @@ Step = Insert | Delete | Trust | Distrust
 
 @dataclass(frozen=True)
 class Obstacle:
-    """A chain that drops our packets: what does not work, which chain it is, and what an administrator can do."""
+    """A firewall chain that drops cluster traffic, with a description of the effect and a suggested fix."""
 
     consequence: str
     place: str
@@ -66,11 +69,11 @@ class Obstacle:
 
 
 def plan(tables: Iterable[Table], packets: Sequence[Packet], owner: str) -> list[Step]:
-    """Return the steps that let all ``packets`` pass, and that delete the rules of ``owner`` that are no longer needed.
+    """Return the rule changes that let ``packets`` pass, including the deletion of ``owner``'s obsolete rules.
 
-    The accept rule goes right before the first rule that would drop one of the packets, so explicit deny rules still
-    apply. A table that only its owner may change gets no rule: firewalld is asked to trust the bridge instead, and
-    :func:`obstacles` reports what is still dropped.
+    The accept rule goes right before the first rule that would drop one of the packets, so earlier deny rules still
+    apply. Tables that are locked by another process are not changed. For firewalld's table, the plan asks firewalld to
+    trust the bridge instead.
     """
     comment = COMMENT_PREFIX + owner
     steps: list[Step] = []
@@ -121,7 +124,7 @@ def remedy(table: Table, chain: Chain, packet: Packet) -> str:
 
 
 def filters(tables: Iterable[Table]) -> Iterator[tuple[Table, Chain]]:
-    """Yield the foreign chains that packets enter after our tables have marked them."""
+    """Yield other programs' filter chains that run after knarr has marked a packet."""
     for table in tables:
         if table.name.startswith(TABLE_PREFIX):
             continue
@@ -144,7 +147,7 @@ def _packets_entering(table: Table, chain: Chain, packets: Iterable[Packet]) -> 
 def _reconcile_chain(
     table: Table, chain: Chain, others: Sequence[Rule], position: int | None, comment: str
 ) -> Iterator[Insert | Delete]:
-    """Ensure that one rule with ``comment`` exists, before ``others[position]``; none if ``position`` is None."""
+    """Yield the steps that place knarr's accept rule before ``others[position]``, or remove it if ``position`` is None."""
     own_rules = [rule for rule in chain.rules if rule.comment == comment]
     if len(own_rules) == 1 and position == sum(
         not is_knarr_rule(rule) for rule in chain.rules[: chain.rules.index(own_rules[0])]

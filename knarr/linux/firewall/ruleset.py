@@ -16,11 +16,11 @@ FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
 XTABLES = frozenset({"filter", "mangle", "nat", "raw", "security"})
 """The tables that iptables-nft manages, in the families ip and ip6."""
 LISTS = 4
-"""The attribute of a rule that lists its expressions."""
+"""The netlink attribute that holds a rule's expressions (NFTA_RULE_EXPRESSIONS)."""
 
 
 class Expression(NamedTuple):
-    """One step of a rule: its name, and its attributes by number."""
+    """An nftables expression, with its name and its netlink attributes keyed by type number."""
 
     name: str
     attributes: Mapping[int, bytes]
@@ -28,7 +28,7 @@ class Expression(NamedTuple):
 
 @dataclass(frozen=True)
 class Rule:
-    """``handle`` is the kernel's id of the rule or, for iptables-legacy, its position in the chain, from 1."""
+    """A firewall rule. ``handle`` is its kernel ID, or its 1-based position in the chain for iptables-legacy."""
 
     handle: int
     expressions: tuple[Expression, ...]
@@ -37,7 +37,7 @@ class Rule:
 
 @dataclass(frozen=True)
 class Chain:
-    """``hook`` is None for a regular chain, which rules jump to."""
+    """A firewall chain. ``hook`` is None unless it is a base chain of type ``filter``."""
 
     name: str
     hook: int | None = None
@@ -48,7 +48,7 @@ class Chain:
 
 @dataclass(frozen=True)
 class Table:
-    """``is_owned``: only the process that created it may change it. ``is_legacy``: it belongs to iptables-legacy."""
+    """An nftables or iptables-legacy table. If ``is_owned`` is set, only the process that created it may change it."""
 
     family: int
     name: str
@@ -76,7 +76,8 @@ Key = tuple[int, str]
 
 
 def tables(messages: Iterable[Message]) -> list[Table]:
-    """The tables of a dump, without their chains."""
+    """Parse the tables in a netlink dump. Their chains are left empty."""
+    # The attributes are NFTA_TABLE_NAME (1), NFTA_TABLE_HANDLE (4) and NFTA_TABLE_OWNER (7).
     return [
         Table(message.payload[0], text(attributes[1]), is_owned=7 in attributes, handle=number(attributes[4]))
         for message in messages
@@ -85,9 +86,10 @@ def tables(messages: Iterable[Message]) -> list[Table]:
 
 
 def chains(messages: Iterable[Message]) -> dict[Key, dict[str, Chain]]:
-    """The chains of a dump, without their rules."""
+    """Parse the chains in a netlink dump, grouped by table. Their rules are left empty."""
     by_table: dict[Key, dict[str, Chain]] = {}
     for message in messages:
+        # The NFTA_CHAIN_* attributes are TABLE (1), NAME (3), HOOK (4), POLICY (5) and TYPE (7).
         attributes = parse_attrs(message.payload[4:])
         name = text(attributes[3])
         chain = Chain(name)
@@ -100,7 +102,7 @@ def chains(messages: Iterable[Message]) -> dict[Key, dict[str, Chain]]:
 
 
 def rules(messages: Iterable[Message]) -> dict[str, list[Rule]]:
-    """The rules of one table's dump, by chain."""
+    """Parse the rules in a netlink dump of one table, grouped by chain."""
     by_chain: dict[str, list[Rule]] = {}
     for message in messages:
         chain, rule = _parse_rule(message.payload[4:])  # the header changes with every transaction
@@ -110,6 +112,7 @@ def rules(messages: Iterable[Message]) -> dict[str, list[Rule]]:
 
 @lru_cache(maxsize=1024)  # each network adds a rule to foreign chains, and reads them all again
 def _parse_rule(encoded: bytes) -> tuple[str, Rule]:
+    # The NFTA_RULE_* attributes are CHAIN (2), HANDLE (3) and USERDATA (7).
     attributes = parse_attrs(encoded)
     steps = tuple(expressions(attributes.get(LISTS, b"")))
     comment = next((text(step.attributes[3]) for step in steps if is_match(step, "comment")), "")
@@ -141,7 +144,7 @@ def number(value: bytes, signed: bool = False) -> int:
 
 
 def _comment(userdata: bytes) -> str:
-    """Return the comment in a rule's user data. nft writes entries of type, length and value; type 0 is the comment."""
+    """Extract the comment from a rule's user data, which is a list of type-length-value entries."""
     while len(userdata) >= 2:
         kind, length = userdata[:2]
         if kind == 0:

@@ -1,10 +1,9 @@
-"""Evaluate a chain for a packet: run its rules as the kernel does, on bytes in registers. Pure.
+"""Predicts whether a firewall chain drops a packet, by simulating the kernel's evaluation of its rules.
 
-A match that is not implemented here (sets, limits, most of iptables' matches) counts as not matching. Rules with such
-matches concern particular packets. Traffic as a whole is dropped by a chain's policy, or by a rule with few or no
-matches.
+Unsupported matches, such as sets, rate limits and most iptables extensions, count as not matching. This is good enough
+because such rules target particular packets. Blanket drops come from a chain's policy or from rules with few matches.
 
-Source: Linux net/netfilter/nft_*.c, xt_conntrack.h, xt_addrtype.h, xt_mark.h.
+Source: Linux net/netfilter/nft_*.c, xt_conntrack.h, xt_addrtype.h, xt_mark.h. This module is pure (it does no I/O).
 """
 
 import operator
@@ -36,7 +35,7 @@ class _NoMatch(Exception):
 
 
 Verdict = tuple[int, str]
-"""DROP, ACCEPT, RETURN, JUMP or GOTO, and the chain to go to."""
+"""A verdict code (DROP, ACCEPT, RETURN, JUMP or GOTO) and the name of its target chain, if any."""
 
 
 def first_drop(table: Table, chain: Chain, packet: Packet, rules: Sequence[Rule]) -> int | None:
@@ -57,7 +56,7 @@ def first_drop(table: Table, chain: Chain, packet: Packet, rules: Sequence[Rule]
 
 
 def _follow(table: Table, rule: Rule, packet: Packet, depth: int) -> int | None:
-    """Return DROP, ACCEPT, RETURN to skip the rest of the chain, or None to continue with the next rule."""
+    """Evaluate a rule and any chain that it jumps to. Return DROP, ACCEPT, RETURN, or None to try the next rule."""
     verdict = evaluate_rule(rule.expressions, packet)
     if verdict is None:
         return None
@@ -79,7 +78,7 @@ def _walk(table: Table, chain: Chain | None, packet: Packet, depth: int) -> int 
 
 
 def evaluate_rule(expressions: Iterable[Expression], packet: Packet) -> Verdict | None:
-    """Return the verdict of one rule; None if it does not match or has no verdict."""
+    """Return a rule's verdict for the packet, or None if the rule does not match or has no verdict."""
     registers = bytearray(80)
     try:
         for name, attributes in expressions:
@@ -103,7 +102,7 @@ Attributes = Mapping[int, bytes]
 
 
 def _register_offset(register: bytes) -> int:
-    """Return the offset of a register. There are four of 16 bytes; the same bytes are also sixteen registers of 4."""
+    """Return a register's byte offset. nftables addresses the same memory as four 16-byte or sixteen 4-byte registers."""
     index = number(register)
     return 16 * index if index < 8 else 4 * (index - 4)
 
@@ -117,6 +116,7 @@ def _fill(registers: bytearray, register: bytes, value: bytes) -> None:
 def _meta(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
     if 1 not in attributes:
         return  # it sets a value
+    # The NFT_META_* keys are PROTOCOL, MARK, IIFNAME, OIFNAME, NFPROTO and L4PROTO (always TCP).
     known = {
         1: struct.pack("!H", 0x86DD if packet.family == nft.NFPROTO_IPV6 else 0x0800),
         3: struct.pack("=I", packet.mark),
@@ -132,6 +132,7 @@ def _ct(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
     if 1 not in attributes:
         return
     status = nft.CT_STATUS_DNAT if packet.is_translated else 0
+    # The NFT_CT_* keys are STATE, STATUS and MARK.
     known = {0: struct.pack("=I", packet.state), 2: struct.pack("=I", status), 3: bytes(4)}
     _fill(registers, attributes[1], _lookup(known, number(attributes[2])))
 
@@ -186,7 +187,7 @@ def _range(attributes: Attributes, registers: bytearray, packet: Packet) -> None
 
 
 def _match(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
-    """An iptables match."""
+    """Evaluate an iptables match extension, and raise _NoMatch if it fails or is unsupported."""
     name = text(attributes[1])
     info = attributes[3]
     if name not in XTABLES:
@@ -206,7 +207,7 @@ STEPS: dict[str, Callable[[Attributes, bytearray, Packet], None]] = {
 
 
 def _conntrack(info: bytes, packet: Packet) -> bool:
-    """The conntrack match, if it tests nothing but the state: ``--ctstate``."""
+    """Evaluate iptables' conntrack match. Return False if it tests anything other than ``--ctstate``."""
     match_flags, inverts, states = struct.unpack_from("=HHH", info, 146)
     by_state = 1
     translated = 1 << 7
@@ -217,7 +218,8 @@ def _conntrack(info: bytes, packet: Packet) -> bool:
 
 
 def _addrtype(info: bytes, packet: Packet) -> bool:
-    """The addrtype match in the layout of revision 1. Revision 0 has its inversion fields where the flags begin."""
+    """Evaluate iptables' addrtype match, assuming the data layout of revision 1."""
+    # Revision 0 stores its inversion fields where these flags begin.
     source, destination, flags = struct.unpack_from("=HHI", info)
     inverts_source = 1
     inverts_destination = 2
