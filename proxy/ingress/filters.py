@@ -1,8 +1,8 @@
-"""The filters of a route: header modifiers, redirects, rewrites and CORS. Pure.
+"""Implements the filters of HTTP routes: header modifiers, redirects, rewrites and CORS.
 
-Their configuration has the form of the Gateway API's ``HTTPRouteFilter``. One path modifier is added for ingress-nginx:
-``ReplaceWithGroups`` replaces the whole path with a template, in which ``$1`` is the first group of the route's path.
-As in nginx's ``rewrite``, the template may have a query, or be a URL to redirect to.
+Filters are configured like the Gateway API's ``HTTPRouteFilter``. An extra path modifier, ``ReplaceWithGroups``,
+supports ingress-nginx's rewrites. It replaces the path with a template, in which ``$1`` is the first capture group of
+the route's regular expression. As in nginx, the template may include a query, or be a URL to redirect to.
 """
 
 import re
@@ -26,7 +26,7 @@ Spec = Mapping[str, Any]
 
 
 class Origin(Protocol):
-    """Where a request arrived."""
+    """The scheme and port of the listener that received a request."""
 
     @property
     def scheme(self) -> bytes:
@@ -38,14 +38,14 @@ class Origin(Protocol):
 
 
 class Filter:
-    """Leaves requests and responses as they are. Subclasses change one or both."""
+    """The base class of HTTP route filters. By default it changes neither the request nor the response."""
 
     def request(self, request: Request, origin: Origin) -> Request | LocalResponse:
-        """Return the request for the backend, or a response that replaces it."""
+        """Return the request to forward to the backend, or a response to send to the client instead."""
         return request
 
     def response(self, headers: Sequence[Header], request: Request) -> Sequence[Header]:
-        """Return the headers of the response. ``request`` is as the client sent it."""
+        """Return the response headers to send to the client. ``request`` is the original, unfiltered request."""
         return headers
 
 
@@ -82,7 +82,7 @@ class RequestHeaderModifier(_HeaderModifier):
     """Sets, adds and removes headers of the request."""
 
     def request(self, request: Request, origin: Origin) -> Request:
-        """See Filter."""
+        """Return the request with its headers modified."""
         return request._replace(headers=RequestHeaders.of(self.modify(request.headers)))
 
 
@@ -90,7 +90,7 @@ class ResponseHeaderModifier(_HeaderModifier):
     """Sets, adds and removes headers of the response."""
 
     def response(self, headers: Sequence[Header], request: Request) -> Sequence[Header]:
-        """See Filter."""
+        """Return the modified response headers."""
         return self.modify(headers)
 
 
@@ -104,7 +104,7 @@ class Rewrite(Filter):
         self._host = RequestHeaderModifier({"set": host}) if host else Filter()
 
     def request(self, request: Request, origin: Origin) -> Request | LocalResponse:
-        """See Filter."""
+        """Return the rewritten request, or a redirect if the rewrite target is a full URL."""
         if (template := (self._path or {}).get("template", "")).startswith(("http://", "https://")):
             return _redirect(302, _expand(template, request.target, self._path_match))
         target = modify_path(request.target, self._path, self._path_match)
@@ -116,9 +116,10 @@ class Rewrite(Filter):
 
 
 class Redirect(Filter):
-    """Responds with a redirect. What the filter does not specify is taken from the request.
+    """Responds with a redirect. Parts of the URL that the filter does not set are copied from the request.
 
-    A client that has used a shifted port gets a shifted one. ``nodePorts`` maps a requested port to the one to name.
+    The port is adjusted so that the client can reach it. For example, a rootless cluster redirects from port 20080 to
+    20443. For node ports, ``nodePorts`` in the spec maps the request's port to the redirect's port.
     """
 
     def __init__(self, spec: Spec, path_match: Spec) -> None:
@@ -126,7 +127,7 @@ class Redirect(Filter):
         self._path_match = path_match
 
     def request(self, request: Request, origin: Origin) -> LocalResponse:
-        """See Filter."""
+        """Build the redirect response for a request."""
         spec = self._spec
         name, requested_port = split_host((value_of(request.headers, b"host") or b"").decode(errors="replace"))
         scheme = spec.get("scheme", origin.scheme.decode())
@@ -147,7 +148,10 @@ def _redirect(status: int, location: bytes) -> LocalResponse:
 
 
 def modify_path(target: bytes, modifier: Spec | None, path_match: Spec) -> bytes:
-    """Apply a path modifier to the target of a request that ``path_match`` has matched. The query is kept."""
+    """Rewrite the path of a request URL as ``modifier`` specifies, keeping the query string.
+
+    ``path_match`` is the route's path rule, which supplies the prefix or the capture groups.
+    """
     if modifier is None:
         return target
     path, mark, query = target.partition(b"?")
@@ -166,7 +170,10 @@ def modify_path(target: bytes, modifier: Spec | None, path_match: Spec) -> bytes
 
 
 def _expand(template: str, target: bytes, path_match: Spec) -> bytes:
-    """The request's query follows that of the template, unless the template ends with a question mark."""
+    """Replace ``$1``, ``$2`` and so on in a rewrite template with the groups captured from the request path.
+
+    As in nginx, the request's query string is appended unless the template ends with a question mark.
+    """
     path, _, query = target.partition(b"?")
     text = paths.decode(path)
     is_pattern = path_match["type"] == "RegularExpressionPrefix"
@@ -195,11 +202,11 @@ class Cors(Filter):
         self._origins = [_split_origin(origin) for origin in spec.get("allowOrigins", ())]
 
     def request(self, request: Request, origin: Origin) -> Request | LocalResponse:
-        """See Filter."""
+        """Respond to a CORS preflight request directly, and let other requests through."""
         return LocalResponse(200, "") if _is_preflight(request) else request
 
     def response(self, headers: Sequence[Header], request: Request) -> Sequence[Header]:
-        """See Filter."""
+        """Replace the backend's CORS headers with the configured ones."""
         retained = [
             *(entry for entry in headers if not entry[2].startswith(b"access-control-")),
             header("vary", "Origin"),
@@ -217,7 +224,11 @@ class Cors(Filter):
         return [*retained, *(header(f"access-control-{name}", value) for name, value in values.items() if value)]
 
     def _allowed_value(self, field: str, request: Request, requested: bytes) -> str:
-        """A wildcard is replaced by what the client requests, because browsers ignore it when they send credentials."""
+        """Return the value for the CORS header that lists the allowed methods or headers.
+
+        Instead of ``*``, echo what the client requested, because browsers ignore the wildcard when they send
+        credentials.
+        """
         allowed = self._spec.get(field, ())
         if "*" in allowed:
             return (value_of(request.headers, requested) or b"").decode(errors="replace")

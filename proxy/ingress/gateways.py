@@ -1,7 +1,7 @@
-"""Translate Gateways, HTTPRoutes and GRPCRoutes into the routing table. Pure.
+"""Translates Gateways, HTTPRoutes and GRPCRoutes into the HTTP server's routing table.
 
-Each port of a Gateway is a router, and each listener on it a virtual host. ``control/api/gateway`` decides what is
-valid and attached, for the status as well.
+Each Gateway port becomes a router, and each listener on that port becomes a virtual host. The validation is in
+``control/api/gateway``, so that it agrees with the objects' status.
 """
 
 from collections import defaultdict
@@ -17,7 +17,7 @@ from knarr.proxy.ingress.plan import AUTOMATIC, Plan, Planner, dns_names, is_htt
 
 
 def add_gateways(planner: Planner, cluster: Cluster) -> None:
-    """Add the accepted Gateways of knarr's classes to a plan."""
+    """Add every accepted Gateway whose class knarr implements to the routing table."""
     gateways = resolve_gateways(cluster)
     routes = attach_routes(cluster, gateways) if gateways else []
     for gateway in gateways:
@@ -47,7 +47,10 @@ def _add_gateway(planner: Planner, cluster: Cluster, gateway: Gateway, routes: S
 
 
 def _certificates(listener: Listener, cluster: Cluster) -> Iterator[list[str]]:
-    """A listener's first certificate is its default. Of several, each is also used for the names that it has."""
+    """Yield [hostname pattern, PEM] for a Gateway listener's certificates.
+
+    The first certificate is the default. If there are several, each one also serves the DNS names that it contains.
+    """
     pems = [pem_of(secret) for key in listener.secrets if (secret := cluster.get("secrets", key)) is not None]
     yield [host_pattern(listener.hostname), pems[0] if pems else AUTOMATIC]
     if len(pems) > 1:
@@ -55,7 +58,7 @@ def _certificates(listener: Listener, cluster: Cluster) -> Iterator[list[str]]:
 
 
 def _routes(planner: Planner, listener: Listener, routes: Sequence[Route]) -> list[Plan]:
-    """The entries of a virtual host."""
+    """Return the routing table entries for a Gateway listener, in order of precedence."""
     return [
         {"hostname": entry.hostname, "match": entry.match, **_action(planner, entry.route, entry.rule)}
         for entry in ordered_matches(listener, routes)
@@ -63,7 +66,7 @@ def _routes(planner: Planner, listener: Listener, routes: Sequence[Route]) -> li
 
 
 def _action(planner: Planner, route: Route, rule: Rule) -> Plan:
-    """What happens to the requests that match a rule."""
+    """Return the backends, filters and timeout for requests that match a route rule."""
     if route.invalid:
         return {"backends": [{"target": ""}]}
     filters = rule.spec.get("filters", [])

@@ -1,11 +1,10 @@
-"""The headers of an HTTP message, and which of them a proxy forwards (RFC 9110, 7.6.1). Pure.
+"""Stores HTTP headers, and decides which ones the proxy forwards (RFC 9110, 7.6.1).
 
-A proxy acts on two or three of a message's headers, and only copies the others. So headers are kept as one block of
-text, in which a regular expression finds those few: Python code that ran for each header would be the largest cost of
-a request.
+The proxy inspects only a few headers and copies the rest. Running Python code for each header would be the largest cost
+of a request, so the headers stay in one block of bytes, which is searched with a regular expression.
 
-Invariant: a block is in canonical form. Each line is ``Name: value`` and CRLF, with no other whitespace around the
-value, so the proxy and the next recipient cannot disagree on what its headers are.
+A block is always in canonical form. Each line is ``Name: value`` followed by CRLF, with no extra whitespace, so the
+next recipient cannot parse it differently. This module is pure (it does no I/O).
 """
 
 import re
@@ -17,7 +16,7 @@ from typing import Any, ClassVar, Self
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, HttpResponseParser
 
 Header = tuple[bytes, bytes, bytes]
-"""Its name as sent, its value, and its name in lower case."""
+"""An HTTP header as (name as sent, value, lowercase name)."""
 
 HOP_BY_HOP = (
     rb"connection|keep-alive|proxy-(?:connection|authenticate|authorization)|te|trailer|transfer-encoding|upgrade"
@@ -26,12 +25,18 @@ FORWARDED = (
     rb"(?:x[-_])?(?:original[-_])?forwarded(?:[-_][^:]*)?"
     rb"|x[-_](?:real[-_]ip|scheme|(?:original|rewrite)[-_]ur[il])|proxy"
 )
-"""Headers that backends trust because they take them for the proxy's, so a client's are dropped. CGI and WSGI do not
-distinguish ``_`` from ``-``, and CGI makes ``proxy`` the variable HTTP_PROXY."""
+"""Matches headers such as X-Forwarded-For, which are removed from client requests because backends trust them.
+
+Underscores match too, because CGI and WSGI treat ``_`` like ``-``. ``Proxy`` is included because CGI turns it into the
+variable HTTP_PROXY.
+"""
 END_TO_END = frozenset((b"host", b"content-length"))
-"""Headers that a "connection" header cannot remove. Without the length a backend would take a body for a request."""
+"""Headers that are forwarded even if the Connection header lists them as hop-by-hop.
+
+Without Content-Length, a backend would parse the body as another request.
+"""
 SIMPLE_CONNECTION_VALUES = (None, [b"keep-alive"], [b"close"], [b"Keep-Alive"])
-"""The usual values of "connection", which name no header that is not dropped anyway."""
+"""Common values of the Connection header that require no additional headers to be removed."""
 
 _CANONICAL_HEAD = re.compile(rb"[A-Z].*+\n((?:[!#$%&'*+.^_`|~0-9A-Za-z-]++: [^ \t\n].*+(?<=[^ \t]\r)\n)*)\r\n")
 _LINE = re.compile(rb"([^:]++): (.*)\r\n")
@@ -39,7 +44,7 @@ _ANY_HEAD = re.compile(rb"[\r\n]*+.*?\n\r?\n", re.DOTALL)
 
 
 class Headers:
-    """The headers of a message, in their order. Immutable."""
+    """An immutable, ordered collection of HTTP headers."""
 
     __slots__ = ("_entries", "_forwardable", "_text", "control")
     _CONTROL_NAME: ClassVar[re.Pattern[bytes]]
@@ -48,7 +53,7 @@ class Headers:
     def __init__(self, text: bytes = b"") -> None:
         self._text = text
         self.control: dict[bytes, list[bytes]] = {}
-        """The values of the headers that the proxy reads or drops, by their names in lower case."""
+        """The headers that the proxy inspects or removes, as a mapping from lowercase name to values."""
         self._entries: list[Header] | None = None
         kept = []
         position = 0
@@ -66,7 +71,7 @@ class Headers:
 
     @classmethod
     def of(cls, entries: Iterable[Header]) -> Self:
-        """Wrap single headers, as HTTP/2 and filters have them. They are joined into a block only on demand."""
+        """Create an instance from individual headers. They are serialized only when needed."""
         headers = cls()
         is_control = cls._CONTROL_NAME.fullmatch
         headers._entries = list(entries)
@@ -78,7 +83,7 @@ class Headers:
 
     @property
     def text(self) -> bytes:
-        """All headers as a block."""
+        """All headers, serialized as HTTP/1.1 lines."""
         return self._text or serialize(self)
 
     def __iter__(self) -> Iterator[Header]:
@@ -87,7 +92,7 @@ class Headers:
         return iter(self._entries)
 
     def end_to_end(self, upgrades: bool = False) -> list[Header]:
-        """Return the headers for the next recipient, with "upgrade" if the connection switches protocols."""
+        """Return the headers to forward, without hop-by-hop headers. If ``upgrades`` is true, Upgrade is kept."""
         dropped = self.control.keys() - END_TO_END
         if values := self.control.get(b"connection"):
             dropped |= {token.strip().lower() for value in values for token in value.split(b",")} - END_TO_END
@@ -96,18 +101,16 @@ class Headers:
         return [entry for entry in self if entry[2] not in dropped]
 
     def end_to_end_text(self, upgrades: bool = False) -> bytes:
-        """Return :meth:`end_to_end` as a block."""
+        """Return the headers to forward, serialized as HTTP/1.1 lines."""
         if upgrades or self.control.get(b"connection") not in SIMPLE_CONNECTION_VALUES:
             return serialize(self.end_to_end(upgrades))
-        if self._forwardable is None:  # kept, because the equal requests of an HTTP/2 connection share their headers
+        if self._forwardable is None:  # cached, because identical requests on an HTTP/2 connection share this object
             self._forwardable = serialize(self.end_to_end())
         return self._forwardable
 
     def end_to_end_fields(self) -> list[tuple[bytes, bytes]]:
-        """Return :meth:`end_to_end` as HTTP/2 has it: names in lower case, and values.
-
-        They come straight from the block if it has not been split yet, which is faster. A test compares both ways.
-        """
+        """Return the headers to forward as (lowercase name, value) pairs, for HTTP/2."""
+        # This is only a fast path. A test checks that both branches give the same result.
         if self._entries is None:
             return [(name.lower(), value) for name, value in _LINE.findall(self.end_to_end_text())]
         return [(name, value) for _, value, name in self.end_to_end()]
@@ -122,7 +125,7 @@ class RequestHeaders(Headers):
 
     @property
     def host(self) -> bytes:
-        """The Host header; empty if there is none."""
+        """The value of the Host header, or empty bytes if there is none."""
         return self.control[b"host"][0] if b"host" in self.control else b""
 
 
@@ -135,16 +138,16 @@ class ResponseHeaders(Headers):
 
 
 def extract_block(data: bytes, parser_type: type[HttpRequestParser | HttpResponseParser]) -> tuple[bytes, int]:
-    """Return the canonical header block and the length of the head at the start of ``data``.
+    """Return the normalized header lines of the HTTP message in ``data``, and the offset at which its body starts.
 
-    A parser of ``parser_type`` must have accepted that head, because its characters and framing are not checked here.
-    Raises HttpParserError if it is incomplete.
+    The headers are not validated here, so a parser of ``parser_type`` must already have accepted them. Raises
+    HttpParserError if they are incomplete.
     """
     if head := _CANONICAL_HEAD.match(data):
         return head[1], head.end()
     if not (head := _ANY_HEAD.match(data)):
         raise HttpParserError("the head is incomplete")
-    # The parser has decided where the body ends. So only the parser may say what unusual lines mean.
+    # Let the same kind of parser interpret unusual lines, so that the headers agree with how it framed the body.
     lines: list[bytes] = []
 
     def on_header(name: bytes, value: bytes) -> None:
@@ -159,7 +162,7 @@ def extract_block(data: bytes, parser_type: type[HttpRequestParser | HttpRespons
 
 
 def header(name: str, value: str) -> Header:
-    """Create a header."""
+    """Build a ``Header`` tuple from a name and a value."""
     return name.encode(), value.encode(), name.lower().encode()
 
 
@@ -172,11 +175,11 @@ def value_of(headers: Iterable[Header], lower_name: bytes) -> bytes | None:
 
 
 def serialize(headers: Iterable[Header]) -> bytes:
-    """Join headers into a block."""
+    """Serialize headers as HTTP/1.1 lines."""
     return b"".join([b"%b: %b\r\n" % (spelling, value) for spelling, value, _ in headers])
 
 
 def split_lines(block: bytes) -> list[Header]:
-    """Split a block into its headers."""
+    """Parse ``Name: value`` lines into a list of headers."""
     lines = [line.partition(b": ") for line in block.splitlines()]
     return [(name, value, name.lower()) for name, _, value in lines]

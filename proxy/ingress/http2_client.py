@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     import asyncio
 
 GRPC_STATUS = {401: 16, 403: 7, 404: 12, 421: 14, 500: 14, 502: 14, 503: 14, 504: 14}
-"""The gRPC status codes for the proxy's own responses. 14 is UNAVAILABLE; any other status becomes 13, INTERNAL."""
+"""Maps the HTTP status of a proxy-generated error to a gRPC status code. Unlisted ones become INTERNAL (13)."""
 
 
 class ClientSession(Session):
-    """A client's connection."""
+    """An HTTP/2 connection from a client."""
 
     def __init__(self, state: ServerState, listener: Listener, server_name: str = "") -> None:
         super().__init__()
@@ -47,23 +47,23 @@ class ClientSession(Session):
         return not self.streams
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
+        """Start the HTTP/2 session, and register the client with the server."""
         super().connection_made(transport)
         self.address = (transport.get_extra_info("peername") or ("",))[0]
         self.state.clients.add(self)
 
     def connection_lost(self, err: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Unregister the client, and cancel its requests."""
         self.state.clients.discard(self)
         super().connection_lost(err)
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Restart the idle timeout, and process the incoming frames."""
         self.last_active_at = self.state.clock()
         super().data_received(data)
 
     def opened(self, id: int, head: Head) -> Stream:
-        """See Session."""
+        """Create the stream for a new request, and queue the request for forwarding."""
         if not isinstance(head, Request):
             raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a request begins with its method")
         exchange = Http2Exchange(self, id, head)
@@ -72,7 +72,10 @@ class ClientSession(Session):
         return exchange.stream
 
     def was_read(self) -> None:
-        """Begin the new requests. A short one is then complete, and can be sent again if its backend fails."""
+        """Start forwarding the requests that arrived in the last socket read.
+
+        Waiting until now means that a small request is usually complete, so it can be retried if its backend fails.
+        """
         new, self._new = self._new, []
         for exchange in new:
             if not exchange.has_response:
@@ -95,12 +98,12 @@ class Http2Exchange(Exchange):
     # -- the request: streams.StreamHandler ----------------------------------------------------------------------
 
     def on_head(self, head: Head, is_end: bool) -> None:
-        """See streams.StreamHandler. Trailers of requests are dropped."""
+        """Validate and discard the request's trailers."""
         if not is_end or isinstance(head, Request | Response):
             raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "trailers end a request")
 
     def on_data(self, data: bytes) -> None:
-        """See streams.StreamHandler."""
+        """Forward a chunk of the request body, checking it against Content-Length."""
         if self._left is not None:
             self._left -= len(data)
             if self._left < 0:
@@ -108,33 +111,33 @@ class Http2Exchange(Exchange):
         self.body(data)
 
     def on_end(self) -> None:
-        """See streams.StreamHandler."""
+        """Complete the request, checking that the body was not shorter than its Content-Length."""
         if not self._left:
             self.end()
         elif not (self.has_response or self._is_rejected):  # a client may abandon a body that is no longer needed
             raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
 
     def on_reset(self, code: int) -> None:
-        """See streams.StreamHandler."""
+        """Cancel the request, because its stream was reset."""
         self.abandon()
 
     def on_backpressure(self, is_full: bool) -> None:
-        """See streams.StreamHandler."""
+        """Pause reading from the backend while the client is not keeping up."""
         self.throttle_backend(is_full)
 
     @property
     def has_chunks(self) -> bool:
-        """See Exchange."""
+        """Whether the request has a body without a Content-Length."""
         return self._left is None and (bool(self._unsent) or not self.is_request_complete)
 
     # -- the response --------------------------------------------------------------------------------------------
 
     def interim(self, response: Response) -> None:
-        """See Exchange."""
+        """Send an informational (1xx) response to the client."""
         self.stream.head(response_block(response.status, response.headers.end_to_end_fields()))
 
     def head(self, response: Response) -> None:
-        """See Exchange."""
+        """Queue the response's status and headers, and end the response if it cannot have a body."""
         self.has_head = True
         self._is_rejected = response.status >= 300
         self._head = response.status, response.headers.end_to_end_fields()
@@ -142,12 +145,12 @@ class Http2Exchange(Exchange):
             self.finish()
 
     def data(self, data: bytes) -> None:
-        """See Exchange."""
+        """Send a chunk of the response body, after any queued headers."""
         self._write()
         self.stream.send(data)
 
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
-        """See Exchange."""
+        """End the response, sending ``fields`` as trailers."""
         if self.has_response:
             return
         self.has_response = True
@@ -184,7 +187,7 @@ class Http2Exchange(Exchange):
         return self.stream.is_full
 
     def throttle_client(self, is_full: bool) -> None:
-        """See Exchange."""
+        """Pause or resume the client's upload through HTTP/2 flow control."""
         self.stream.hold(is_full)
 
     def _done(self) -> None:

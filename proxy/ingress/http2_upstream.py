@@ -35,18 +35,18 @@ class Backend(Session):
         return not self.is_leaving and len(self.streams) < limit and self.core.last_stream < 1 << 30
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
+        """Start the HTTP/2 session, and record whether it uses TLS."""
         super().connection_made(transport)
         if transport.get_extra_info("ssl_object") is not None:
             self.scheme = b"https"
 
     def connection_lost(self, err: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Remove the connection from the pool, and reset its streams."""
         self._on_lost(self)
         super().connection_lost(err)
 
     def open(self, handler: "Call") -> Stream:
-        """Open a stream. Its head has to be sent at once, because streams begin in the order of their numbers."""
+        """Open a stream. The caller must send its headers immediately, because stream IDs must be used in order."""
         self.is_used = True
         stream = Stream(self, self.core.next_id(), handler)
         self.streams[stream.id] = stream
@@ -54,7 +54,7 @@ class Backend(Session):
 
 
 class Call:
-    """One request, as ``exchange.Upstream``."""
+    """One request to an HTTP/2 backend. It implements the ``exchange.Upstream`` protocol."""
 
     _stream: Stream
 
@@ -68,7 +68,7 @@ class Call:
     # -- exchange.Upstream ---------------------------------------------------------------------------------------
 
     def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
-        """See exchange.Upstream."""
+        """Open a stream, and send the request headers and the body received so far."""
         self._exchange, self._stream = exchange, self._backend.open(self)
         request = exchange.outgoing
         client = exchange.client
@@ -84,26 +84,26 @@ class Call:
             self._stream.end()
 
     def send(self, data: bytes) -> None:
-        """See exchange.Upstream."""
+        """Send a chunk of the request body."""
         self._stream.send(data)
 
     def finish(self) -> None:
-        """See exchange.Upstream."""
+        """End the request body."""
         self._stream.end()
 
     def hold_back(self, is_full: bool) -> None:
-        """See exchange.Upstream."""
+        """Pause or resume the backend's response through HTTP/2 flow control."""
         self._stream.hold(is_full)
 
     def release(self, is_reusable: bool) -> None:
-        """See exchange.Upstream."""
+        """Stop delivering the response, and cancel the stream if it is still open."""
         self._exchange = None
         self._stream.reset(ErrorCode.CANCEL)  # unless both sides have ended
 
     # -- streams.StreamHandler -----------------------------------------------------------------------------------
 
     def on_head(self, head: Head, is_end: bool) -> None:
-        """See streams.StreamHandler."""
+        """Validate the backend's response headers or trailers, and forward them to the client."""
         exchange = self._exchange
         if exchange is None:
             return
@@ -126,7 +126,7 @@ class Call:
             exchange.flush()
 
     def on_data(self, data: bytes) -> None:
-        """See streams.StreamHandler."""
+        """Forward a chunk of the response body, checking it against Content-Length."""
         if self._exchange is None:
             return
         if self._left is not None:
@@ -141,7 +141,7 @@ class Call:
             raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
 
     def on_end(self) -> None:
-        """See streams.StreamHandler."""
+        """Complete the response when the backend ends the stream."""
         exchange = self._exchange
         if exchange is None:
             return
@@ -154,33 +154,33 @@ class Call:
         exchange.flush()
 
     def on_reset(self, code: int) -> None:
-        """See streams.StreamHandler."""
+        """Retry or fail the request, because its stream was reset."""
         exchange, self._exchange = self._exchange, None
         if exchange is not None:
             exchange.on_backend_close(is_unseen=code == ErrorCode.REFUSED_STREAM)
 
     def on_backpressure(self, is_full: bool) -> None:
-        """See streams.StreamHandler."""
+        """Pause the client's upload while the backend is not keeping up."""
         if self._exchange is not None:
             self._exchange.throttle_client(is_full)
 
 
 class Http2Pool:
-    """The connections by backend. A second one is opened when the first has no room."""
+    """A pool of HTTP/2 connections to backends. It opens another connection only when the existing ones are full."""
 
     def __init__(self, open: Callable[[Any, Callable[[], Backend]], Awaitable[Backend]]) -> None:
-        """``open(address, protocol)`` connects. It raises OSError, TimeoutError."""
+        """``open(address, protocol_factory)`` must open a connection, or raise OSError."""
         self._open = open
         self._backends: dict[Any, list[Backend]] = defaultdict(list)
         self._connecting: dict[Any, asyncio.Task[None]] = {}
 
     def take(self, address: Hashable) -> Call | None:
-        """Return a request on a connection that is open, or None."""
+        """Return a new ``Call`` on an existing connection to ``address``, or None if no connection has capacity."""
         backend = next((candidate for candidate in self._backends.get(address, ()) if candidate.has_room), None)
         return Call(backend) if backend is not None else None
 
     async def connect(self, address: Hashable) -> Call:
-        """Open one connection for all waiting requests. Raises OSError, TimeoutError."""
+        """Return a new ``Call``, connecting first if needed. Concurrent callers share one attempt. Raises OSError."""
         for _ in range(ATTEMPTS_MAX):  # other requests may fill a connection before this one resumes
             if (call := self.take(address)) is not None:
                 return call

@@ -25,13 +25,13 @@ HTTPS = "https"
 """The name of the service port for TLS; all other ports are for plain HTTP."""
 
 SSL_REDIRECT = "knarr.dev/ssl-redirect"
-"""Annotation of an ingress: ``true`` redirects requests that come without TLS to ``https://``."""
+"""The Ingress annotation that redirects plain HTTP requests to HTTPS when it is set to ``true``."""
 
 
 def add_ingresses(
     planner: Planner, ingresses: Iterable[Ingress], classes: Mapping[str, IngressClass], secrets: Mapping[str, Secret]
 ) -> None:
-    """Add the Ingresses of knarr's classes to a plan."""
+    """Add every Ingress whose class knarr implements to the routing table."""
     served = served_ingresses(ingresses, classes)
     service = planner.directory.service(INGRESS_SERVICE)
     if not served or service is None or not is_http_service(service):
@@ -54,7 +54,10 @@ def add_ingresses(
 
 
 def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:
-    """The restrictions of an Ingress. A blocked one keeps its routes, so that no other route gets its requests."""
+    """Return an Ingress's access rules, or a rule that blocks all requests if they cannot be enforced.
+
+    Dropping the Ingress instead would let its requests fall through to another route.
+    """
     try:
         return access_of(ingress, secrets.get)
     except AccessError:  # the ingress controller reports it in an event
@@ -62,7 +65,7 @@ def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:
 
 
 def _redirect_to_tls(service: Service, port: ServicePort) -> Plan:
-    """The filter for requests to ``port``. A client of its node port is sent to the node port for TLS."""
+    """Return a filter that redirects HTTP requests to HTTPS. The HTTP node port redirects to the HTTPS node port."""
     node_ports = {str(port.nodePort): other.nodePort for other in service.spec.ports if other.name == HTTPS}
     spec = {"scheme": "https", "statusCode": 308, **({"nodePorts": node_ports} if port.nodePort else {})}
     return {"type": "RequestRedirect", "requestRedirect": spec}
@@ -90,7 +93,7 @@ def _rewrites(ingress: Ingress) -> list[Plan]:
 
 
 def _needs_tls(ingress: Ingress, host: str) -> bool:
-    """Whether requests for ``host`` that come without TLS are redirected."""
+    """Return whether plain HTTP requests for ``host`` should be redirected to HTTPS."""
     if is_switched_on(ingress, SSL_REDIRECT) or is_switched_on(ingress, f"{NGINX}force-ssl-redirect"):
         return True
     names = {name.lower() for entry in ingress.spec.tls for name in entry.hosts or [""]}
@@ -113,10 +116,10 @@ def _certificates(ingress: Ingress, secrets: Mapping[str, Secret]) -> Iterator[l
 def _hosts_without_certificate(
     ingresses: Sequence[Ingress], certificates: Sequence[Sequence[str]], secrets: Mapping[str, Secret]
 ) -> list[str]:
-    """The local hosts for which no user has provided a certificate.
+    """Return the Ingresses' local hostnames, such as ``app.localhost``, that need a certificate from the local CA.
 
-    A certificate counts if ``spec.tls`` assigns it to the host. So does the one that clients get by default, if it is
-    that of the host's own Ingress or is valid for the host.
+    A hostname is skipped if ``spec.tls`` assigns it a certificate. It is also skipped if its own Ingress provides a
+    default certificate, or if the server's default certificate is valid for it.
     """
     hosts = []
     for ingress in ingresses:

@@ -1,6 +1,6 @@
-"""Gets certificates from the local CA when clients ask for them, and renews them in the same way.
+"""Issues and renews certificates from the local CA on demand, during TLS handshakes.
 
-No timer is involved, so a suspended host or a clock that jumps cannot leave an expired certificate in use.
+No timer is involved, so suspending the host or changing its clock cannot leave an expired certificate in use.
 """
 
 import logging
@@ -16,11 +16,11 @@ log = logging.getLogger("knarr.proxy.ingress")
 RENEW_S = 24 * 3600
 """The age at which a certificate is replaced."""
 NAMES_MAX = 256
-"""How many certificates are kept. Clients can ask for any number of names below a wildcard."""
+"""The maximum number of cached certificates. A wildcard host lets clients request any number of names."""
 
 
 class Issued(NamedTuple):
-    """A certificate, the time of its issue, and the identity of the CA's file then."""
+    """A cached certificate, with the time it was issued and a value that identifies the issuing CA."""
 
     context: ssl.SSLContext | None
     time: float
@@ -28,7 +28,7 @@ class Issued(NamedTuple):
 
 
 class Issuer:
-    """``load`` converts a PEM and its hostname to a context."""
+    """Issues and caches certificates from the CA in ``directory``. ``load(pem, hostname)`` builds an SSLContext."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Issuer:
         self._problem = ""
 
     def context_for(self, hostname: str) -> ssl.SSLContext | None:
-        """The context with a current certificate for a local name; None if the CA cannot be used."""
+        """Return an SSLContext with a valid certificate for ``hostname``, or None if the CA cannot be used."""
         now = self._clock()
         issued = self._issued.get(hostname)
         ca_identity = self._identify_ca()  # before the CA is read, since it may be replaced in between

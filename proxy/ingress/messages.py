@@ -1,4 +1,7 @@
-"""The heads of HTTP messages, and what a proxy changes in them (RFC 9110, 7.6). Pure."""
+"""Represents HTTP requests and responses, and rewrites their headers for forwarding (RFC 9110, 7.6).
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Sequence
@@ -19,28 +22,28 @@ FORWARDED_LINES = (
     b"x-forwarded-for: %b\r\nx-real-ip: %b\r\nx-forwarded-host: %b\r\nx-forwarded-port: %b\r\nx-forwarded-proto: %b\r\n"
 )
 HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%]+\]|[^\0- :/?#@\[\\\]]*)(?::[0-9]{0,5})?")
-"""A valid Host header. In any other, a backend might find the name of a host that the proxy has not routed by."""
+"""Matches a valid Host header. Others are rejected, because a backend might parse a different host from them."""
 ABSOLUTE_URL = re.compile(rb"https?://([^/?#]*)(.*)", re.IGNORECASE)
 
 
 class Request(NamedTuple):
-    """The head of a request."""
+    """An HTTP request's method, URL and headers, without its body."""
 
     method: bytes = b""
     target: bytes = b""
     headers: RequestHeaders = RequestHeaders()
     is_modern: bool = True
-    """The client speaks HTTP/1.1 or HTTP/2, so it understands interim responses, and bodies of unknown length."""
+    """Whether the client uses HTTP/1.1 or later, and so supports 1xx responses and chunked bodies."""
     is_last: bool = False
-    """The client sends no other request on this connection."""
+    """Whether this is the last request on the client's connection."""
     upgrades: bool = False
-    """The client requests an upgrade to another protocol."""
+    """Whether the client requests an upgrade to another protocol, such as WebSocket."""
     is_prepared: bool = False
-    """``headers`` are those for the backend, including the ones that name the client. See ``prepare``."""
+    """Whether ``headers`` has already been rewritten for the backend, including the X-Forwarded-* headers."""
 
 
 class Response:
-    """The head of a response."""
+    """An HTTP response's status and headers, without its body."""
 
     __slots__ = ("headers", "length", "reason", "status")
 
@@ -51,7 +54,7 @@ class Response:
         declared = headers.control.get(b"content-length")
         is_counted = not any(headers.control.get(b"transfer-encoding", ()))
         self.length = int(declared[0]) if is_counted and declared and declared[0].isdigit() else None
-        """The length of the body in bytes; None if the head does not declare it."""
+        """The length of the body in bytes, or None if the headers do not declare it."""
 
 
 class LocalResponse(NamedTuple):
@@ -68,13 +71,13 @@ class LocalResponse(NamedTuple):
 
     @property
     def all_headers(self) -> list[Header]:
-        """The headers, with those that describe the body."""
+        """The response headers, including Content-Type and Content-Length."""
         length = header("content-length", str(len(self.body)))
         return [header("content-type", "text/plain; charset=utf-8"), length, *self.headers]
 
 
 def validate_request(request: Request) -> LocalResponse | None:
-    """Return the reason to reject a request, or None. A backend must never parse it differently from the proxy."""
+    """Return an error response if the request is unsupported or ambiguous, or None if it can be forwarded."""
     control = request.headers.control
     hosts = control.get(b"host", ())
     codings = control.get(b"transfer-encoding")
@@ -90,15 +93,18 @@ def validate_request(request: Request) -> LocalResponse | None:
 
 
 def can_switch(request: Request) -> bool:
-    """Whether the connection may switch to another protocol. Not if the request has a body, and not to HTTP/2, whose
-    requests would all bypass the routes."""
+    """Return whether a request to upgrade the connection's protocol is allowed.
+
+    A request with a body cannot upgrade. An upgrade to HTTP/2 is refused because later requests would bypass the
+    routing.
+    """
     length, protocol = (value_of(request.headers, name) or b"" for name in (b"content-length", b"upgrade"))
     has_body = length.strip(b"0") != b"" or value_of(request.headers, b"transfer-encoding") is not None
     return not has_body and b"h2c" not in protocol.lower()
 
 
 def without_upgrade(request: Request) -> bytes:
-    """Return the head without the request for another protocol."""
+    """Serialize the request line and headers, leaving out the Upgrade header."""
     lines = (b"%b: %b\r\n" % (spelling, value) for spelling, value, name in request.headers if name != b"upgrade")
     return b"%b %b HTTP/1.%d\r\n%b\r\n" % (request.method, request.target, request.is_modern, b"".join(lines))
 
@@ -117,12 +123,12 @@ def to_origin_form(request: Request) -> Request:
 
 
 def prepare(request: Request, client: str, scheme: bytes) -> Request:
-    """Give a request the headers for the backend, so that filters can change all of them."""
+    """Return the request with the headers that the backend would receive, so that filters can modify any of them."""
     return request._replace(headers=RequestHeaders(_backend_lines(request, client, scheme)), is_prepared=True)
 
 
 def _backend_lines(request: Request, client: str, scheme: bytes) -> bytes:
-    """The headers that a backend gets."""
+    """Return the serialized headers to send to the backend."""
     headers = request.headers
     if request.is_prepared:
         return headers.text
@@ -131,7 +137,11 @@ def _backend_lines(request: Request, client: str, scheme: bytes) -> bytes:
 
 @lru_cache(maxsize=64)
 def _forwarded_lines(client: str, host: bytes, scheme: bytes) -> bytes:
-    """The port is that of the client's URL. It differs from the listener's behind a node port or a port forwarder."""
+    """Return the X-Forwarded-* and X-Real-IP header lines.
+
+    The port comes from the Host header, because a node port or a port forwarder makes it differ from the listening
+    port.
+    """
     _, colon, port = host.rpartition(b":")
     if not (colon and port.isdigit()):
         port = b"443" if scheme == b"https" else b"80"
@@ -139,7 +149,7 @@ def _forwarded_lines(client: str, host: bytes, scheme: bytes) -> bytes:
 
 
 def request_head(request: Request, client: str, scheme: bytes, more: bytes = b"") -> bytes:
-    """Build a request's head for the backend, with headers that name the client. ``more``: lines to add."""
+    """Serialize the request line and headers for an HTTP/1.1 backend. ``more`` holds extra header lines."""
     if request.upgrades:
         more += UPGRADE
     lines = _backend_lines(request, client, scheme)
@@ -147,7 +157,7 @@ def request_head(request: Request, client: str, scheme: bytes, more: bytes = b""
 
 
 def request_fields(request: Request, client: str, scheme: bytes) -> list[tuple[bytes, bytes]]:
-    """The headers of a request for a backend that speaks HTTP/2: names in lower case, and values."""
+    """Return the request headers for an HTTP/2 backend, as (lowercase name, value) pairs."""
     if request.is_prepared:
         headers = list(request.headers)
     else:
@@ -156,7 +166,7 @@ def request_fields(request: Request, client: str, scheme: bytes) -> list[tuple[b
 
 
 def response_head(response: Response, more: bytes = b"") -> bytes:
-    """Build a response's head for the client. ``more``: lines to add."""
+    """Serialize the status line and headers for an HTTP/1.1 client. ``more`` holds extra header lines."""
     if upgrades := response.status == SWITCHING:
         more += UPGRADE
     lines = response.headers.end_to_end_text(upgrades)
@@ -169,7 +179,7 @@ def chunk(data: bytes) -> bytes:
 
 
 def serialize_local_response(response: LocalResponse, method: bytes, is_last: bool) -> bytes:
-    """Build a complete error response. ``is_last``: the connection ends with it."""
+    """Serialize a proxy-generated response as HTTP/1.1. If ``is_last`` is true, add ``Connection: close``."""
     reason = HTTPStatus(response.status).phrase.encode()
     headers = ResponseHeaders.of(response.all_headers)
     head = response_head(Response(response.status, reason, headers), CLOSE if is_last else b"")

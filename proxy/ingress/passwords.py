@@ -13,9 +13,9 @@ log = logging.getLogger(__name__)
 APR1 = b"$apr1$"
 ALPHABET = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 CRYPT_DATA_BYTES = 256 << 10
-"""More than ``struct crypt_data`` has in any C library."""
+"""The size of the work buffer for crypt_r(3). It exceeds ``struct crypt_data`` in any C library."""
 PASSWORD_BYTES_MAX = 256
-"""The limit of htpasswd. The time that some hashes take grows with the length."""
+"""The maximum password length, as in htpasswd. Longer passwords would make some hashes slow."""
 
 
 def verify(password: bytes, hashed: bytes) -> bool:
@@ -54,7 +54,7 @@ def _load_crypt() -> Callable[..., bytes | None] | None:
 
 
 def _apr1(password: bytes, salt: bytes) -> bytes:
-    """Apache's variant of MD5-crypt, the default of htpasswd, which crypt(3) lacks."""
+    """Hash a password with Apache's variant of MD5-crypt. It is htpasswd's default, but crypt(3) lacks it."""
     length = len(password)
     alternate = hashlib.md5(password + salt + password).digest()
     bits = b"".join(b"\0" if length >> bit & 1 else password[:1] for bit in range(length.bit_length()))

@@ -1,12 +1,13 @@
-"""Normalization of request paths (RFC 3986, 6.2.2). Pure.
+"""Normalizes request paths (RFC 3986, 6.2.2), so that the proxy and the backend agree on what a path means.
 
-A backend must not find another resource at a path than the one that the proxy has routed and authorized. So the path is
-normalized once, and routes, restrictions, rewrites, redirects and the backend all get that result:
+Each path is normalized once. Routing, access checks, rewrites and the backend all use the result:
 
-- Unreserved characters are decoded, repeated slashes merged, and the segments ``.`` and ``..`` resolved.
-- Other escapes stay, because ``%2F`` is part of a name in many APIs. Routes take it for a slash, as in nginx.
-- Backends disagree on ``%2F``, on backslashes and on parameters after ``;``. A path is refused if one of them could
-  find a dot segment in it, so no reading of a normalized path leads upward.
+- Unreserved characters are decoded, repeated slashes are merged, and ``.`` and ``..`` are resolved.
+- Other escapes are kept, because many APIs use ``%2F`` in names. As in nginx, routes match it as a slash.
+- Backends differ in how they treat ``%2F``, backslashes and ``;``. To prevent path traversal, a path is
+  rejected if any backend could still find a ``.`` or ``..`` segment in it.
+
+This module is pure (it does no I/O).
 """
 
 import re
@@ -67,19 +68,19 @@ def refuse_dot_segments(path: bytes) -> None:
 
 
 def decode(path: bytes) -> str:
-    """Return a normalized path as routes match it: what nginx calls ``$uri``."""
+    """Percent-decode a normalized path for matching against routes. The result is like nginx's ``$uri``."""
     if b"%" in path or b"//" in path:
         path = _SLASHES.sub(b"/", unquote_to_bytes(path))
     return path.decode(errors="surrogateescape")
 
 
 def merge_slashes(path: str) -> str:
-    """Return the path of a rule in the form of :func:`decode`."""
+    """Collapse repeated slashes in a route's path, so that it can match normalized request paths."""
     return re.sub("//+", "/", path)
 
 
 def other_readings(path: bytes) -> set[str]:
-    """Return what some backends take a normalized path for, instead of the result of ``decode``."""
+    """Return the other ways in which backends might interpret a path, such as ``/a/b`` for ``/a;x/b``."""
     if not _AMBIGUOUS.search(path):
         return set()
     readings = set()

@@ -1,8 +1,8 @@
-"""Regular expressions of routes, with a time limit so that they cannot stall the server.
+"""Matches the regular expressions of HTTP routes with a time limit, so that they cannot stall the server.
 
-RE2 needs linear time, which is bounded before the match. Python's matcher, which gets the expressions that RE2 lacks
-(``route_patterns.py``), takes years for some of them on a path of thirty characters. It checks for signals while it
-runs, so a timer interrupts it. Setting the timer costs about 100 µs, so it is skipped where no path can be slow.
+RE2 runs in linear time, so its cost is checked before each match. Expressions that RE2 does not support use Python's
+``re`` (see ``route_patterns.py``), which can take exponential time, so a timer signal interrupts it. Setting the timer
+costs about 100 µs, so it is skipped for simple expressions and short paths.
 """
 
 import logging
@@ -21,21 +21,24 @@ log = logging.getLogger("knarr.proxy.ingress")
 MATCH_S = 0.02
 """The CPU time limit of one match, in seconds. Reasonable expressions take microseconds."""
 STEPS_MAX = 10**7
-"""The same limit for RE2: the size of an expression times the length of the text."""
+"""The maximum cost of one RE2 match, estimated as the compiled expression's size times the text's length."""
 SHORT = 256
-"""A path of this length takes a few milliseconds at most with two repetitions, unless they are nested."""
+"""The longest path that is matched against a simple regular expression without a timeout.
+
+With at most two repetitions that are not nested, such a match takes no more than a few milliseconds.
+"""
 REPETITION = re.compile(r"[*+{]")
 REPEATED_GROUP = re.compile(r"\)[*+{]")
 
 
 class MatchTimeout(Exception):
-    """A match takes too long. The request must be refused, because the next route may lack the restrictions."""
+    """Matching took too long. The request must be refused, because the next route might be less restricted."""
 
 
 class Pattern:
-    """A regular expression for a whole value. An invalid one matches nothing.
+    """A route's regular expression, which must match the whole text. An invalid expression matches nothing.
 
-    With ``is_prefix`` it matches the beginning of a path, in upper or lower case, as in nginx.
+    If ``is_prefix`` is true, it only has to match the start of the text and ignores case, as in nginx.
     """
 
     def __init__(self, text: str, is_prefix: bool = False) -> None:
@@ -51,12 +54,12 @@ class Pattern:
             self._re2_size: int = getattr(compiled, "programsize", 0)
 
     def groups(self, path: str) -> list[str]:
-        """The groups of the match, from group 1 on; none without a match. Raises MatchTimeout."""
+        """Return the groups captured from ``path``, or an empty list if it does not match. Raises MatchTimeout."""
         match = self.match(path)
         return [path[slice(*match.span(group + 1))] for group in range(len(match.groups()))] if match else []
 
     def match(self, path: str) -> re.Match[str] | None:
-        """The match, or None. Raises MatchTimeout."""
+        """Match ``path`` against the expression. Raises MatchTimeout if that takes too long."""
         if self._match is None:
             return None
         if self._re2_size:
@@ -81,5 +84,5 @@ def _stop(_: int, __: FrameType | None) -> None:
 
 @lru_cache(maxsize=1024)
 def compile_pattern(text: str, is_prefix: bool = False) -> Pattern:
-    """The pattern, the same one for the same text."""
+    """Compile a route's regular expression, and cache the result."""
     return Pattern(text, is_prefix)

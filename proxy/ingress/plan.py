@@ -1,19 +1,20 @@
-"""The plan of the HTTP server: one routing table for all Ingresses and Gateways. Pure.
+"""Builds the HTTP server's configuration (the "plan"), a single routing table for all Ingresses and Gateways.
 
-``ingresses.py`` and ``gateways.py`` add to a ``Planner``. Its result is JSON::
+``ingresses.py`` and ``gateways.py`` add their routes to a ``Planner``, which produces this JSON::
 
     {"listeners": [{"address", "port", "router", "sources": [CIDR], "private"}],
      "routers": {name: {"port", "tls", "hosts": {pattern: [route]}, "certificates": [[pattern, PEM]]}},
      "targets": {name: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}},
      "local_ca": directory}
 
-    route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access", "timeout_s",
-             "private": {"closed_to": [[first, last]]}}
+    route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access",
+             "timeout_s", "private": {"closed_to": [[first, last]]}}
 
-A router serves one port of a Service, at all of its addresses. ``knarr.control.api.networking.hostnames`` defines the
-patterns. ``match`` has the form of the Gateway API's ``HTTPRouteMatch``, with the further path type
-``RegularExpressionPrefix``. ``filters.py`` describes the filters, and ``access.py`` the access rules. Only ``backends``
-is required in a route. A private route is served only on loopback and on private listeners; see ``dev_names.py``.
+A router holds the routes for one Service port, and a target is a group of backends. In a route, only ``backends`` is
+required. ``match`` is like the Gateway API's ``HTTPRouteMatch``, with the extra path type ``RegularExpressionPrefix``.
+
+See ``knarr.control.api.networking.hostnames`` for hostname patterns, ``filters.py`` for filters, ``access.py`` for
+access rules, and ``dev_names.py`` for private routes. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -33,7 +34,7 @@ from knarr.proxy.userspace.sockets import is_host_local
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
 LOCALHOST = "127.0.0.1"
 AUTOMATIC = ""
-"""In place of a PEM: the local CA issues a certificate for the name that a client asks for."""
+"""A placeholder for a PEM certificate, which means that the local CA issues certificates on demand."""
 
 Plan = dict[str, Any]
 
@@ -43,26 +44,26 @@ class Directory(Protocol):
 
     @property
     def silent(self) -> Collection[str]:
-        """The nodes and addresses that do not respond."""
+        """The node names and IP addresses of the hosts that have stopped responding."""
 
     @property
     def host_addresses(self) -> Sequence[str]:
         """The addresses of this host at which Ingresses are also served."""
 
     def resolve(self, name: str) -> list[str]:
-        """The addresses of one of the cluster's names. Another name is returned as it is."""
+        """Resolve a cluster DNS name to its IP addresses. An external name is returned unresolved."""
 
     def service(self, key: str) -> Service | None:
-        """A service."""
+        """Return the Service ``namespace/name``, or None if it does not exist."""
 
     def slices(self, key: str) -> list[EndpointSlice]:
-        """The endpoints of a service."""
+        """Return the EndpointSlices of a Service."""
 
     def endpoints(self, key: str) -> Endpoints | None:
-        """The endpoints of a service that has no slices."""
+        """Return a Service's Endpoints object, which is used if it has no EndpointSlices."""
 
     def denied_clients(self, address: str, port: int) -> Ranges:
-        """The clients that network policies keep from a TCP port of a pod."""
+        """Return the client IP ranges that network policies block from this pod address and TCP port."""
 
 
 def is_http_service(service: Service) -> bool:
@@ -76,7 +77,7 @@ def pem_of(secret: Secret) -> str:
 
 
 def dns_names(pem: str) -> list[str]:
-    """The hostname patterns of a certificate."""
+    """Return the DNS names in a certificate's subjectAltName, or an empty list if it cannot be parsed."""
     from cryptography import x509
 
     try:
@@ -88,12 +89,13 @@ def dns_names(pem: str) -> list[str]:
 
 
 class Planner:
-    """Collects the routers and the targets of a plan."""
+    """Builds the HTTP server's routing table from listeners, routes and backends."""
 
     def __init__(self, directory: Directory, lowest_port: int = 0, local_ca: str = "") -> None:
-        """The host shifts the ports below ``lowest_port``. Its URLs with the shifted ports also work in pods.
+        """``local_ca`` is the directory of the local CA, if there is one.
 
-        ``local_ca`` is the directory of the local CA, if there is one.
+        A rootless host publishes ports below ``lowest_port`` under higher numbers, such as 20080 for 80. The server
+        listens on those too, so that the host's URLs also work in pods.
         """
         self.directory = directory
         self.lowest_port = lowest_port
@@ -102,17 +104,17 @@ class Planner:
         self.routers: dict[str, Plan] = {}
         self.targets: dict[str, Plan] = {}
         self.hostnames: dict[str, str] = {}
-        """For the cluster DNS: the cluster IP at which each hostname pattern of a route is served."""
+        """Maps each route's hostname pattern to the cluster IP that serves it. The cluster DNS uses this."""
 
     def result(self) -> Plan:
-        """The plan. It is empty if there is nothing to serve."""
+        """Return the finished routing table, which is empty if there is nothing to serve."""
         if not self.routers:
             return {}
         plan: Plan = {"listeners": self._listeners, "routers": self.routers, "targets": self.targets}
         return plan | ({"local_ca": self.local_ca} if self.local_ca else {})
 
     def add_listener(self, router: str, address: str, port: int, is_private: bool = False) -> None:
-        """Serve a router at one more address, unless something is served there already."""
+        """Add a listening address and port for ``router``, unless another listener already uses them."""
         if all((entry["address"], entry["port"]) != (address, port) for entry in self._listeners):
             self._listeners.append({"address": address, "port": port, "router": router, "private": is_private})
 
@@ -138,9 +140,10 @@ class Planner:
         ]
 
     def add_target(self, key: str, port: int | str, protocol: str = "") -> str:
-        """Add the endpoints of a service port, given by number or name. Returns the name of the target.
+        """Register the endpoints of a Service port as a backend group, and return the name by which routes refer to it.
 
-        ``protocol`` is that of ``upstream.Address``; by default the port's ``appProtocol`` decides.
+        ``protocol`` is the backends' protocol, such as "h2c" or "https". By default it follows the port's
+        ``appProtocol``.
         """
         name = f"{key}:{port} ({protocol})" if protocol else f"{key}:{port}"
         if name not in self.targets:

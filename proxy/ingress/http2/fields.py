@@ -15,7 +15,7 @@ from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import literal
 
 Fields = tuple[tuple[bytes, bytes], ...]
-"""Names in lower case, and values."""
+"""HTTP/2 header fields as (lowercase name, value) pairs."""
 
 NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")
 VALUE = re.compile(rb"[^\0\r\n]*")
@@ -27,11 +27,11 @@ CONNECTION_HEADERS = frozenset((b"connection", b"keep-alive", b"proxy-connection
 REQUEST_PSEUDO_HEADERS = frozenset((b":method", b":scheme", b":path", b":authority"))
 
 Head = Request | Response | Fields
-"""What a HEADERS frame carries. Plain fields are trailers."""
+"""The decoded content of a HEADERS frame: request headers, response headers or trailers."""
 
 
 def interpret(fields: list[tuple[bytes, bytes]]) -> Head:
-    """Return the head of a request or a response, or trailers, which have no pseudo-headers. Raises H2StreamError."""
+    """Validate HTTP/2 header fields and convert them to a request, a response or trailers. Raises H2StreamError."""
     count = next((at for at, (name, _) in enumerate(fields) if not name.startswith(b":")), len(fields))
     pseudo = dict(fields[:count])
     regular = fields[count:]
@@ -94,13 +94,13 @@ def _phrase(status: int) -> bytes:
 def request_block(
     method: bytes, scheme: bytes, host: bytes, target: bytes, fields: Iterable[tuple[bytes, bytes]]
 ) -> bytes:
-    """Encode the head of a request."""
+    """Encode request headers as an HTTP/2 header block."""
     head = ((b":method", method), (b":scheme", scheme), (b":authority", host), (b":path", target))
     return b"".join(starmap(literal, (*head, *fields)))
 
 
 def response_block(status: int, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Encode the head of a response."""
+    """Encode a response's status and headers as an HTTP/2 header block."""
     return literal(b":status", b"%d" % status) + b"".join(starmap(literal, fields))
 
 

@@ -1,7 +1,7 @@
-"""One HTTP/2 connection of the ingress, on the server or client side: ``knarr/rpc/http2/core.py`` on a socket.
+"""An asyncio protocol for the ingress's HTTP/2 connections, both from clients and to backends.
 
-It does not interpret messages: what arrives on a stream goes directly to its ``StreamHandler``. The memory that a peer
-can occupy is bounded: streams, headers, and the data that a stream may send before its handler has consumed it.
+``knarr/rpc/http2/core.py`` parses the frames, and this module passes each stream's events to its ``StreamHandler``.
+Limits on streams, header size and unconsumed data bound the memory that a peer can use.
 """
 
 import asyncio
@@ -17,14 +17,14 @@ from knarr.rpc.http2.headers import BlockReader
 from knarr.rpc.http2.writer import Writer
 
 STREAMS_MAX = 128
-"""Streams that a peer may have open at once."""
+"""The maximum number of concurrent streams on one HTTP/2 connection."""
 CONNECTION_WINDOW_BYTES = 16 << 20
 LINGER_S = 5.0
-"""How long a client may send nothing on a stream whose response is complete. This is nginx's lingering_timeout."""
+"""How many seconds an unfinished upload may stay idle after its response, like nginx's lingering_timeout."""
 
 
 class Session(asyncio.Protocol, Events):
-    """A connection. Its subclasses define how streams open, and when the connection closes."""
+    """The base class for HTTP/2 connections from clients and to backends."""
 
     is_client = False
 
@@ -39,20 +39,20 @@ class Session(asyncio.Protocol, Events):
     # -- for subclasses ------------------------------------------------------------------------------------------
 
     def opened(self, id: int, head: Head) -> Stream:
-        """The client has opened a stream. Return it with its handler. May raise H2StreamError."""
+        """Create and return the stream for a client's new request. May raise H2StreamError."""
         raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "servers open no streams")
 
     def was_read(self) -> None:
-        """All frames that came together have been handled."""
+        """Called after all frames from one socket read have been handled."""
 
     def forget(self, stream: Stream) -> None:
-        """A stream has ended."""
+        """Remove a finished stream. If it was the last one after a GOAWAY, close the connection."""
         self.streams.pop(stream.id, None)
         if self.is_leaving and not self.streams:
             self.leave()
 
     def leave(self, code: int = ErrorCode.NO_ERROR, text: str = "") -> None:
-        """Open no more streams, and close the connection after the last one, or at once for an error."""
+        """Send GOAWAY, and close the connection after its last stream. An error ``code`` closes it immediately."""
         if not self.is_leaving or code:
             self.is_leaving = True
             self.core.send(frames.goaway(0 if self.is_client else self.core.last_stream, code, text))
@@ -63,7 +63,7 @@ class Session(asyncio.Protocol, Events):
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
+        """Enable TCP keepalive, and send the initial HTTP/2 settings."""
         self.transport = self.core.transport = transport
         keep_alive(transport.get_extra_info("socket"))
         settings = {
@@ -74,7 +74,7 @@ class Session(asyncio.Protocol, Events):
         self.core.begin(settings, CONNECTION_WINDOW_BYTES)
 
     def connection_lost(self, err: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Tell the handlers of all open streams that their streams were canceled."""
         self.core.is_closed = self.is_leaving = True
         streams = list(self.streams.values())
         self.streams.clear()
@@ -82,17 +82,17 @@ class Session(asyncio.Protocol, Events):
             stream.handler.on_reset(ErrorCode.CANCEL)
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol. Reading is paused too, so that responses to frames do not accumulate."""
+        """Pause writing. Reading is paused too, so that replies to incoming frames do not pile up."""
         self.core.is_paused = True
         self.transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Resume reading, and send the queued data."""
         self.transport.resume_reading()
         self.core.resume()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Process incoming frames. A connection-level protocol error closes the connection."""
         if self.core.is_closed:
             return
         try:
@@ -106,7 +106,7 @@ class Session(asyncio.Protocol, Events):
     # -- core.Events ---------------------------------------------------------------------------------------------
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:
-        """See Events."""
+        """Accept a new stream from the peer, unless the connection is full or shutting down."""
         head = self._reader.known.get(block) or self._reader.read(block)
         if self.is_leaving or len(self.streams) >= STREAMS_MAX:
             raise H2StreamError(ErrorCode.REFUSED_STREAM, "no more streams")
@@ -115,7 +115,7 @@ class Session(asyncio.Protocol, Events):
             self._end_stream(stream)
 
     def on_headers(self, stream: Stream | None, block: bytes, ends: bool) -> None:
-        """See Events."""
+        """Decode a header block, and pass it to the stream's handler."""
         head = self._reader.known.get(block) or self._reader.read(block)
         if stream is not None:
             stream.handler.on_head(head, ends)
@@ -123,7 +123,7 @@ class Session(asyncio.Protocol, Events):
                 self._end_stream(stream)
 
     def on_data(self, stream: Stream, data: bytes, ends: bool) -> None:
-        """See Events."""
+        """Pass body data to the stream's handler, and extend the flow control window unless the stream is paused."""
         if data:
             stream.handler.on_data(data)
         if ends:
@@ -141,35 +141,35 @@ class Session(asyncio.Protocol, Events):
         stream.handler.on_end()
 
     def on_reset(self, stream: Stream, code: int) -> None:
-        """See Events."""
+        """Remove a stream that was reset, and notify its handler."""
         stream.has_ended = stream.is_last = True
         self.forget(stream)
         stream.handler.on_reset(code)
 
     def on_goaway(self, last: int, text: str) -> None:
-        """See Events."""
+        """Handle the peer's GOAWAY by failing the requests that it did not process and starting to shut down."""
         self.is_leaving = True
         for stream in [candidate for id, candidate in self.streams.items() if id > last and self.is_client]:
             self.on_reset(stream, ErrorCode.REFUSED_STREAM)
         self.leave()
 
     def on_drained(self, stream: Stream) -> None:
-        """See Events."""
+        """Tell a paused stream's handler that it may send again."""
         if stream.is_full and not stream.is_last:
             stream.is_full = False
             stream.handler.on_backpressure(False)
 
     def on_sent(self, stream: Stream) -> None:
-        """This side has finished sending on a stream. The stream stays open while the peer is still sending."""
+        """Handle the end of our output on a stream. The stream stays open while the peer is still sending."""
         if stream.has_ended:
             self.forget(stream)
         elif not self.is_client:
             self._linger(stream, -1)
 
     def _linger(self, stream: Stream, frames_before: int) -> None:
-        """Reset the stream of a request that has its response, once the client has stopped sending.
+        """Reset a stream whose response is complete, but only after the client has stopped sending data.
 
-        RFC 9113, 8.1, allows the reset at once, but some clients, such as curl 7.88, then discard the response.
+        RFC 9113, 8.1, allows an immediate reset, but some clients, such as curl 7.88, then discard the response.
         """
         if stream.id not in self.streams:
             return

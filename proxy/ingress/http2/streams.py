@@ -12,30 +12,30 @@ if TYPE_CHECKING:
 STREAM_WINDOW_BYTES = 256 << 10
 """The number of bytes that a peer may send on a stream before any are consumed."""
 QUEUE_BYTES = 64 << 10
-"""When a stream has this many bytes queued, its source is paused."""
+"""The size of a stream's send queue above which the proxy stops reading more data for that stream."""
 
 
 class StreamHandler(Protocol):
     """Receives the events of a stream."""
 
     def on_head(self, head: Head, is_end: bool) -> None:
-        """Headers, or trailers: see ``fields.interpret``. May raise H2StreamError."""
+        """Handle received headers or trailers. May raise H2StreamError."""
 
     def on_data(self, data: bytes) -> None:
-        """A part of the body. May raise H2StreamError."""
+        """Handle a received chunk of the body. May raise H2StreamError."""
 
     def on_end(self) -> None:
-        """The peer has finished sending. May raise H2StreamError."""
+        """Called when the peer has finished sending. May raise H2StreamError."""
 
     def on_reset(self, code: int) -> None:
-        """The stream was reset. No further events follow."""
+        """Called when the stream has been reset. No further events follow."""
 
     def on_backpressure(self, is_full: bool) -> None:
-        """The send queue has become full (``is_full``), or has drained."""
+        """Called when the stream's send queue fills up or drains."""
 
 
 class Stream(core.Stream):
-    """One stream of a ``session.Session``. It is closed after ``end`` and the peer's end, or after ``reset``."""
+    """An HTTP/2 stream. It closes when both sides have finished sending, or when it is reset."""
 
     __slots__ = ("handler", "is_full", "is_held", "is_last", "late_frames", "session")
 
@@ -87,6 +87,6 @@ class Stream(core.Stream):
             self.credit()
 
     def credit(self) -> None:
-        """Let the peer send more, when it has used half of its window."""
+        """Extend the peer's flow control window if at least half of it has been used."""
         if self.received >= STREAM_WINDOW_BYTES // 2 and not self.has_ended:
             self.session.core.credit(self)
