@@ -42,8 +42,8 @@ def enter(host_pid: int) -> list[str]:
 
 
 @contextmanager
-def running(host_pid: int) -> Iterator[str]:
-    """Run dockerd in the namespaces of :func:`private_host`. Yields its DOCKER_HOST."""
+def running(host_pid: int, *options: str) -> Iterator[str]:
+    """Run dockerd with ``options`` in the namespaces of :func:`private_host`. Yields its DOCKER_HOST."""
     with ExitStack() as stack:
         base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kd", dir="/tmp")))
         cgroup = f"/knarr-test-{secrets.token_hex(4)}"
@@ -58,7 +58,7 @@ def running(host_pid: int) -> Iterator[str]:
             stack.callback(subprocess.run, ["rmdir", *directories], capture_output=True)
         environment = {**os.environ, "PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
         log = stack.enter_context((base / "log").open("w"))
-        command = [*enter(host_pid), PROGRAMS / "dockerd", *flags]
+        command = [*enter(host_pid), PROGRAMS / "dockerd", *flags, *options]
         process = stack.enter_context(subprocess.Popen(command, env=environment, stdout=log, stderr=log))
         stack.callback(process.terminate)
         with docker.APIClient(host, version="1.44", timeout=90 * TIMEOUT_FACTOR) as api:
