@@ -1,4 +1,4 @@
-"""mount(2) and the newer, descriptor-based mount API."""
+"""Wrappers for mount(2) and for the newer mount API, which is based on file descriptors."""
 
 import ctypes
 import errno
@@ -31,13 +31,13 @@ from knarr.linux.libc import libc, syscall
 
 
 def mount(source: str, target: str, fstype: str, flags: int, data: str = "") -> None:
-    """mount(2). Raises OSError naming the call and ``target``; PermissionError without CAP_SYS_ADMIN."""
+    """Call mount(2). Raises OSError, or PermissionError if the process lacks CAP_SYS_ADMIN."""
     args = (os.fsencode(source), os.fsencode(target), os.fsencode(fstype), flags, os.fsencode(data) or None)
     libc("mount", *args, subject=target)
 
 
 def mount_sysfs(target: str, flags: int) -> None:
-    """Mount sysfs. In a user namespace it is read-only if the enclosing container's sysfs is. Raises OSError."""
+    """Mount sysfs, falling back to read-only if an enclosing container permits nothing else. Raises OSError."""
     try:
         mount("sysfs", target, "sysfs", flags)
     except PermissionError:
@@ -45,18 +45,20 @@ def mount_sysfs(target: str, flags: int) -> None:
 
 
 def umount2(target: str, flags: int = 0) -> None:
-    """umount2(2). Raises OSError; EINVAL when ``target`` is not a mount point."""
+    """Unmount ``target``. Raises OSError, with EINVAL if it is not a mount point."""
     libc("umount2", os.fsencode(target), flags, subject=target)
 
 
 def pivot_root(new_root: str, put_old: str) -> None:
-    """pivot_root(2). Raises OSError."""
+    """Make ``new_root`` the root mount, and move the old root to ``put_old``. Raises OSError."""
     syscall("pivot_root", os.fsencode(new_root), os.fsencode(put_old), subject=new_root)
 
 
 def create_detached(fstype: str, options: dict[str, str], attributes: int) -> int:
-    """Create a detached mount of ``fstype`` and return its descriptor (fsopen(2), fsconfig(2), fsmount(2)).
-    ``attributes`` are ``MOUNT_ATTR_*``. Closing it before :func:`move_mount` unmounts it. Raises OSError."""
+    """Create a detached mount of ``fstype``, and return its file descriptor. Raises OSError.
+
+    ``attributes`` are ``MOUNT_ATTR_*`` flags. Closing the descriptor before :func:`move_mount` discards the mount.
+    """
     context = syscall("fsopen", fstype.encode(), FSOPEN_CLOEXEC, subject=fstype)
     try:
         for key, value in options.items():
@@ -68,10 +70,10 @@ def create_detached(fstype: str, options: dict[str, str], attributes: int) -> in
 
 
 def open_tree(path: str | int, recursive: bool = True) -> int:
-    """open_tree(2) with OPEN_TREE_CLONE: copy the mount at ``path``. The copy is detached, and a peer of the original.
-    ``path`` may be a descriptor, which avoids another path lookup.
+    """Clone the mount at ``path``, and return a file descriptor for the detached clone. Raises OSError.
 
-    Returns a close-on-exec descriptor; closing it before :func:`move_mount` undoes the copy. Raises OSError.
+    ``path`` may itself be a descriptor, which avoids another lookup. The clone is a propagation peer of the original.
+    Closing the descriptor before :func:`move_mount` discards the clone.
     """
     flags = OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC | (AT_RECURSIVE if recursive else 0)
     if isinstance(path, int):
@@ -80,14 +82,13 @@ def open_tree(path: str | int, recursive: bool = True) -> int:
 
 
 def move_mount(tree: int, target: int, subject: str = "") -> None:
-    """move_mount(2): attach the detached ``tree`` to the file or directory of the descriptor ``target``. Raises
-    OSError."""
+    """Attach the detached mount ``tree`` at ``target``. Both are file descriptors. Raises OSError."""
     flags = MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH
     syscall("move_mount", tree, b"", target, b"", flags, subject=subject or target)
 
 
 def join_peer_group(tree: int, peer: int) -> None:
-    """Give the private mount ``tree`` the propagation of the mount ``peer``, Linux 5.15. Raises OSError."""
+    """Add the private mount ``tree`` to the propagation group of ``peer``. Needs Linux 5.15. Raises OSError."""
     flags = MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH | MOVE_MOUNT_SET_GROUP
     syscall("move_mount", peer, b"", tree, b"", flags, subject=tree)
 
@@ -117,7 +118,7 @@ def make_all_readonly(tree: int) -> None:
 
 
 def _remount_all_readonly(tree: int) -> None:
-    """Before Linux 5.12: remount each mount that can be reached below ``tree``."""
+    """Remount ``tree`` and each reachable submount read-only. This is the fallback for Linux before 5.12."""
     make_readonly(tree)
     top = os.readlink(f"/proc/self/fd/{tree}") + "/"
     for point in [mount.target for mount in procfs.mounts("thread-self")]:
@@ -143,7 +144,7 @@ class _MountAttr(ctypes.Structure):
 def mount_setattr(
     tree: int, attr_set: int = 0, propagation: int = 0, recursive: bool = False, userns: int = 0, subject: str = ""
 ) -> None:
-    """mount_setattr(2) on the mount ``tree``, Linux 5.12. Raises OSError; ENOSYS on older kernels."""
+    """Change a mount's attributes with mount_setattr(2). Raises OSError, with ENOSYS before Linux 5.12."""
     attr = _MountAttr(attr_set, 0, propagation, userns)
     flags = AT_EMPTY_PATH | (AT_RECURSIVE if recursive else 0)
     syscall("mount_setattr", tree, b"", flags, ctypes.byref(attr), ctypes.sizeof(attr), subject=subject or tree)

@@ -1,9 +1,8 @@
-"""A minimal netlink client: it encodes requests, sends them in one batch and decodes the responses.
+"""A minimal netlink client that sends requests in batches.
 
-Functions encode requests as bytes; a :class:`Netlink` socket sends any number of them in one system call. The kernel
-processes them inside ``sendmsg``, so every response is already queued when the call returns, and nothing waits.
-Attaching a pod therefore takes 1.5 ms of CPU time. With pyroute2, which queries the devices again and converts all
-values, it takes 12 ms.
+A :class:`Netlink` socket sends any number of requests in one system call. The kernel processes them inside ``sendmsg``,
+so the responses are already queued when the call returns. Attaching a pod to the network thus takes 1.5 ms of CPU time,
+compared with 12 ms with pyroute2, which queries the devices again and converts all values.
 
 Source: netlink(7), Linux uapi header linux/netlink.h.
 """
@@ -30,9 +29,12 @@ SO_SNDBUFFORCE = 32
 SEND_BYTES = 1 << 17
 """The largest batch that fits into a socket's default send buffer."""
 RECEIVE_BYTES = 120 << 10
-"""A part of a dump has up to 32 KiB, and a logged packet 64. From 128 KiB on, malloc maps each buffer separately."""
+"""The size of the receive buffer.
+
+It fits a dump message (32 KiB) or a logged packet (64 KiB), and stays below the 128 KiB at which malloc uses mmap.
+"""
 RESPONSE_TIMEOUT = struct.pack("@qq", 10, 0)
-"""A struct timeval. It only guards against a kernel bug, because responses are queued before ``sendmsg`` returns."""
+"""The receive timeout, as a struct timeval. It only guards against kernel bugs, since responses are immediate."""
 
 HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence, port
 
@@ -51,10 +53,10 @@ class Message:
 
 @dataclass(frozen=True)
 class Request:
-    """One message to the kernel.
+    """A netlink message to send to the kernel.
 
-    ``what`` describes it in errors. Errnos in ``tolerated`` count as success. Without ``acknowledged`` the kernel
-    responds only to report an error; requests inside a batch use that.
+    ``what`` describes the request in error messages. Errnos in ``tolerated`` count as success. If ``acknowledged`` is
+    False, as it is inside a batch, the kernel responds only to report an error.
     """
 
     kind: int
@@ -69,7 +71,7 @@ class Request:
 
 
 def attr(kind: int, value: bytes | str | int) -> bytes:
-    """Encode an attribute: ``length u16 | kind u16 | value``, padded to 4. Text gets a NUL; numbers are native u32."""
+    """Encode a netlink attribute. Strings are NUL-terminated, and integers become native-endian 32-bit values."""
     if isinstance(value, str):
         value = value.encode() + b"\0"
     elif isinstance(value, int):
@@ -83,7 +85,7 @@ def nested(kind: int, *attributes: bytes) -> bytes:
 
 
 def parse_attrs(buf: bytes) -> dict[int, bytes]:
-    """Decode attributes into a dictionary by kind, without its flag bits. If a kind repeats, the last one counts."""
+    """Decode netlink attributes into a dict keyed by attribute type. If a type repeats, the last value wins."""
     attributes = {}
     while len(buf) >= 4:
         length, kind = struct.unpack_from("=HH", buf)
@@ -144,7 +146,7 @@ class Netlink:
             raise NetlinkError(err.errno, err.strerror, requests[0].what) from err
 
     def _collect(self, requests: dict[int, Request]) -> list[Message]:
-        """Read until each request has had its ACK, its error, or the end of its dump."""
+        """Read responses until each request has been acknowledged, has failed, or has finished its dump."""
         responses: list[Message] = []
         pending = {sequence for sequence, request in requests.items() if request.acknowledged}
         failure: NetlinkError | None = None
@@ -166,7 +168,7 @@ class Netlink:
 
 
 def encode(request: Request, sequence: int) -> bytes:
-    """Encode a request. It asks for an ACK if it is ``acknowledged``; a dump does not, because it ends by itself."""
+    """Encode a request with its netlink header. Dumps do not request an ACK, because NLMSG_DONE marks their end."""
     is_dump = request.flags & NLM_F_DUMP == NLM_F_DUMP
     flags = request.flags | NLM_F_REQUEST | (NLM_F_ACK if request.acknowledged and not is_dump else 0)
     header = HEADER.pack(HEADER.size + len(request.body), request.kind, flags, sequence, 0)
@@ -183,7 +185,7 @@ def split(buf: bytes) -> Iterator[tuple[int, Message]]:
 
 
 def error_of(message: Message, request: Request) -> NetlinkError | None:
-    """Return the error in an NLMSG_ERROR or NLMSG_DONE; None for success, or if the request tolerates the error."""
+    """Return the error in an NLMSG_ERROR or NLMSG_DONE message, or None if there is none or it is tolerated."""
     code = -int.from_bytes(message.payload[:4], sys.byteorder, signed=True)
     if code <= 0 or code in request.tolerated:
         return None

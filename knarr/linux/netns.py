@@ -23,8 +23,10 @@ def opened(path: str | os.PathLike[str]) -> Iterator[int]:
 
 @contextmanager
 def entered(netns: int) -> Iterator[None]:
-    """Run the calling thread in the network namespace with the descriptor ``netns``. Sockets opened in the block stay
-    in that namespace. Raises OSError naming setns."""
+    """Move the calling thread into the network namespace ``netns`` for the duration of the block. Raises OSError.
+
+    Sockets that are opened in the block stay in that namespace.
+    """
     with opened(CURRENT) as original:
         _enter(netns)
         try:
@@ -50,7 +52,7 @@ def ensure(path: str | os.PathLike[str]) -> None:
 
 
 def remove(path: str | os.PathLike[str]) -> None:
-    """Undo :func:`ensure`. The namespace lasts while processes or sockets use it. Idempotent. Raises OSError."""
+    """Unmount and delete a namespace file, if it exists. The namespace lives on while it is in use. Raises OSError."""
     with suppress(OSError):  # it is not mounted
         umount2(os.fspath(path), MNT_DETACH)
     with suppress(FileNotFoundError):

@@ -30,10 +30,10 @@ HEADERS_BYTES = 128
 
 
 class PacketLog:
-    """The packet log of one group. Only one process can bind a group."""
+    """Receives the packets of one NFLOG group. Only one process can listen to a group at a time."""
 
     def __init__(self, group: int) -> None:
-        """Raises NetlinkError."""
+        """Start listening to the group. Raises NetlinkError."""
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
         self._socket = socket.socket(AF_NETLINK, kind, NETLINK_NETFILTER)
         self._socket.bind((0, 0))
@@ -52,7 +52,7 @@ class PacketLog:
         self._socket.setblocking(False)
 
     def fileno(self) -> int:
-        """The socket, to wait for packets."""
+        """Return the socket's file descriptor, which becomes readable when packets arrive."""
         return self._socket.fileno()
 
     def read(self) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""openat2(2): resolve paths from an image beneath the image's root, whatever links it contains."""
+"""Opens paths inside an image's root directory with openat2(2), so that symlinks cannot escape it."""
 
 import ctypes
 import errno
@@ -29,7 +29,7 @@ class Held:
 
 
 def openat2(dirfd: int, path: str, flags: int, mode: int = 0, resolve: int = _SAFE) -> int:
-    """openat2(2), close-on-exec. By default ``/``, ``..`` and links cannot escape ``dirfd``. Raises OSError."""
+    """Open a path with openat2(2). By default, ``/``, ``..`` and symlinks cannot escape ``dirfd``. Raises OSError."""
     how = _OpenHow(flags | os.O_CLOEXEC, mode, resolve)
     while True:
         try:
@@ -39,14 +39,16 @@ def openat2(dirfd: int, path: str, flags: int, mode: int = 0, resolve: int = _SA
 
 
 def open_plain(path: str) -> int:
-    """Open ``path`` with O_PATH. It is absolute and contained no links when it was resolved. Raises OSError; ELOOP if
-    another process has inserted a link since."""
+    """Open an absolute, already resolved path with O_PATH. Raises OSError, with ELOOP if it now contains a symlink."""
     return openat2(AT_FDCWD, path, O_PATH, resolve=RESOLVE_NO_SYMLINKS)
 
 
 def ensure(root: int, path: str, mode: int = 0o755, is_file: bool = False) -> int:
-    """Open ``path`` beneath ``root`` with O_PATH. Creates missing directories, and with ``is_file`` the file itself. A
-    dangling link is resolved to its target, still beneath ``root``. Raises OSError."""
+    """Open ``path`` inside ``root`` with O_PATH, creating it and its parents if needed. Raises OSError.
+
+    The last component is created as a file if ``is_file`` is set, and otherwise as a directory. For a dangling symlink,
+    its target is created, also inside ``root``.
+    """
     try:
         return openat2(root, path, O_PATH)
     except FileNotFoundError:

@@ -10,7 +10,7 @@ from knarr.linux import procfs
 from knarr.linux.constants import IP_FREEBIND
 
 TABLES = {socket.IPPROTO_TCP: ("tcp", "0A"), socket.IPPROTO_UDP: ("udp", "07")}
-"""The name of each protocol's table, and the state of a server's socket in it."""
+"""The file name in /proc/net for each protocol, and the state code of a listening socket in that file."""
 WILDCARDS = ("0.0.0.0", "::")
 
 STOP = "stop it"
@@ -30,7 +30,7 @@ COMPONENTS = {
     "knarr.proxy.ingress.server": ("the HTTP server of a cluster", CHANGE_SERVICE),
     "knarr.ctl.outside": ("the port forwarder of a rootless cluster", FREE_IN_CLUSTER),
 }
-"""knarr's own processes, by the arguments of ``python -m``: a name for each, and how to free its port."""
+"""A display name and advice on freeing the port for each knarr process, keyed by its ``python -m`` arguments."""
 
 
 class Server(NamedTuple):
@@ -42,8 +42,10 @@ class Server(NamedTuple):
 
 
 class Holder(NamedTuple):
-    """What holds a port, such as ``nginx (pid 812)``, and how to free the port. ``module`` is what it runs with
-    ``python -m``, if anything."""
+    """A process that holds a port, such as ``nginx (pid 812)``, with advice on freeing the port.
+
+    ``module`` is the Python module that the process runs, if any.
+    """
 
     name: str
     remedy: str = STOP
@@ -84,7 +86,7 @@ def _format_address(packed: bytes) -> str:
 
 
 def find_holder(protocol: int, address: str, port: int) -> Holder | None:
-    """Return what keeps others from binding ``address`` and ``port``; None if no server does. Reads all of /proc."""
+    """Find the process that is listening on a conflicting address and port, or return None. This scans all of /proc."""
     inodes = {
         server.inode
         for server in servers(protocol)
@@ -108,7 +110,7 @@ def find_holder(protocol: int, address: str, port: int) -> Holder | None:
 
 
 def process_of(inodes: set[int]) -> int:
-    """Return a process that has one of these sockets; 0 if none is visible. Only root sees every process."""
+    """Return the pid of a process that has one of these sockets open, or 0 if no such process is visible."""
     links = {f"socket:[{inode}]" for inode in inodes}
     if not links:
         return 0
@@ -120,7 +122,7 @@ def process_of(inodes: set[int]) -> int:
 
 
 def _module_of(pid: int) -> str:
-    """The words after ``-m`` in a command line, such as ``knarr.control kubelet``; empty without any."""
+    """Return the module that a process runs with ``python -m``, such as ``knarr.control kubelet``, or an empty string."""
     with suppress(OSError, ValueError):
         words = procfs.command_line(pid)
         name, *arguments = words[words.index("-m") + 1 :]

@@ -1,6 +1,7 @@
-"""The privileges of root: unrestricted on the host, limited in a user namespace. Source: user_namespaces(7).
+"""Detects whether this process runs as the host's root or with the limited privileges of a user namespace.
 
-:data:`PRIVILEGES` is read once, at process start. It is the only source for code that behaves differently without root.
+:data:`PRIVILEGES` is read once, at import. All code that behaves differently in rootless mode should consult it.
+Source: user_namespaces(7).
 """
 
 import os
@@ -12,23 +13,26 @@ ALL_IDS = 2**32 - 1
 
 
 class Privileges:
-    """The privileges of root in a user namespace. The arguments are the contents of its files in /proc."""
+    """What root may do in a user namespace, derived from the namespace's uid_map, gid_map and setgroups files."""
 
     def __init__(self, uid_map: str, gid_map: str, setgroups: str) -> None:
         self.uids = _count(uid_map)
         self.gids = _count(gid_map)
-        """The number of user ids and of group ids that exist, from 0 on."""
+        """The number of consecutive group IDs that are mapped, starting at 0. ``uids`` is the same for user IDs."""
         self.is_confined = self.uids < ALL_IDS
-        """Whether the kernel refuses device files, device filters, id-mapped mounts and ``trusted.*`` attributes."""
+        """Whether root is confined to a user namespace.
+
+        If so, the kernel refuses device files, device filters, ID-mapped mounts and ``trusted.*`` attributes.
+        """
         self.has_one_id = self.uids == 1
         self.has_subordinate_ids = self.is_confined and not self.has_one_id
-        """Whether this is a rootless node with several users, where keep-id has an effect."""
+        """Whether this is a rootless node that maps more than one user ID. Only then does keep-id have an effect."""
         self.may_set_groups = setgroups.strip() != "deny"
         self.overlay_marks = "user.overlay." if self.is_confined else "trusted.overlay."
         """The prefix of the extended attributes of overlayfs."""
 
     def owner(self, uid: int, gid: int) -> tuple[int, int]:
-        """Map an owner to one that a file can have here: an ID that does not exist becomes root."""
+        """Return the user and group ID, replacing either with root's if it is not mapped in this user namespace."""
         return uid if uid < self.uids else 0, gid if gid < self.gids else 0
 
 

@@ -1,8 +1,8 @@
-"""Reads what /proc reports about processes, mounts, memory and networks. Sources: proc(5), proc_net(5).
+"""Reads information about processes, mounts, memory and networks from /proc. Sources: proc(5), proc_net(5).
 
-A process is a pid, "self", "thread-self" or "PID/task/TID". Each function raises OSError if it is gone or hidden.
-Names and paths may have any bytes, so they are decoded as file names are. Supervisors load this module, which therefore
-imports only ``os`` and ``sys``.
+A ``process`` argument is a pid, "self", "thread-self" or "PID/task/TID". The functions raise OSError if that process
+has exited or is not visible. Names and paths may contain any bytes, so they are decoded with ``os.fsdecode``. This
+module imports only ``os`` and ``sys``, to keep supervisor processes small.
 """
 
 import os
@@ -16,7 +16,7 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def read(process: int | str, file: str) -> str:
-    """The text of a file of a process. With "" as the process, that of a file of the host."""
+    """Read ``/proc/<process>/<file>``. Pass an empty ``process`` for system-wide files such as ``meminfo``."""
     with open(f"/proc/{process}/{file}", "rb", buffering=0) as opened:
         return os.fsdecode(opened.read())
 
@@ -31,7 +31,7 @@ def pids() -> list[int]:
 
 
 def threads(pid: int) -> list[str]:
-    """The threads of a process, in the form that the other functions take."""
+    """Return a process's threads as "PID/task/TID" strings, which can be passed as ``process`` arguments."""
     return [f"{pid}/task/{tid}" for tid in os.listdir(f"/proc/{pid}/task")]
 
 
@@ -46,13 +46,13 @@ def name(pid: int) -> str:
 
 
 def command_line(pid: int) -> list[str]:
-    """The arguments; none for a zombie or a kernel thread."""
+    """Return a process's arguments. The list is empty for a zombie or a kernel thread."""
     text = read(pid, "cmdline").rstrip("\0")  # a process that has rewritten them pads them with zeros
     return text.split("\0") if text else []
 
 
 def command(pid: int) -> str:
-    """The command line as text for a user."""
+    """Return a process's command line as one printable string."""
     return _printable(" ".join(command_line(pid)))
 
 
@@ -61,7 +61,7 @@ def _printable(text: str) -> str:
 
 
 def environment(pid: int) -> dict[str, str]:
-    """The variables with which a process has started."""
+    """Return the environment variables that a process started with."""
     words = (word.partition("=") for word in read(pid, "environ").split("\0"))
     return {key: value for key, equals, value in words if equals}
 
@@ -72,12 +72,12 @@ def owner(pid: int) -> int:
 
 
 def namespace(process: int | str, kind: str) -> str:
-    """The identity of one of its namespaces, such as ``net:[4026531840]``."""
+    """Return the identifier of one of a process's namespaces, such as ``net:[4026531840]``."""
     return os.readlink(f"/proc/{process}/ns/{kind}")
 
 
 def open_files(pid: int) -> "Iterator[str]":
-    """What its descriptors refer to, such as a path or ``socket:[INODE]``."""
+    """Yield the target of each open file descriptor of a process, such as a path or ``socket:[INODE]``."""
     with os.scandir(f"/proc/{pid}/fd") as entries:
         for entry in entries:
             try:
@@ -87,7 +87,7 @@ def open_files(pid: int) -> "Iterator[str]":
 
 
 class Stat:
-    """The file ``stat``. ``started_ticks`` distinguishes a process from a later one with the same pid."""
+    """The parsed fields of /proc/PID/stat. ``started_ticks`` can be used to detect that a pid was reused."""
 
     def __init__(self, process: int | str) -> None:
         # The second field is the name in parentheses, which may itself contain blanks and parentheses.
@@ -103,19 +103,19 @@ class Stat:
 
 
 def status(process: int | str, file: str = "status") -> dict[str, str]:
-    """A file with lines of the form ``NAME: VALUE``."""
+    """Parse a /proc file that consists of ``NAME: VALUE`` lines."""
     lines = (line.partition(":") for line in _lines(read(process, file)))
     return {key: value.strip() for key, _, value in lines}
 
 
 def sizes(process: int | str, file: str) -> dict[str, int]:
-    """The amounts of memory in such a file, in bytes."""
+    """Return the ``NAME: N kB`` entries of a /proc file, converted to bytes."""
     values = {key: value.removesuffix(" kB") for key, value in status(process, file).items() if value.endswith(" kB")}
     return {key: int(value) << 10 for key, value in values.items() if key != "Name"}
 
 
 def meminfo() -> dict[str, int]:
-    """The host's memory, in bytes."""
+    """Return the sizes in /proc/meminfo, in bytes."""
     return sizes("", "meminfo")
 
 
@@ -126,7 +126,7 @@ def uptime_s() -> tuple[float, float]:
 
 
 def busy_ticks() -> int:
-    """The time since boot for which the CPUs were neither idle nor waiting for I/O, all together."""
+    """Return the total busy time of all CPUs since boot, in clock ticks. Waiting for I/O does not count as busy."""
     user, nice, system, _, _, irq, softirq, steal = map(int, read("", "stat").split(maxsplit=9)[1:9])
     return user + nice + system + irq + softirq + steal
 
@@ -137,13 +137,13 @@ def thread_count() -> int:
 
 
 def cgroups(process: int | str) -> dict[str, str]:
-    """The path of its cgroup in each hierarchy, by the controllers of that. The key of cgroup v2 is ""."""
+    """Return a process's cgroup paths, keyed by controller list. The key for cgroup v2 is the empty string."""
     lines = (line.split(":", 2) for line in _lines(read(process, "cgroup")))
     return {controllers: path for _, controllers, path in lines}
 
 
 class Mount:
-    """A line of ``mountinfo``. ``options`` are those of the mount, and then those of its file system."""
+    """A parsed line of /proc/PID/mountinfo. ``options`` lists the per-mount options, then the file system's."""
 
     def __init__(self, line: str) -> None:
         before, _, after = line.partition(" - ")
@@ -159,17 +159,17 @@ class Mount:
         self.is_shared = bool(self.peer_group)
 
     def option(self, key: str) -> str:
-        """The value of an option; empty without it."""
+        """Return the value of a mount option, or an empty string if it is not set."""
         return next((_unescape(text[len(key) + 1 :]) for text in self.options if text.startswith(f"{key}=")), "")
 
 
 def mounts(process: int | str = "self") -> list[Mount]:
-    """The mounts that a process sees. One that covers another comes later."""
+    """Return the mounts that a process sees. A mount is listed after any mount that it covers."""
     return parse_mounts(read(process, "mountinfo"))
 
 
 def parse_mounts(mountinfo: str) -> list[Mount]:
-    """The mounts in the text of such a file. Pure."""
+    """Parse the contents of a mountinfo file."""
     return [Mount(line) for line in _lines(mountinfo)]
 
 
@@ -186,7 +186,7 @@ def _unescape(text: str) -> str:
 
 
 class Device:
-    """A line of ``net/dev``: the counters of what a network device has received (rx) and transmitted (tx)."""
+    """A network device's receive (rx) and transmit (tx) counters, parsed from a line of /proc/net/dev."""
 
     def __init__(self, line: str) -> None:
         label, _, rest = line.partition(":")
@@ -202,7 +202,7 @@ def network_devices(process: int | str) -> list[Device]:
 
 
 class Route:
-    """A line of ``net/route``. ``is_connected``: it leads to a network on the device, without a gateway."""
+    """A parsed line of /proc/net/route. ``is_connected`` means that the subnet is reachable without a gateway."""
 
     def __init__(self, line: str) -> None:
         self.device, destination, gateway, *_, mask, _, _, _ = _printable(line).split()
@@ -217,7 +217,7 @@ def routes() -> list[Route]:
 
 
 def sockets(process: int | str, table: str, state: str) -> "Iterator[tuple[bytes, int, int]]":
-    """The local address, the port and the inode of each socket that has ``state`` in a table such as ``tcp6``."""
+    """Yield the local address, port and inode of each socket in ``state``, from a /proc/net file such as ``tcp6``."""
     with open(f"/proc/{process}/net/{table}") as lines:  # a busy host has too many to read them at once
         for fields in map(str.split, lines):
             if fields[3] == state:
@@ -226,5 +226,5 @@ def sockets(process: int | str, table: str, state: str) -> "Iterator[tuple[bytes
 
 
 def _address(digits: str) -> bytes:
-    """The kernel prints an address as 32-bit words in host byte order."""
+    """Decode a hexadecimal address from /proc/net, which consists of 32-bit words in host byte order."""
     return b"".join(int(digits[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(digits), 8))

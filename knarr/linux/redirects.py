@@ -42,7 +42,7 @@ EXCLUSIVE = "exclusive"
 NUMBERS = {SERVICES: 1, HOST: 2, EXCLUSIVE: 3}
 PRIORITIES = {SERVICES: -104, HOST: -96}
 REFUSE = 0
-"""The target of a port that refuses connections."""
+"""The port to redirect to in order to refuse a connection. No socket can listen on port 0."""
 
 
 class Endpoint(NamedTuple):
@@ -55,7 +55,7 @@ class Endpoint(NamedTuple):
 
 @dataclass(frozen=True)
 class Content:
-    """The elements of a table. ``services`` and ``host`` have the target port of each endpoint."""
+    """The contents of the redirect table. ``services`` and ``host`` map each endpoint to its target port."""
 
     services: Mapping[Endpoint, int] = field(default_factory=dict)
     host: Mapping[Endpoint, int] = field(default_factory=dict)
@@ -63,7 +63,7 @@ class Content:
 
 
 def create(table: str) -> list[Request]:
-    """Create the table without elements, or replace it. Pure."""
+    """Return the requests that create an empty redirect table, replacing any existing one."""
     key = (nft.TYPE_IPV4, nft.TYPE_PROTO, nft.TYPE_PORT)
     target = (nft.TYPE_IPV4, nft.TYPE_PORT)
     requests = [nft.add_table(table), nft.delete_table(table), nft.add_table(table)]
@@ -96,7 +96,7 @@ def _chains() -> Iterator[tuple[str, str, int, int, list[list[bytes]]]]:
 
 
 def update(table: str, old: Content, new: Content) -> Iterator[Request]:
-    """Change the elements from ``old`` to ``new``. Pure."""
+    """Yield the requests that change the table's contents from ``old`` to ``new``."""
     for name, before, after in ((SERVICES, old.services, new.services), (HOST, old.host, new.host)):
         yield from nft.delete_values(table, name, _encode(before.items() - after.items()))
         yield from nft.add_values(table, name, _encode(after.items() - before.items()))
@@ -112,7 +112,7 @@ def _encode(entries: Iterable[tuple[Endpoint, int]]) -> dict[bytes, bytes]:
 
 
 def read(kernel: Netlink, table: str) -> Content | None:
-    """Return the elements of a table; None if the table, or a rule of it, is missing. Raises NetlinkError."""
+    """Read a redirect table's contents. Return None if it is missing or has lost rules. Raises NetlinkError."""
     try:
         if len(kernel.request(nft.dump(nft.GETRULE, nft.NFPROTO_INET, table))) != sum(len(c[-1]) for c in _chains()):
             return None
@@ -137,7 +137,7 @@ def read_all(kernel: Netlink) -> dict[Endpoint, int]:
 
 
 def read_others(kernel: Netlink, own: str) -> Iterator[tuple[str, dict[Endpoint, int]]]:
-    """Yield the name and the ``services`` of each proxy's table except ``own``. Raises NetlinkError."""
+    """Yield the table name and Service redirects of every other proxy in this namespace. Raises NetlinkError."""
     for table in tables(kernel.request(nft.dump(nft.GETTABLE))):
         if table.name.startswith(PREFIX) and table.name != own:
             with suppress(NetlinkError):  # the proxy has just stopped

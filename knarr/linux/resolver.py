@@ -22,12 +22,12 @@ UPSTREAM_FILES = (
 """Files that list the upstream servers of a local resolver: systemd-resolved, NetworkManager, and dnsmasq on Debian."""
 
 LOCAL_OPTIONS = frozenset({"trust-ad"})
-"""Options that only suit a server on the same host, because the network path to any other is not trusted."""
+"""The resolv.conf options that are safe only with a name server on the same host."""
 
 
 @dataclass(frozen=True)
 class PodResolvConf:
-    """The text of a resolv.conf for pods. ``missing`` explains why it cannot resolve names; empty if it can."""
+    """The contents of a resolv.conf for pods. If it lists no usable name server, ``missing`` explains why."""
 
     text: str
     missing: str = ""
@@ -60,7 +60,7 @@ def _is_search_line(line: str) -> bool:
 
 
 def without_root_domain(text: str) -> str:
-    """Return a resolv.conf for containers that does not have the search domain ``.``; see :func:`searches`. Pure."""
+    """Remove the search domain ``.`` from a resolv.conf, because it breaks lookups with some versions of musl."""
     lines = text.splitlines()
     if not any(_is_search_line(line) and "." in line.split() for line in lines):
         return text
@@ -71,12 +71,12 @@ def without_root_domain(text: str) -> str:
 
 
 def options(text: str) -> list[str]:
-    """The options of all lines."""
+    """Return the values from all ``options`` lines of a resolv.conf."""
     return [option for value in values(text, "options") for option in value]
 
 
 def is_local(server: str) -> bool:
-    """Whether ``server`` is an address of the client itself, loopback or unspecified: in a pod, that is the pod."""
+    """Return whether ``server`` is a loopback or unspecified address, which in a pod would refer to the pod itself."""
     try:
         address = ip_address(server)
     except ValueError:
@@ -85,12 +85,12 @@ def is_local(server: str) -> bool:
 
 
 def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
-    """Return the resolv.conf for pods with their own network. Pure.
+    """Build the resolv.conf for pods that have their own network namespace.
 
     Args:
-        node: the node's resolv.conf.
-        behind: the files of the node's local resolvers, in order of preference; read only if ``node`` names no server
-            that pods can reach.
+        node: the contents of the node's resolv.conf.
+        behind: the upstream configurations of the node's local resolvers, in order of preference. They are used only if
+        pods cannot reach any server in ``node``.
     """
     node = without_root_domain(node)
     node_servers = servers(node)
@@ -111,7 +111,6 @@ def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
 
 
 def _without_local_servers(text: str) -> str:
-    """Return ``text`` without its local servers."""
     lines = text.splitlines()
     return "".join(f"{line}\n" for line in lines if not any(map(is_local, servers(line))))
 
@@ -126,7 +125,7 @@ def _missing_lines(node: str, text: str) -> str:
 
 
 def read(path: Path = NODE) -> str:
-    """Return the node's own configuration, for processes on the host network; empty if none. Raises OSError."""
+    """Read the node's resolv.conf, or return an empty string if it does not exist. Raises OSError."""
     try:
         return path.read_text(encoding="utf-8-sig", errors="replace")
     except FileNotFoundError:

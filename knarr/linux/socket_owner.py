@@ -10,10 +10,16 @@ from knarr.linux.constants import SO_ORIGINAL_DST, SOL_IP
 
 TABLE = Path("/proc/self/net/tcp")
 OTHER_USER_ADDRESS = "127.255.255.254"
-"""The source address of other local users who connect to a rootless cluster. Its table lacks their sockets."""
+"""The source address that marks connections from other local users to a rootless cluster.
+
+Their sockets are not visible in the cluster's network namespace.
+"""
 BYPASS_ADDRESS = "127.255.255.253"
-"""The source address of a connection that is relayed, for an unknown user, to the program that has bound a borrowed
-port. The redirects of the host's ports do not apply to it."""
+"""The source address for connections that must bypass knarr's redirects of host ports.
+
+It is used to relay a connection to another program that has bound a port which knarr was serving. The user behind such
+a connection is unknown.
+"""
 
 
 def original_destination(connection: socket.socket) -> tuple[str, int]:
@@ -26,7 +32,7 @@ def original_destination(connection: socket.socket) -> tuple[str, int]:
 
 
 def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """Return the client's user ID. None if the client is not on this host, or does not use IPv4."""
+    """Return the user ID that owns the client's socket, or None if the client is remote or does not use IPv4."""
     if ":" in client[0] or client[0] in (OTHER_USER_ADDRESS, BYPASS_ADDRESS):
         return None
     with TABLE.open() as lines:
@@ -34,9 +40,9 @@ def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
 
 
 def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """Find the client's user ID in the table's lines: ``number: local remote state ... uid timeout inode``. Pure.
+    """Find the user ID that owns the client's socket in the lines of /proc/net/tcp.
 
-    A socket that its process has closed no longer has an inode, and the kernel may show it as owned by root.
+    Closed sockets, which have no inode, are ignored because the kernel may report root as their owner.
     """
     expected = [_format_address(client), _format_address(server)]
     for line in lines:

@@ -1,4 +1,9 @@
-"""The expressions of a rule: each loads a register, tests one, or acts. Pure."""
+"""Encodes the expressions that make up nftables rules.
+
+Each expression loads a register, tests a register, or performs an action. Arguments named ``direction`` are "in" or
+"out", and those named ``end`` are "source" or "destination". A set is identified by its ``name`` and by its ``number``
+within the batch. This module is pure (it does no I/O).
+"""
 
 import struct
 
@@ -49,23 +54,23 @@ def _mask(register: int, mask: bytes, flip: bytes = b"") -> bytes:
 
 
 def match_ipv4(equal: bool = True) -> list[bytes]:
-    """``meta nfproto ipv4``, or its opposite."""
+    """Match IPv4 packets (``meta nfproto ipv4``), or all other packets if ``equal`` is False."""
     return [_meta(15, R0), _compare(R0, bytes([NFPROTO_IPV4]), equal)]
 
 
 def match_arp(equal: bool = True) -> list[bytes]:
-    """``meta protocol arp``, or its opposite; for the family bridge."""
+    """Match ARP frames in a bridge table (``meta protocol arp``), or all other frames if ``equal`` is False."""
     return [_meta(1, R0), _compare(R0, b"\x08\x06", equal)]
 
 
 def match_device(direction: str, name: str, equal: bool = True) -> list[bytes]:
-    """``iifname NAME`` (direction "in") or ``oifname NAME`` ("out"), or its opposite. ``NAME*`` matches a prefix."""
+    """Match the name of the incoming ("in") or outgoing ("out") device. A trailing ``*`` matches any suffix."""
     padded = name[:-1].encode() if name.endswith("*") else name.encode().ljust(16, b"\0")
     return [_meta(6 if direction == "in" else 7, R0), _compare(R0, padded, equal)]
 
 
 def match_device_kind(direction: str, kind: str) -> list[bytes]:
-    """``meta iifkind KIND`` (direction "in") or ``meta oifkind KIND`` ("out")."""
+    """Match the type of the incoming ("in") or outgoing ("out") device, such as ``bridge``."""
     return [_meta(26 if direction == "in" else 27, R0), _compare(R0, kind.encode().ljust(16, b"\0"))]
 
 
@@ -75,12 +80,12 @@ def load_device(direction: str, register: int) -> bytes:
 
 
 def match_network(end: str, address: bytes, mask: bytes, equal: bool = True) -> list[bytes]:
-    """``ip saddr NET`` (end "source") or ``ip daddr NET`` ("destination"), or its opposite."""
+    """Match an IPv4 address against a subnet. ``end`` selects the "source" or "destination" address."""
     return [load_ipv4(end, R0), _mask(R0, mask), _compare(R0, address, equal)]
 
 
 def match_local_destination() -> list[bytes]:
-    """``fib daddr type local``: an address of this host."""
+    """Match packets that are addressed to this host (``fib daddr type local``)."""
     by_type = 3
     of_destination = 1 << 1
     load = _expression("fib", attr(1, be32(R0)), attr(2, be32(by_type)), attr(3, be32(of_destination)))
@@ -88,23 +93,25 @@ def match_local_destination() -> list[bytes]:
 
 
 def match_dnatted() -> list[bytes]:
-    """``ct status dnat``: the connection's destination was translated."""
+    """Match connections whose destination was translated (``ct status dnat``)."""
     return _match_status(CT_STATUS_DNAT)
 
 
 def match_refusal() -> list[bytes]:
-    """``ct status dying tcp flags rst``: this packet refuses a TCP connection. The kernel forgets a connection as soon
-    as its first reply is a reset."""
+    """Match a TCP reset that refuses a new connection (``ct status dying tcp flags rst``).
+
+    The connection is "dying" because the kernel deletes its conntrack entry when the first reply is a reset.
+    """
     return [*_match_status(CT_STATUS_DYING), *match_flags(TCP_RST, TCP_RST)]
 
 
 def match_flags(mask: int, flags: int) -> list[bytes]:
-    """``tcp flags and MASK == FLAGS``"""
+    """Match TCP packets whose flags equal ``flags`` after ``mask`` is applied."""
     return [*match_protocol(6), _payload(2, 13, 1, R0), _mask(R0, bytes([mask])), _compare(R0, bytes([flags]))]
 
 
 def match_closed_port() -> list[bytes]:
-    """``ct state related icmp type destination-unreachable icmp code port-unreachable``"""
+    """Match ICMP "port unreachable" errors that relate to a tracked connection."""
     return [*match_protocol(1), *_match_state(CT_RELATED), _payload(2, 0, 2, R0), _compare(R0, bytes([3, 3]))]
 
 
@@ -119,45 +126,45 @@ def _match_state(bits: int) -> list[bytes]:
 
 
 def match_established() -> list[bytes]:
-    """``ct state established,related``: not the first packet of its connection."""
+    """Match packets of established or related connections (``ct state established,related``)."""
     return _match_state(CT_ESTABLISHED | CT_RELATED)
 
 
 def match_new() -> list[bytes]:
-    """``ct state new``: there has been no reply yet."""
+    """Match packets of connections that have not received a reply yet (``ct state new``)."""
     return _match_state(CT_NEW)
 
 
 def match_reply() -> list[bytes]:
-    """``ct direction reply``: the packet goes to the side that has opened the connection."""
+    """Match packets that travel back to the side that opened the connection (``ct direction reply``)."""
     return [_expression("ct", attr(1, be32(R0)), attr(2, be32(1))), _compare(R0, b"\1")]
 
 
 def match_invalid() -> list[bytes]:
-    """``ct state invalid``: the packet fits no connection, so the kernel does not translate its addresses."""
+    """Match packets that belong to no valid connection (``ct state invalid``). NAT does not apply to them."""
     return _match_state(CT_INVALID)
 
 
 def match_mark(number: int, equal: bool = True) -> list[bytes]:
-    """``ct mark NUMBER``, or its opposite."""
+    """Match connections whose conntrack mark is ``number``, or all others if ``equal`` is False."""
     load = _expression("ct", attr(1, be32(R0)), attr(2, be32(3)))
     return [load, _compare(R0, struct.pack("=I", number), equal)]
 
 
 def match_packet_mark(bit: int) -> list[bytes]:
-    """``meta mark and BIT == BIT``"""
+    """Match packets whose mark has ``bit`` set."""
     value = struct.pack("=I", bit)
     return [_meta(3, R0), _mask(R0, value), _compare(R0, value)]
 
 
 def match_socket_mark(bit: int) -> list[bytes]:
-    """``socket mark and BIT == BIT``: the socket that receives the packet has this mark."""
+    """Match packets whose receiving socket has ``bit`` set in its mark."""
     value = struct.pack("=I", bit)
     return [_expression("socket", attr(1, be32(1)), attr(2, be32(R0))), _mask(R0, value), _compare(R0, value)]
 
 
 def change_mark(clear: int, set_: int) -> list[bytes]:
-    """``meta mark set meta mark and not CLEAR or SET``"""
+    """Clear the bits ``clear`` in the packet mark, and then set the bits ``set_``, which must be among them."""
     keep = struct.pack("=I", ~clear & 0xFFFFFFFF)
     add = struct.pack("=I", set_)
     store = _expression("meta", attr(2, be32(3)), attr(3, be32(R0)))
@@ -165,19 +172,19 @@ def change_mark(clear: int, set_: int) -> list[bytes]:
 
 
 def match_protocol(number: int) -> list[bytes]:
-    """``meta l4proto NUMBER``"""
+    """Match a transport protocol by its number (``meta l4proto``)."""
     return [load_protocol(R0), _compare(R0, bytes([number]))]
 
 
 def match_ports(first: int, last: int) -> list[bytes]:
-    """``th dport FIRST-LAST``"""
+    """Match destination ports from ``first`` to ``last``, inclusive."""
     at_least, at_most = 5, 3
     first_last = ((at_least, first), (at_most, last))
     return [load_port(R0), *(_compare_by(op, R0, struct.pack("!H", number)) for op, number in first_last)]
 
 
 def match_address(end: str, name: str, number: int) -> list[bytes]:
-    """``ip saddr @NAME`` (end "source") or ``ip daddr @NAME`` ("destination")."""
+    """Match packets whose "source" or "destination" address, as selected by ``end``, is in the named set."""
     lookup_expression = _expression("lookup", attr(1, name), attr(2, be32(R0)), attr(4, be32(number)))
     return [load_ipv4(end, R0), lookup_expression]
 
@@ -193,14 +200,14 @@ def load_protocol(register: int) -> bytes:
 
 
 def load_port(register: int) -> bytes:
-    """Load the destination port into a register; works for TCP, UDP and SCTP."""
+    """Load the TCP, UDP or SCTP destination port into a register."""
     return _payload(2, 2, 2, register)
 
 
 def load_original_destination(register: int) -> list[bytes]:
-    """Load the original destination address, protocol and port, before translation, into this register and the next
-    two."""
+    """Load the destination address, protocol and port from before NAT into three consecutive registers."""
     to_server = attr(3, b"\0")
+    # These keys are NFT_CT_DST_IP, NFT_CT_PROTOCOL and NFT_CT_PROTO_DST.
     keys = enumerate((20, 10, 12), register)
     return [_expression("ct", attr(1, be32(into)), attr(2, be32(key)), to_server) for into, key in keys]
 
@@ -211,23 +218,23 @@ def load_source_port(register: int) -> bytes:
 
 
 def load_refused_port(register: int) -> bytes:
-    """Load the source port of the packet that an ICMP error is about, if that packet has no IP options."""
+    """Load the source port of the packet that is quoted in an ICMP error, assuming that it has no IP options."""
     return _payload(2, 8 + 20, 2, register)
 
 
 def load(value: bytes, register: int) -> bytes:
-    """Store a constant."""
+    """Load a constant into a register."""
     return _expression("immediate", attr(1, be32(register)), nested(2, attr(1, value)))
 
 
 def match_element(name: str, number: int, register: int, is_in: bool = True) -> bytes:
-    """Whether the value at ``register`` is in a set."""
+    """Match if the named set contains the value in ``register``. ``is_in=False`` inverts the match."""
     inverted = b"" if is_in else attr(5, be32(1))
     return _expression("lookup", attr(1, name), attr(2, be32(register)), attr(4, be32(number)), inverted)
 
 
 def update_set(name: str, number: int, register: int, timeout_s: float, is_counted: bool = False) -> bytes:
-    """Keep the value at ``register`` in a dynamic set for ``timeout_s``. If the set is full, the rule ends."""
+    """Add the value in ``register`` to a dynamic set for ``timeout_s``. If the set is full, the rule does not match."""
     body = [attr(1, name), attr(2, be32(number)), attr(3, be32(1)), attr(4, be32(register))]
     body.append(attr(6, struct.pack("!Q", int(timeout_s * 1000))))
     if is_counted:
@@ -236,27 +243,27 @@ def update_set(name: str, number: int, register: int, timeout_s: float, is_count
 
 
 def lookup(name: str, number: int, register: int, into: int) -> bytes:
-    """Look up the key at ``register`` in a map, and store its value at ``into``. Without an entry the rule ends."""
+    """Look up the key in ``register`` in a map, and load the value into ``into``. A missing key skips the rule."""
     return _expression("lookup", attr(1, name), attr(2, be32(register)), attr(3, be32(into)), attr(4, be32(number)))
 
 
 def lookup_chain(name: str, number: int, register: int) -> bytes:
-    """Jump to the chain that a verdict map has for the key at ``register``. Without an entry the rule ends."""
+    """Look up the key in ``register`` in a verdict map, and jump to its chain. A missing key skips the rule."""
     return lookup(name, number, register, 0)
 
 
 def numgen(count: int, register: int, is_random: bool = False) -> bytes:
-    """``numgen inc mod COUNT``: store the next number below ``count``, or a random one, in native byte order."""
+    """Load a round-robin or random number below ``count`` into a register, in native byte order."""
     return _expression("numgen", attr(1, be32(register)), attr(2, be32(count)), attr(3, be32(int(is_random))))
 
 
 def match_one_in(count: int, is_random: bool = False) -> list[bytes]:
-    """``numgen inc mod COUNT 0``: the first of every ``count`` packets, or a random one of them."""
+    """Match one in every ``count`` packets, either in turn or at random."""
     return [numgen(count, R0, is_random), _compare(R0, bytes(4))]
 
 
 def hash_of(source: int, length: int, count: int, register: int) -> bytes:
-    """``jhash ... mod COUNT seed 0x1``: store the hash of the value at ``source``, modulo ``count``."""
+    """Hash the value in the register ``source``, and load the result modulo ``count`` into ``register``."""
     value = (attr(1, be32(source)), attr(3, be32(length)), attr(5, be32(1)))
     return _expression("hash", *value, attr(2, be32(register)), attr(4, be32(count)), attr(7, be32(0)))
 
@@ -270,14 +277,14 @@ def dnat(address: int, port: int) -> bytes:
 
 
 def keep_source() -> list[bytes]:
-    """``snat to ip saddr``: the connection keeps its source address, regardless of later rules."""
+    """Translate the source address to itself (``snat to ip saddr``), so that later rules cannot masquerade it."""
     source = 0
     to_itself = _expression("nat", attr(1, be32(source)), attr(2, be32(NFPROTO_IPV4)), attr(3, be32(R0)))
     return [load_ipv4("source", R0), to_itself]
 
 
 def zero_tcp_ack() -> list[bytes]:
-    """``tcp ackseq set 0``"""
+    """Set the packet's TCP acknowledgment number to zero, and update the checksum."""
     checksum_of_internet = 1
     checksum_offset = 16
     target = attr(2, be32(2)) + attr(3, be32(8)) + attr(4, be32(4)) + attr(5, be32(R0))
@@ -291,7 +298,7 @@ def masquerade() -> bytes:
 
 
 def log_packet(group: int) -> bytes:
-    """``log group GROUP``: for :mod:`knarr.linux.packetlog`."""
+    """Send a copy of the packet to an NFLOG group, which :mod:`knarr.linux.packetlog` can read."""
     return _expression("log", attr(1, struct.pack("!H", group)))
 
 
@@ -301,12 +308,12 @@ def counter() -> bytes:
 
 
 def xt_match(name: str, revision: int, info: bytes) -> bytes:
-    """An iptables match; ``info`` is that match's binary structure."""
+    """Encode an iptables match extension. ``info`` is the extension's binary options structure."""
     return _expression("match", attr(1, name), attr(2, be32(revision)), attr(3, info))
 
 
 def xt_target(name: str, revision: int, info: bytes) -> bytes:
-    """An iptables target; ``info`` is that target's binary structure."""
+    """Encode an iptables target extension. ``info`` is the extension's binary options structure."""
     return _expression("target", attr(1, name), attr(2, be32(revision)), attr(3, info))
 
 

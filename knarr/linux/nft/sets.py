@@ -1,4 +1,4 @@
-"""Messages about sets and maps: their creation, and their entries. Pure."""
+"""Builds netlink requests that create and edit nftables sets and maps. This module is pure (it does no I/O)."""
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -38,7 +38,9 @@ ELEMENTS_MAX = 500
 
 
 def add_map(table: str, name: str, number: int, key: tuple[int, ...], data: tuple[int, ...]) -> Request:
-    """Create a map; ``key`` and ``data`` are concatenations, tuples of ``TYPE_``. ``number`` is its id in the batch."""
+    """Create a map. ``key`` and ``data`` list the ``TYPE_*`` of each field, and ``number`` is the map's ID in the
+    batch.
+    """
     maps_to = attr(6, be32(type_of(*data))) + attr(7, be32(4 * len(data)))
     return _add_set(table, name, number, SET_MAP, key, maps_to)
 
@@ -70,7 +72,7 @@ def _add_set(table: str, name: str, number: int, flags: int, key: tuple[int, ...
 
 
 def add_values(table: str, name: str, elements: Mapping[bytes, bytes], is_new: bool = True) -> list[Request]:
-    """Add entries to a map, or to a set if their values are empty. Without ``is_new`` they may exist."""
+    """Add entries to a map, or to a set if the values are empty. If ``is_new`` is set, an existing key is an error."""
     return _fill(table, name, [_element(*item) for item in elements.items()], is_new)
 
 

@@ -1,4 +1,4 @@
-"""Messages about tables, chains and rules, and the transaction around them. Pure."""
+"""Builds netlink requests for nftables tables, chains and rules. This module is pure (it does no I/O)."""
 
 import errno
 import struct
@@ -58,8 +58,10 @@ def transaction(requests: Iterable[Request]) -> list[Request]:
 
 
 def add_table(name: str, family: int = NFPROTO_INET, is_temporary: bool = False) -> Request:
-    """Create a table if it does not exist. ``is_temporary``: the kernel removes it when the netlink socket is closed,
-    from Linux 5.12 on."""
+    """Create a table if it does not exist.
+
+    A temporary table is removed when the netlink socket closes, and needs Linux 5.12.
+    """
     flags = attr(2, be32(TABLE_OWNED)) if is_temporary else b""
     return request(NEWTABLE, NLM_F_CREATE, attr(1, name) + flags, f"add nftables table {name}", family=family)
 
@@ -75,7 +77,7 @@ def get_table(name: str) -> Request:
 
 
 def add_base_chain(table: str, name: str, kind: str, hook: int, priority: int, family: int = NFPROTO_INET) -> Request:
-    """Create a base chain, which the kernel enters at ``hook``; ``kind`` is ``nat`` or ``filter``."""
+    """Create a base chain that is attached to a netfilter hook. ``kind`` is ``nat`` or ``filter``."""
     hook_attr = nested(4, attr(1, be32(hook)), attr(2, be32(priority)))
     body = attr(1, table) + attr(3, name) + hook_attr + attr(7, kind)
     return request(NEWCHAIN, NLM_F_CREATE, body, f"add nftables chain {name}", family=family)
@@ -115,7 +117,7 @@ def insert_rule(
 
 
 def comment(text: str) -> bytes:
-    """The user data of a rule with a comment."""
+    """Encode a rule comment in the user data format of ``nft``."""
     encoded = text.encode() + b"\0"
     return bytes([0, len(encoded)]) + encoded
 

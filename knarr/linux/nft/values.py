@@ -13,7 +13,7 @@ NFPROTO_ANY, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_BRIDGE, NFPROTO_IPV6 = 0, 1, 2,
 
 R0, R1, R2, R3, R4, R5 = range(8, 14)
 TYPE_IPV4, TYPE_PROTO, TYPE_PORT, TYPE_MARK, TYPE_DEVICE = 7, 12, 13, 19, 20
-"""nft's types for the parts of a key (``ipv4_addr``, ``inet_proto``, ``inet_service``...): only listings use them."""
+"""The type codes for the fields of set keys. They only affect how ``nft list`` displays the values."""
 
 DROP = 0
 ACCEPT = 1
@@ -44,7 +44,7 @@ def be32(number: int) -> bytes:
 
 
 def type_of(*parts: int) -> int:
-    """The type number of a concatenation: six bits each."""
+    """Combine field types into the type code of a concatenated key, using six bits for each field."""
     number = 0
     for part in parts:
         number = number << 6 | part
