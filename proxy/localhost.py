@@ -1,7 +1,7 @@
-"""Publishes load balancers, Gateways and Ingresses on 127.0.0.1, in a virtual machine of Lima or WSL.
+"""Publishes LoadBalancer Services, Gateways and Ingresses on 127.0.0.1 inside a Lima or WSL virtual machine.
 
-These forward the ports that have a listening socket on localhost to macOS and Windows, where the addresses of load
-balancers are unreachable. Each port of localhost is one more listener, whose backend is the Service's own address.
+macOS and Windows cannot reach load balancer IPs in the VM, but Lima and WSL forward ports that listen on localhost. So
+the proxy listens there too, and relays connections to the Service's address.
 """
 
 import time
@@ -21,13 +21,16 @@ from knarr.proxy.userspace.redirects import PROTOCOLS
 
 LOCALHOST = "127.0.0.1"
 OWNER = "localhost"
-"""The key of these listeners in the data plane. That of a Service has a slash."""
+"""The pseudo Service name under which the localhost listeners are registered. Real names contain a slash."""
 YIELD_S = 30.0
-"""How long a port stays with the program that had it, so that the program can restart."""
+"""How many seconds to leave a port free after another program used it, so that the program can restart."""
 
 
 def plan_localhost(services: Iterable[Service]) -> dict[Endpoint, Listener]:
-    """One listener per port. Of several Services, that of the Ingresses gets it, or else the lowest address. Pure."""
+    """Return a localhost listener for each port of the LoadBalancer Services.
+
+    If several Services use the same port, the built-in ingress Service wins, followed by the lowest IP address.
+    """
     candidates = [
         (meta.key(service) != INGRESS_SERVICE, ip_address(listener.address), listener)
         for service in services
@@ -43,7 +46,7 @@ def plan_localhost(services: Iterable[Service]) -> dict[Endpoint, Listener]:
 
 
 class LocalhostPorts:
-    """Keeps the listeners on those ports of localhost that no other program has."""
+    """Publishes LoadBalancer Services on 127.0.0.1, skipping the ports that other programs use."""
 
     def __init__(self, plane: DataPlane) -> None:
         self._plane = plane

@@ -1,7 +1,7 @@
-"""Find the route of a request in the routing table, whose format ``plan.py`` describes. Pure.
+"""Finds the route for an HTTP request. ``plan.py`` describes the routing table's format.
 
-A router serves one port of the Ingresses or of a Gateway. The request's host selects one of its virtual hosts. There,
-the routes with the most specific hostname are tried first, each group in the order of the table.
+Each listening port has a router. The request's Host header selects one of the router's virtual hosts. Within that host,
+routes with a more specific hostname are tried first, and ties follow the order of the table.
 """
 
 from collections import defaultdict
@@ -26,7 +26,10 @@ Test = Callable[[str], object]
 
 @dataclass(slots=True)
 class Destination:
-    """A backend of a route, with its filters. Without a ``target``, requests that no filter responds to get 500."""
+    """One weighted backend of a route, with its filters.
+
+    If ``target`` is empty, requests get a 500 error unless a filter responds to them.
+    """
 
     target: str
     weight: int
@@ -35,7 +38,7 @@ class Destination:
 
 
 class Route:
-    """One match of one hostname, and what happens to the requests that it matches."""
+    """A routing rule: the conditions that a request must match, and the backends that receive it."""
 
     def __init__(self, entry: Mapping[str, Any], access: Access | None = None) -> None:
         match = entry.get("match", {})
@@ -58,7 +61,7 @@ class Route:
         ]
 
     def is_closed_to(self, client: str) -> bool:
-        """Whether network policies keep the client at an IPv4 address from this private route."""
+        """Return whether this is a local-only route that network policies deny to the IPv4 address ``client``."""
         return self.private is not None and ranges.contains(self.private["closed_to"], ranges.number(client))
 
     def matches_conditions(self, request: Request) -> bool:
@@ -77,7 +80,7 @@ class Route:
         return all(name in query and test(query[name]) for name, test in self._query.items())
 
     def pick(self) -> Destination:
-        """Choose a destination by smooth weighted round-robin, so that even few requests follow the weights."""
+        """Choose a backend by smooth weighted round-robin, which follows the weights even over a few requests."""
         if len(self._destinations) == 1:
             return self._destinations[0]
         for destination in self._destinations:
@@ -102,7 +105,7 @@ def _path_test(path: Mapping[str, str] | None) -> Test:
 
 
 def _value_tests(matches: Sequence[Mapping[str, str]], normalize: Callable[[str], str]) -> dict[str, Test]:
-    """The test for each header or parameter. Of several matches for one name, only the first counts."""
+    """Build a matcher function for each header or query parameter. If a name is repeated, its first rule wins."""
     tests: dict[str, Test] = {}
     for match in matches:
         value = match.get("value", "")
@@ -112,12 +115,12 @@ def _value_tests(matches: Sequence[Mapping[str, str]], normalize: Callable[[str]
 
 
 class Router:
-    """The routes of one port."""
+    """Selects the route for each HTTP request that arrives on one Service port."""
 
     def __init__(
         self, hosts: Mapping[str, Sequence[Mapping[str, Any]]], access_of: Callable[[Any], Access] = Access
     ) -> None:
-        """``hosts`` has the routes of each virtual host. ``access_of`` converts the access rules of a route."""
+        """``hosts`` maps hostname patterns to their routes. ``access_of`` builds an ``Access`` from a route's rules."""
         self._hosts: dict[str, dict[str, list[Route]]] = {}
         self.has_restrictions = False
         for pattern, entries in hosts.items():
@@ -129,9 +132,9 @@ class Router:
         self._cache: dict[str, list[Route]] = {}
 
     def route(self, host: str, path: str, request: Request) -> Route | None:
-        """The route of a request. ``host`` is its Host header, and ``path`` a result of ``paths.decode``.
+        """Return the first route that matches a request, or None. Raises MatchTimeout.
 
-        Raises MatchTimeout.
+        ``host`` is the Host header, and ``path`` must already be decoded by ``paths.decode``.
         """
         for route in self._cache.get(host) or self._candidates(host):
             if route.matches_path(path) and (not route.has_conditions or route.matches_conditions(request)):
@@ -139,7 +142,7 @@ class Router:
         return None
 
     def is_misdirected(self, server_name: str, host: str) -> bool:
-        """Whether a request belongs to another virtual host than the TLS connection that it came on."""
+        """Return whether the Host header selects a different virtual host than the TLS server name (SNI) did."""
         if len(self._hosts) == 1 and "" in self._hosts:
             return False
         requested = hostnames.most_specific(self._hosts, hostnames.normalize(host))

@@ -1,17 +1,17 @@
-"""The HTTP server's process, which gets its configuration from its parent. ``python -m knarr.proxy.ingress.server FD``
+"""The ingress HTTP server's process: ``python -m knarr.proxy.ingress.server FD``.
 
-``watch.py`` sends plans over a socket pair, one JSON object per line. Each replaces the one before. ``plan.py``
-describes the format; with ``"shared": true``, other processes of this program may listen on the same addresses.
+The parent process (``watch.py``) sends the complete configuration over the socket FD whenever it changes, as one line
+of JSON. ``plan.py`` describes the format. If it contains ``"shared": true``, other server processes may listen on the
+same addresses.
 
-The server sends lines, too:
+The server sends these lines back:
 
 - ``first ADDRESS`` when a backend has received its first connection;
-- ``load 0.7`` for the share of a CPU that it used recently, unless it was idle before;
+- ``load 0.7`` with the fraction of a CPU that it used recently, unless it is still idle;
 - ``unavailable ROUTER ADDRESS:PORT CAUSE`` while it cannot listen on an address;
 - ``available ROUTER ADDRESS:PORT`` when it has opened such an address.
 
-End of file means that the control process has exited, or that there is nothing to serve. The server then finishes
-active requests and exits.
+When the parent closes the socket or dies, the server finishes its active requests and exits.
 """
 
 import argparse
@@ -37,22 +37,22 @@ from knarr.proxy.userspace.sockets import BACKLOG, listen
 log = logging.getLogger("knarr.proxy.ingress")
 
 GRACE_S = 5.0
-"""How long running requests may take before the process exits, seconds."""
+"""How many seconds active requests get to finish when the server shuts down."""
 RETRY_S = 1.0
-"""Pause before an address that is taken is tried again, seconds."""
+"""The delay, in seconds, before trying again to listen on an address that was in use."""
 REPORT_S = 30.0
-"""How often an address that stays taken is reported, seconds. ``ctl why`` considers only recent reports."""
+"""The interval, in seconds, for reporting again that a port is in use. ``ctl why`` ignores old reports."""
 
 IDLE = 0.05
 """Below this share of a CPU, the process counts as idle."""
 LINE_BYTES_MAX = 64 << 20
 
 Address = tuple[str, int, Listener]
-"""A host and a port, and what is served there."""
+"""A listening socket's IP address and port, with the settings for its connections."""
 
 
 class Listeners:
-    """The addresses on which the server listens. ``report`` is called with a line for one that cannot be opened."""
+    """Manages the HTTP server's listening sockets. Failures to open one are passed to ``report`` as text lines."""
 
     def __init__(self, state: ServerState, report: Callable[[str], None]) -> None:
         self._state = state
@@ -62,10 +62,10 @@ class Listeners:
         self._is_shared = False
         self._open: dict[Address, asyncio.Server] = {}
         self._unavailable: dict[Address, float] = {}
-        """When each address that could not be opened was last reported."""
+        """Maps each address that could not be opened to the time when that was last reported."""
 
     def follow(self, plan: Mapping[str, Any]) -> None:
-        """Apply the addresses and the certificates of a plan. ``reconcile`` then opens and closes sockets."""
+        """Load the certificates and desired addresses from a new configuration. Call ``reconcile`` afterwards."""
         routers = plan["routers"]
         secure = [name for name, router in routers.items() if router.get("tls")]
         self._certificates = {name: self._certificates.get(name) or Certificates() for name in secure}
@@ -81,8 +81,8 @@ class Listeners:
             self._desired.add((entry["address"], entry["port"], listener))
 
     async def reconcile(self) -> bool:
-        """Listen on the desired addresses and no others. Returns False if some are in use; try again."""
-        if self._is_shared:  # not before: another cluster's server could share them as well, unnoticed
+        """Open and close sockets to match the configuration. Return False if any could not be opened."""
+        if self._is_shared:  # only when needed, or another cluster's server could silently share these ports
             for sock in [sock for server in self._open.values() for sock in server.sockets]:
                 sock.setsockopt(socket.SOL_SOCKET, SO_REUSEPORT, 1)
         for address in self._open.keys() - self._desired:
@@ -127,7 +127,7 @@ class LoadReporter:
         self._used = time.process_time()
 
     def report(self) -> None:
-        """Write the share since the last call, unless it is small again."""
+        """Send the CPU usage since the last call to the parent, unless the process was idle and still is."""
         time_ = time.monotonic()
         used = time.process_time()
         load = (used - self._used) / max(time_ - self._time, 1e-3)
@@ -140,7 +140,7 @@ class LoadReporter:
 
 
 async def serve(channel: socket.socket) -> None:
-    """Apply the plans that arrive on ``channel``, until end of file."""
+    """Run the HTTP server with the configurations that arrive on ``channel``, until the channel is closed."""
     reader, writer = await asyncio.open_connection(sock=channel, limit=LINE_BYTES_MAX)
     state = ServerState()
     state.on_first = lambda address: writer.write(f"first {address}\n".encode())
@@ -168,12 +168,12 @@ async def serve(channel: socket.socket) -> None:
 
 
 def main() -> None:
-    """Serve the plans that arrive on the socket whose descriptor is the argument."""
+    """Run the HTTP server, reading its configuration from the file descriptor given on the command line."""
     parser = argparse.ArgumentParser(prog="python -m knarr.proxy.ingress.server", description=__doc__)
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     options = parser.parse_args()
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
-    for number in (signal.SIGTERM, signal.SIGINT):  # a terminal signals the whole group: the parent decides
+    for number in (signal.SIGTERM, signal.SIGINT):  # Ctrl-C signals the whole group; let the parent stop us
         signal.signal(number, signal.SIG_IGN)
     raise_open_file_limit()
     uvloop.run(serve(socket.socket(fileno=options.fd)))

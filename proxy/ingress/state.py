@@ -14,12 +14,12 @@ from knarr.proxy.ingress.upstream import Pool
 from knarr.proxy.planning.balancer import Backend, Balancer, Policy
 
 IDLE_S = 75.0
-"""How long a client's connection may be idle between requests, or within a request head, in seconds."""
+"""The idle timeout of a client connection that has no request in progress, in seconds."""
 SWEEP_S = 15.0
 
 
 class Client(Protocol):
-    """A client's connection, as the server uses it: ``client.ClientConnection``, ``http2.client.ClientSession``."""
+    """The interface through which the server closes idle HTTP/1.1 and HTTP/2 client connections."""
 
     transport: Any
     last_active_at: float
@@ -33,16 +33,16 @@ class Client(Protocol):
 
 
 class Listener(NamedTuple):
-    """What all connections to one address have in common."""
+    """The settings shared by all client connections to one listening address."""
 
     router: str
     scheme: bytes = b"http"
     port: int = 80
     """The port of the Service, which differs from the socket's for a node port."""
     sources: tuple[str, ...] = ()
-    """The CIDRs of the clients that may connect; empty for all."""
+    """The CIDRs from which clients may connect. If it is empty, any client may connect."""
     is_private: bool = False
-    """Whether only this host and its pods can reach it."""
+    """Whether the listening address is reachable only from this host and its pods."""
 
     def admits(self, client: str) -> bool:
         """Whether a client at this address may connect."""
@@ -53,13 +53,13 @@ class Listener(NamedTuple):
 
 
 class ServerState:
-    """The shared state. ``routers`` and ``balancers`` follow the last plan."""
+    """The routes, load balancers and connections that all requests of the HTTP server share."""
 
     def __init__(self) -> None:
         self.routers: dict[str, Router] = {}
         self.balancers: dict[str, Balancer] = {}
         self.protocols: dict[str, str] = {}
-        """The protocol of each target's backends, see ``upstream.Address``."""
+        """The protocol to use for each group of backends, such as "h2c". An empty string means HTTP/1.1."""
         self._access: dict[str, Access] = {}  # by rules; retained across plans, with its verified passwords
         self._tables: dict[str, Any] = {}
         self.pool = Pool()
@@ -70,7 +70,7 @@ class ServerState:
         self._rng = random.Random()
 
     def follow(self, plan: Mapping[str, Any]) -> None:
-        """Apply ``plan`` to new requests. Running ones keep their backends."""
+        """Switch to a new routing table. Requests in progress keep their backends."""
         targets = plan["targets"]
         for name in self.balancers.keys() - targets.keys():
             del self.balancers[name]

@@ -24,18 +24,21 @@ CONNECT_TIMEOUT_S = 5.0
 """How long a backend may take to accept a connection before the next one is tried, in seconds."""
 
 IDLE_MAX = 64
-"""Idle connections kept per backend."""
+"""The maximum number of idle connections to keep for each backend."""
 
 NO_CONTENT = 204
 HTTP2 = frozenset(("h2c", "h2"))
 TLS = frozenset(("https", "h2"))
 
 Address = tuple[str, int, str]
-"""Host, port and protocol of a backend: "" for HTTP/1.1, "h2c" for HTTP/2; "https" and "h2" are these over TLS."""
+"""A backend's host, port and protocol.
+
+The protocol is "" for HTTP/1.1, "https" for HTTP/1.1 over TLS, "h2c" for HTTP/2, or "h2" for HTTP/2 over TLS.
+"""
 
 
 class Upstream(asyncio.Protocol):
-    """One connection to a backend. What arrives is the response of its current exchange."""
+    """An HTTP/1.1 connection to a backend, which carries one request at a time."""
 
     def __init__(self, pool: "Pool", address: Address) -> None:
         self.address = address
@@ -43,9 +46,9 @@ class Upstream(asyncio.Protocol):
         self.transport: Any = None
         self.exchange: Any = None
         self.tunnel: asyncio.Transport | None = None
-        """The client's transport, after a switch to another protocol."""
+        """The client's transport if the connection has been upgraded, such as to WebSocket, or else None."""
         self.is_used = False
-        """It has carried a request before: the backend may be about to close it."""
+        """Whether the connection is being reused, in which case the backend may be about to close it."""
         self._keeps_alive = False
         """Whether the backend accepts another request after this one."""
         self._has_head = False
@@ -60,7 +63,7 @@ class Upstream(asyncio.Protocol):
     # -- the request ---------------------------------------------------------------------------------------------
 
     def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
-        """See exchange.Upstream."""
+        """Send the request headers and the body received so far."""
         self.exchange = exchange
         self._has_head = self._keeps_alive = self._ends_with_connection = False
         request = exchange.outgoing
@@ -72,20 +75,20 @@ class Upstream(asyncio.Protocol):
         self.transport.write(b"".join((head, *body)) if body else head)
 
     def send(self, data: bytes) -> None:
-        """See exchange.Upstream."""
+        """Send a part of the request body."""
         self.transport.write(chunk(data) if self._sends_chunks else data)
 
     def finish(self) -> None:
-        """See exchange.Upstream."""
+        """End the request body."""
         if self._sends_chunks:
             self.transport.write(LAST_CHUNK)
 
     def hold_back(self, is_full: bool) -> None:
-        """See exchange.Upstream."""
+        """Pause or resume reading from the backend's socket."""
         self.transport.pause_reading() if is_full else self.transport.resume_reading()
 
     def release(self, is_reusable: bool) -> None:
-        """See exchange.Upstream. Keep the connection for the next exchange if the backend does, too."""
+        """Return the connection to the pool if it can be reused, and close it otherwise."""
         self.exchange = None
         self.is_used = True
         if is_reusable and self._keeps_alive and not self.transport.is_closing():
@@ -97,12 +100,11 @@ class Upstream(asyncio.Protocol):
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
         self.transport = transport
         keep_alive(transport.get_extra_info("socket"))
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Parse bytes from the backend, and forward the response to the client."""
         if self.tunnel is not None:
             self.tunnel.write(data)
             return
@@ -123,7 +125,7 @@ class Upstream(asyncio.Protocol):
         exchange.flush()
 
     def connection_lost(self, err: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Remove the connection from the pool, and finish, retry or fail its request."""
         if isinstance(err, ConnectionError):
             self._read_early_response()
         self._pool.forget(self)
@@ -134,10 +136,10 @@ class Upstream(asyncio.Protocol):
             self.exchange.on_backend_close(is_complete=self._has_head and self._ends_with_connection and err is None)
 
     def _read_early_response(self) -> None:
-        """Read what a backend has sent before it reset the connection, while the socket is still open.
+        """Read any response that the backend sent before it reset the connection.
 
-        A backend that rejects an upload and closes causes a reset. The next write then fails, and the event loop stops
-        reading, although the kernel still has the response.
+        A backend that rejects an upload and closes its socket causes a reset. Our next write then fails and the event
+        loop stops reading, although the response is still in the kernel's buffer.
         """
         sock = self.transport.get_extra_info("socket")
         is_encrypted = self.address[2] in TLS
@@ -148,28 +150,28 @@ class Upstream(asyncio.Protocol):
                 self.data_received(data)
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol: the backend is slower than the client."""
+        """Pause reading from the client, because the backend is not keeping up."""
         if self.exchange is not None:
             self.exchange.throttle_client(True)
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Resume reading from the client, because the backend has caught up."""
         if self.exchange is not None:
             self.exchange.throttle_client(False)
 
     # -- called by the parser ------------------------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        """A response begins: interim, final, or unexpected. After an unexpected one the connection is not reused."""
+        """Reset the state when a response begins. An unexpected extra response prevents reuse of the connection."""
         self._reason = b""
         self._keeps_alive = False
 
     def on_status(self, reason: bytes) -> None:
-        """The reason phrase, or a part of it."""
+        """Collect a fragment of the status line's reason phrase from the parser."""
         self._reason += reason
 
     def on_headers_complete(self) -> None:
-        """The head is complete; the final one determines how the body is delimited."""
+        """Forward the parsed response headers, and determine how the body ends and whether to keep the connection."""
         exchange = self.exchange
         status = self._parser.get_status_code()
         if exchange.has_response:
@@ -197,7 +199,7 @@ class Upstream(asyncio.Protocol):
         exchange.head(exchange.filter(response))
 
     def on_body(self, data: bytes) -> None:
-        """A part of the response's body."""
+        """Forward a chunk of the response body from the parser."""
         if self.exchange.has_response:  # a response to HEAD has none
             self._keeps_alive = False
         elif self._has_head:
@@ -206,13 +208,13 @@ class Upstream(asyncio.Protocol):
             raise HttpParserError("an interim response has a body")
 
     def on_message_complete(self) -> None:
-        """The response, or an interim one, is complete."""
+        """End the client's response when the parser reaches the end of the backend's final response."""
         if self._has_head and not self.exchange.has_response:
             self.exchange.finish()
 
 
 class Pool:
-    """Idle connections by backend, the most recently used first."""
+    """A pool of connections to backends. The most recently used idle connection is reused first."""
 
     def __init__(self) -> None:
         self._idle: dict[Address, list[Upstream]] = defaultdict(list)
@@ -225,14 +227,17 @@ class Pool:
         return Http2Pool(_open)
 
     def take(self, address: Address, may_repeat: bool = True) -> "Upstream | Call | None":
-        """Return a connection that is open, or None. ``may_repeat``: the request can be sent again if it fails."""
+        """Return a pooled connection to ``address``, or None if there is none.
+
+        An idle HTTP/1.1 connection may be stale, so it is only used if the request can be retried (``may_repeat``).
+        """
         if address[2] in HTTP2:
             return self._shared.take(address)
         idle = self._idle.get(address) if may_repeat else None
         return idle.pop() if idle else None
 
     def put(self, upstream: Upstream) -> None:
-        """Keep a connection, or close it when there are enough."""
+        """Add an idle connection to the pool, or close it if the pool is full."""
         idle = self._idle[upstream.address]
         if len(idle) < IDLE_MAX:
             idle.append(upstream)
@@ -277,7 +282,7 @@ async def _open(address: Address, protocol: Any) -> Any:
 
 
 async def _resolve(host: str) -> list[str]:
-    """Return the addresses of a backend, which is a name for ExternalName services. Raises OSError."""
+    """Resolve a backend's host to IP addresses. Only ExternalName Services need a DNS lookup. Raises OSError."""
     with suppress(ValueError):
         return [str(ip_address(host))]
     entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)

@@ -1,4 +1,4 @@
-"""Run the HTTP server: start it with the first Ingress or Gateway, send it every change, stop it with the last."""
+"""Watches Ingresses and Gateways, and runs and configures the HTTP server while there is anything to serve."""
 
 from __future__ import annotations
 
@@ -31,21 +31,22 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 RESTART_S = 0.5
-"""Pause before a server that died is replaced, seconds."""
+"""The delay before a crashed HTTP server is restarted, in seconds."""
 RETRY_S = 30.0
-"""Pause before an address that another Service has is claimed again, seconds."""
+"""The delay, in seconds, before trying again to acquire a port that is in use."""
 SYNC_S = 5.0
-"""How long a plan waits for a new watch, seconds. A Secret that cannot be read must not hold up the other routes."""
+"""How many seconds to wait for a new watch to sync, so that an unreadable Secret does not block other routes."""
 
 Scope = tuple[type[Any], str, str]
 """The class, the namespace and the field selector of a watch."""
 
 
 class IngressWatch:
-    """Watches Ingresses and Gateways, and is the ``references.Cluster`` of the latter.
+    """Watches Ingresses and Gateways, and keeps the HTTP server's routing table up to date.
 
-    ``directory`` looks up services; call ``wake`` when they have changed. A node may read Secrets and Namespaces only
-    while it needs them, so their watches are started and stopped on demand.
+    Services are looked up through ``directory``, so call ``wake`` when they change. A node may read only the Secrets
+    and Namespaces that it needs, so those watches start and stop on demand. This class implements the
+    ``references.Cluster`` protocol.
     """
 
     def __init__(
@@ -57,9 +58,10 @@ class IngressWatch:
         local_ca: str = "",
         dev_names: Callable[[], DevNames] = DevNames,
     ) -> None:
-        """``on_first`` is called with the address of a backend that has received its first connection.
+        """``on_first`` is called with a backend's address when that backend receives its first connection.
 
-        ``local_ca`` is the directory of the local CA, and ``dev_names`` returns what ``ctl dev`` currently asks for.
+        ``local_ca`` is the directory of the local CA. ``dev_names`` returns the Services that have HTTPS hostnames from
+        ``ctl dev``.
         """
         self._local_ca = local_ca
         self._dev_names = dev_names
@@ -75,26 +77,29 @@ class IngressWatch:
         self._watched: dict[str, dict[str, Any]] = {"secrets": {}, "namespaces": {}}
         self._wake = asyncio.Event()
         self.hostnames: dict[str, str] = {}
-        """See ``Planner``."""
+        """Maps each route's hostname pattern to the cluster IP that serves it."""
 
     def wake(self) -> None:
-        """Plan again soon, because objects may have changed."""
+        """Schedule a rebuild of the routing table."""
         self._wake.set()
 
     def watch_gateways(self) -> None:
-        """Start watching the Gateway API. Call this when a Gateway has a Service; until then it costs nothing."""
+        """Start watching the Gateway API's resources. Call this when the first Gateway's Service appears."""
         self._has_gateways.set()
 
     def list(self, resource: str) -> Iterable[Any]:
-        """See ``references.Cluster``. Empty until all resources are known, since one may restrict another."""
+        """Return the Gateway API objects of one resource type.
+
+        The result is empty until all types have synced, because one object may restrict another.
+        """
         return self._gateway_api.list(resource) if self._gateway_api.has_synced else ()
 
     def get(self, resource: str, key: str) -> ApiObject | None:
-        """See ``references.Cluster``."""
+        """Return a cached Service, Secret or Namespace, or None if it is not known."""
         return self._directory.service(key) if resource == "services" else self._watched[resource].get(key)
 
     async def run(self) -> None:
-        """Run until canceled."""
+        """Watch the cluster and run the HTTP server whenever it is needed, until canceled."""
         for informer in (self._ingresses, self._classes):
             informer.add_handler(lambda old, new: self.wake())
         async with asyncio.TaskGroup() as tasks:
@@ -133,7 +138,7 @@ class IngressWatch:
         return planner.result()
 
     async def _update_watches(self, scopes: set[Scope], tasks: asyncio.TaskGroup) -> None:
-        """Watch these scopes and no others, and put their objects into ``_watched``."""
+        """Start and stop the Secret and Namespace watches to match ``scopes``, and cache their objects."""
         for scope in self._watches.keys() - scopes:
             self._watches.pop(scope)[1].cancel()
         started = []

@@ -1,7 +1,7 @@
-"""The processes of the HTTP server. There is always one, and more are added while they are busy and a CPU is idle.
+"""Manages the HTTP server's processes, adding more when they are busy and a CPU is idle.
 
-They listen on the same addresses, and the kernel distributes new connections among them (SO_REUSEPORT). A client with
-session affinity could then reach a process that does not know its backend, so with affinity there is only one.
+The processes listen on the same addresses, and the kernel distributes connections among them (SO_REUSEPORT). They do
+not share session affinity state, so only one process is used if any backend Service has affinity.
 """
 
 import asyncio
@@ -18,12 +18,15 @@ from knarr.proxy.userspace.worker_pool import CpuMonitor, start_worker
 log = logging.getLogger(__name__)
 
 BUSY, IDLE = 0.7, 0.2
-"""A process is added when each uses BUSY of a CPU and as much of another CPU is idle. One is removed when all together
-use less than IDLE."""
+"""The CPU usage thresholds for scaling the HTTP server, as fractions of one CPU.
+
+A process is added when every process uses at least ``BUSY`` and the host has that much to spare. A process is removed
+when their total usage is below ``IDLE``.
+"""
 
 
 class Worker:
-    """A process and its last plan. Its ``load`` is the share of a CPU that it uses."""
+    """One HTTP server process. ``load`` is the fraction of a CPU that it last reported using."""
 
     def __init__(self, on_line: Callable[["Worker", str], None]) -> None:
         self.process, self._socket = start_worker("knarr.proxy.ingress.server")
@@ -42,7 +45,7 @@ class Worker:
                 on_line(self, line.decode().strip())
 
     def send_plan(self, plan: Plan) -> None:
-        """Send ``plan`` to the process, if it has changed."""
+        """Send the routing table to the process, if the table has changed."""
         if plan != self._plan:
             self._plan = plan
             self._send()
@@ -52,7 +55,7 @@ class Worker:
             self._writer.write(json.dumps(self._plan, separators=(",", ":")).encode() + b"\n")
 
     async def leave(self) -> int:
-        """Let the process finish running requests, and return its exit code."""
+        """Shut the process down gracefully, and return its exit code."""
         self._writer.close() if self._writer is not None else self._socket.close()
         code = await self.ending
         self._listening.cancel()
@@ -60,7 +63,11 @@ class Worker:
 
 
 class Workers:
-    """All processes. ``wake`` is called when their number may need to change; the caller then sends the plan again."""
+    """The pool of HTTP server processes.
+
+    It calls ``wake`` when it may need to grow or shrink. The owner must then call ``send_plan``, which resizes the
+    pool.
+    """
 
     def __init__(
         self,
@@ -69,8 +76,11 @@ class Workers:
         max_workers: int = 0,
         on_unavailable: Callable[[str, str, str], None] = lambda router, address, cause: None,
     ) -> None:
-        """``on_first`` is called with the address of a backend that has received its first connection, and
-        ``on_unavailable`` for an address that cannot be opened, and without a cause when it has been opened."""
+        """``on_first(address)`` is called when a backend receives its first connection.
+
+        ``on_unavailable(router, address, cause)`` is called when a socket cannot be opened, and again with an empty
+        cause once it is open.
+        """
         self._on_first = on_first
         self._wake = wake
         self._on_unavailable = on_unavailable
@@ -81,7 +91,7 @@ class Workers:
         self._leaving: set[asyncio.Task[int]] = set()
 
     def on_line(self, worker: Worker, line: str) -> None:
-        """Handle a line from a process; see ``server.py``."""
+        """Handle a status line from a server process. ``server.py`` describes the format."""
         kind, _, value = line.partition(" ")
         if kind == "first":
             return self._on_first(value)
@@ -97,7 +107,7 @@ class Workers:
         return None
 
     def send_plan(self, plan: Plan) -> None:
-        """Send ``plan`` to all processes, and adapt their number to their load."""
+        """Add or remove a process if the load calls for it, then send the routing table to every process."""
         self.all = [worker for number, worker in enumerate(self.all) if number == 0 or not worker.ending.done()]
         loads = [worker.load for worker in self.all]
         has_affinity = any(target["affinity_s"] for target in plan["targets"].values())
@@ -113,6 +123,6 @@ class Workers:
             worker.send_plan({**plan, "shared": len(self.all) > 1})
 
     async def leave(self) -> int:
-        """Let all processes finish active requests, and return the exit code of the first."""
+        """Shut all processes down gracefully, and return the first process's exit code."""
         codes = await asyncio.gather(*(worker.leave() for worker in self.all), *self._leaving)
         return codes[0]

@@ -1,1 +1,1 @@
-"""The kernel path: the nftables table that executes listeners."""
+"""Load balances Service connections in the kernel with nftables, bypassing the userspace proxy."""

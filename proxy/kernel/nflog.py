@@ -19,8 +19,11 @@ class FirstConnection:
 
 @dataclass(frozen=True)
 class NoResponse:
-    """A pod did not respond to this client, or its port is closed. ``protocol`` is the number of the IP protocol.
-    ``server`` is the service or, if ``is_translated``, the pod."""
+    """A report that a pod did not respond to a client, or that its port is closed.
+
+    ``protocol`` is the IP protocol number. ``server`` is the pod's address if ``is_translated`` is true, and the
+    Service's address otherwise.
+    """
 
     protocol: int
     client: End

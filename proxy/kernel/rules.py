@@ -81,19 +81,25 @@ from knarr.proxy.planning.services import Listener
 from knarr.proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
 
 PRIORITY_OFFSET = 5
-"""How far before the usual priority these chains run: Docker's and the host ports' rules also match local addresses."""
+"""How much earlier than the standard nftables priority these chains run.
+
+They must precede Docker's rules and the hostPort rules, which also match local addresses.
+"""
 
 DSTNAT = -100
 SRCNAT = 100
 REFUSED_S = 5.0
-"""How long the proxy handles the connections from a client's port after a pod has refused one, in seconds."""
+"""How many seconds a client's retries go to the userspace proxy after a pod has refused its connection."""
 
 COUNTED_S = 86_400.0
-"""How long a pod's counter is kept without a connection, in seconds. This frees the memory of deleted pods."""
+"""The idle timeout of a pod's connection counter, in seconds. It removes the counters of deleted pods."""
 
 BACKENDS = tuple(f"backends{number}" for number in range(16))
-"""For each rule that uses a map, the kernel checks all of its elements. So loading 5,000 services would take 6 s with
-one map, and takes 1 s with these."""
+"""The names of the nftables maps across which the Services' backends are sharded.
+
+The kernel checks a whole map for every rule that uses it. Loading 5,000 Services takes 6 s with one map, and 1 s with
+these.
+"""
 
 NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, HAIRPIN, REFUSED, COUNTS, FRESH, AFFINITY, *_ = (
     "clients", "near", "services", "outside", "nodeports", "listeners", "selves", "refused", "counts",
@@ -101,7 +107,7 @@ NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, HAIRPIN, REFUSED
 )  # fmt: skip
 NUMBERS = {name: at for at, name in enumerate(NAMES, 1)}
 SLOTS = 256
-"""External clients with session affinity are hashed to this many slots. When a pod is removed, only its slots move."""
+"""The number of hash buckets for external clients with session affinity. Each bucket maps to one pod."""
 
 MULTICAST = "224.0.0.0/4"
 DYNAMIC_MAX = 65_536
@@ -110,43 +116,42 @@ LISTENER = ADDRESS + NODEPORT
 DESTINATION = (nft.load_ipv4("destination", nft.R0), nft.load_protocol(nft.R1), nft.load_port(nft.R2))
 
 Counts = dict[tuple[int, int, int], dict[tuple[int, int], tuple[int, int]]]
-"""By protocol, address and port of a listener, and by address and port of a backend: its connections, and how many of
-them are open. All are numbers."""
+"""Connection counts as ``{(protocol, service IP, port): {(pod IP, port): (total, open)}}``, all as integers."""
 
 
 @dataclass(frozen=True)
 class ListenerRules:
-    """One listener in the table: a chain with the number ``number``, and its elements in sets and maps."""
+    """The nftables chain and set elements for one Service address and port. ``number`` is the chain's unique ID."""
 
     listener: Listener
     number: int
     backend_ids: tuple[int, ...] = ()
-    """For each backend, its number in the set ``affinity``; empty if the listener does not use that set."""
+    """Each backend's ID in the nftables set ``affinity``, or empty if this listener does not use that set."""
 
     @property
     def destination_key(self) -> tuple[int, int, int]:
-        """Protocol, address and port, as numbers."""
+        """The listener's protocol, IP address and port, as integers."""
         listener = self.listener
         return PROTOCOLS[listener.protocol], ranges.number(listener.address), listener.port
 
     @property
     def targets(self) -> set[tuple[int, int]]:
-        """Address and port of each backend, as numbers."""
+        """The IP address and port of each backend, as integers."""
         return {(ranges.number(backend.address), backend.port) for backend in self.listener.backends}
 
     @property
     def chain(self) -> str:
-        """The name of its chain."""
+        """The name of this listener's nftables chain."""
         return f"service{self.number}"
 
     @property
     def map(self) -> str:
-        """The name of the map that has its backends."""
+        """The name of the nftables map that contains this listener's backends."""
         return BACKENDS[self.number % len(BACKENDS)]
 
     @property
     def entry(self) -> tuple[str, bytes]:
-        """The verdict map that leads to its chain, and its key there."""
+        """The name of the verdict map that jumps to this listener's chain, and the listener's key in that map."""
         listener = self.listener
         port = nft.protocol(PROTOCOLS[listener.protocol]) + nft.port(listener.port)
         if listener.address == ANY:
@@ -155,7 +160,10 @@ class ListenerRules:
         return OUTSIDE if is_remote else SERVICES, nft.ipv4(listener.address) + port
 
     def rules(self) -> Iterator[list[bytes]]:
-        """Choose a backend, and forward the connection to it. A pod that is balanced to itself goes to the proxy."""
+        """Yield the nftables rules that choose a backend and DNAT the connection to it.
+
+        If a pod would be connected to itself, the connection is left to the userspace proxy.
+        """
         listener = self.listener
         if self.backend_ids:
             yield from self._affinity_rules()
@@ -180,7 +188,7 @@ class ListenerRules:
         yield [DROP]
 
     def _affinity_rules(self) -> Iterator[list[bytes]]:
-        """Forward a known client to its backend, and any other to the next backend, which it then keeps."""
+        """Yield rules that send a returning client to its previous backend, and assign a backend to a new client."""
         listener = self.listener
         backends = [*zip(listener.backends, self.backend_ids, strict=True)]
         first = self.number % len(backends)
@@ -197,7 +205,7 @@ class ListenerRules:
                 yield [*key, known, ACCEPT]  # hairpin
 
     def elements(self) -> Iterator[tuple[str, bytes, bytes]]:
-        """Yield the name of a set or map, a key and its value, for each of its elements."""
+        """Yield (set or map name, key, value) for each nftables element that this listener needs."""
         is_for_pods = not self.listener.from_outside
         if is_for_pods:
             yield LISTENERS, self.entry[1], b""
@@ -209,17 +217,18 @@ class ListenerRules:
                 yield HAIRPIN, turn + address, b""
 
     def _turns(self) -> Sequence[Backend]:
-        """The backend for each turn, rotated by the chain's number, because many hosts have such a table."""
+        """Return the backend for each round-robin position, or for each hash bucket with session affinity."""
         backends = self.listener.backends
         if self.listener.affinity_s and backends:
             by_name = {f"{backend.address}:{backend.port}": backend for backend in backends}
             return [by_name[owner_of(str(slot), by_name)] for slot in range(SLOTS)]
+        # Rotate the list, so that not all hosts send their first connection to the same pod.
         first = self.number % (len(backends) or 1)
         return [*backends[first:], *backends[:first]]
 
 
 def add(table: str, parts: Sequence[ListenerRules], fresh: Iterable[str]) -> Iterator[Request]:
-    """Create these parts. ``fresh``: the addresses of backends that are new."""
+    """Yield the netlink requests that add these listeners. ``fresh`` lists the IP addresses of new backends."""
     for name, elements in _by_set(element for part in parts for element in part.elements()):
         yield from nft.add_values(table, name, elements)
     yield from nft.add_values(table, FRESH, {nft.ipv4(address): b"" for address in fresh}, is_new=False)
@@ -231,7 +240,7 @@ def add(table: str, parts: Sequence[ListenerRules], fresh: Iterable[str]) -> Ite
 
 
 def remove(table: str, parts: Sequence[ListenerRules]) -> Iterator[Request]:
-    """Remove these parts."""
+    """Yield the netlink requests that remove these listeners' chains and set elements."""
     for name, keys in _by_set(element for part in parts for element in ((*part.entry, b""), *part.elements())):
         yield from nft.delete_values(table, name, keys)
     yield from (nft.delete_chain(table, part.chain) for part in parts)
@@ -245,7 +254,7 @@ def _by_set(elements: Iterable[tuple[str, bytes, Any]]) -> Iterable[tuple[str, d
 
 
 def decode_count_key(key: bytes) -> tuple[tuple[int, int, int], tuple[int, int]]:
-    """Decode a key of the set ``counts``: protocol, address and port of the listener; address and port of the pod."""
+    """Decode a key of the nftables set ``counts`` into ((protocol, service IP, port), (pod IP, port))."""
     address, protocol, port, pod, pod_port = (key[at : at + 4] for at in range(0, 20, 4))
     destination = protocol[0], int.from_bytes(address), int.from_bytes(port[:2])
     return destination, (int.from_bytes(pod), int.from_bytes(pod_port[:2]))
@@ -259,11 +268,13 @@ def log_group(table: str) -> int:
 def create(
     table: str, clients: Sequence[str], near: Sequence[str], serves_pods: bool, filters_bridges: bool
 ) -> Iterator[Request]:
-    """Create the table, without listeners. ``clients`` are the ranges of this host's pods.
+    """Yield the netlink requests that create the table, without any Services. ``clients`` lists the local pod CIDRs.
 
-    If there are ranges in ``near``, the pods keep their addresses only towards these, and are masqueraded otherwise.
-    knarr's runtime does that itself. Without ``filters_bridges``, a pod's reply to another pod on its bridge would
-    bypass the kernel's translation. Such pods see the host's address.
+    If ``near`` is not empty, pod traffic to destinations outside those CIDRs is masqueraded. Only other runtimes need
+    this, because knarr's runtime adds its own rule.
+
+    If ``filters_bridges`` is false, Service traffic between pods on one bridge is masqueraded too, because the replies
+    would otherwise bypass NAT.
     """
     first = nft.R0
     source = nft.load_ipv4("source", nft.R0)
@@ -292,7 +303,7 @@ def create(
 
 
 def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) -> list[Request]:
-    """Count the connections of pods, and skip backends that fail."""
+    """Return the requests for the chains that count pods' connections and detect failing backends."""
     first = nft.R0
     log = nft.log_packet(log_group(table))
     matches_listener = [*nft.load_original_destination(first), _is_in(LISTENERS, first)]
@@ -349,7 +360,7 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
 
 
 def _accept_rules(clients: Iterable[str], filters_bridges: bool) -> Iterator[list[bytes]]:
-    """Count the connection, and choose its source address."""
+    """Yield the rules that count a connection and choose its source address."""
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
     counted = nft.update_set(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
     yield [*nft.load_original_destination(nft.R0), *pod, counted]

@@ -1,8 +1,8 @@
-"""The kernel as an executor of listeners: keeps the table of ``rules.py`` up to date.
+"""Keeps the kernel's nftables rules for Services up to date. ``rules.py`` describes the rules.
 
-Level-triggered: ``replace`` sets the listeners of a service, and ``keep`` writes what has changed since, in one
-transaction. A listener that the kernel has no entry for is served by the proxy alone, so that every error here costs
-speed and the clients' addresses, but no connection.
+``replace`` records the desired listeners of a Service, and ``keep`` writes all changes in one transaction. Anything
+missing from the table is handled by the userspace proxy. So after an error here, connections still work, but they are
+slower and lose their source address.
 """
 
 import asyncio
@@ -34,14 +34,14 @@ from knarr.proxy.planning.services import Listener
 log = logging.getLogger(__name__)
 
 SEARCHES_MAX = 4
-"""The maximum number of pods to look up in the conntrack table, at 10 ms each. For more, the whole table is read."""
+"""The maximum number of pods to look up individually in conntrack (10 ms each) instead of reading it all."""
 
 
 class KernelTable:
-    """The table of one cluster. It exists while it is needed. It outlives the proxy; the next proxy replaces it
-    atomically.
+    """Manages the nftables table that load balances one cluster's Services.
 
-    Without ``serves_pods`` it serves only external clients. ``near``: see ``rules.create``.
+    The table stays when the proxy exits, and the next proxy replaces it atomically. If ``serves_pods`` is false, it
+    handles only external clients. If ``near`` is given, pod traffic that leaves those CIDRs is masqueraded.
     """
 
     def __init__(self, name: str, serves_pods: bool, near: Sequence[str] = ()) -> None:
@@ -58,20 +58,20 @@ class KernelTable:
         self._changed: set[str] = set()
 
     def place(self, clients: Iterable[str]) -> None:
-        """Set the ranges of this host's pods."""
+        """Set this host's pod CIDRs. IPv6 CIDRs are ignored."""
         before, self.clients = self.clients, tuple(sorted(cidr for cidr in clients if ":" not in cidr))
         if self.clients != before:
             self._written = None
 
     def replace(self, service: str, listeners: Iterable[Listener]) -> None:
-        """Set the listeners of the service ``namespace/name``. No other service may have their addresses here."""
+        """Set the listeners of the Service ``namespace/name``. They must not conflict with another Service's."""
         before = {part.listener: part for part in self._desired.pop(service, ())}
         if parts := [before.get(listener) or self._rules_for(listener, before.values()) for listener in listeners]:
             self._desired[service] = parts
         self._changed.add(service)
 
     def _rules_for(self, listener: Listener, before: Iterable[ListenerRules]) -> ListenerRules:
-        """New rules. With session affinity, the backends that the listener had ``before`` keep their IDs."""
+        """Build a listener's rules, reusing the backend IDs in ``before`` so that session affinity is preserved."""
         if listener.from_outside or not listener.affinity_s:
             return ListenerRules(listener, next(self._numbers))
         known = {
@@ -96,7 +96,7 @@ class KernelTable:
             raise
 
     def keep_forwarding(self) -> None:
-        """Enable forwarding for the pods of another runtime. knarr's runtime does that itself."""
+        """Enable IP forwarding if the pods use an external container runtime. knarr's runtime enables it itself."""
         if not self._near:
             return
         try:
@@ -111,7 +111,7 @@ class KernelTable:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the last write failed, or another program changed the bridge filtering that the table depends on."""
+        """Whether the table must be rewritten, for example after a failed write or a change to bridge filtering."""
         return self._written is None or self._is_filtered() != self._filters_bridges
 
     @property
@@ -125,7 +125,7 @@ class KernelTable:
         return is_lost
 
     def counts(self) -> Counts:
-        """Return how many connections each backend of a listener has received, and how many are open now. Blocks."""
+        """Read the total and open connection counts of each backend from the kernel. This call blocks."""
         counts: Counts = {}
         if not self._written:
             return counts
@@ -144,10 +144,10 @@ class KernelTable:
         return counts
 
     async def listen(self, on_first: Callable[[str], None], on_silent: Callable[[End, End], None]) -> None:
-        """React to what the kernel logs, if there is a table, until canceled.
+        """Handle the packets that the nftables rules log, until canceled.
 
-        ``on_first`` is called with the address of a backend that has received its first TCP connection, and
-        ``on_silent`` with a listener and its backend that does not respond.
+        ``on_first(address)`` is called when a backend accepts its first TCP connection.
+        ``on_silent(listener, backend)`` is called when a backend does not respond.
         """
         if not self.serves_pods:
             return
@@ -188,7 +188,7 @@ class KernelTable:
                     )
 
     def close(self) -> None:
-        """Close the socket. The table needs no proxy, so it stays while that restarts. ``ctl down`` removes it."""
+        """Close the netlink socket. The table stays, so that Services keep working while the proxy restarts."""
         if self._socket is not None:
             self._socket.close()
             self._socket = self._forwarding = None
@@ -222,8 +222,10 @@ class KernelTable:
         return add(self.name, [*new], fresh)
 
     def _delete_flows(self, old: set[ListenerRules], new: set[ListenerRules]) -> None:
-        """Delete the conntrack entries for removed backends: UDP flows, and TCP connections that have no reply yet.
-        Their clients retransmit, and get another backend."""
+        """Delete the conntrack entries that point to removed backends, so that their clients get another backend.
+
+        This affects UDP flows, and TCP connections that have had no reply yet.
+        """
         for _, _, port in _udp_ports_for_outside(old) ^ _udp_ports_for_outside(new):  # from or to the proxy
             conntrack.forget_port(self._kernel(), port)
         remaining = {(part.entry, backend.address) for part in new for backend in part.listener.backends}
@@ -240,7 +242,7 @@ class KernelTable:
         return None
 
     def _delete_stale_flows(self) -> None:
-        """Like ``_delete_flows``, when the previous backends are unknown because an earlier proxy was killed."""
+        """Scan all of conntrack, and delete the UDP flows and unopened TCP connections whose backend is gone."""
         desired: dict[tuple[int, int, int], set[tuple[int, int]]] = {}
         for part in itertools.chain(*self._desired.values()):
             if not part.listener.node_pods:  # other clients of that address have the backends of all local nodes
@@ -264,15 +266,16 @@ class KernelTable:
             self._send(self._removal())
 
     def _removal(self) -> list[Request]:
-        """Delete the table if it exists, and the one that a killed older proxy had for external clients."""
+        """Return the requests that delete the table, and the ``_outside_`` table of older versions, if they exist."""
         names = (self.name, self.name.replace("_pods_", "_outside_"))
+        # Adding a table first keeps the deletion from failing if it does not exist.
         return [request for name in names for request in (nft.add_table(name), nft.delete_table(name))]
 
     def _send(self, requests: list[Request]) -> None:
         self._kernel().request(*nft.transaction(requests))
 
     def _kernel(self) -> Netlink:
-        """The socket, which stays open: closing one takes the kernel some 10 ms."""
+        """Return the netlink socket, which is kept open because closing one takes about 10 ms."""
         if self._socket is None:
             self._socket = Netlink(NETLINK_NETFILTER)
         return self._socket
