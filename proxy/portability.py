@@ -1,4 +1,4 @@
-"""Records an event of a Service when the proxy lets a client succeed that would fail on another cluster."""
+"""Records an event on a Service when a client relies on knarr behavior that other Kubernetes clusters lack."""
 
 import time
 
@@ -7,11 +7,11 @@ from knarr.control.client.events import EventRecorder
 from knarr.protos.k8s.core_v1_pb2 import Service
 
 INTERVAL_S = 30.0
-"""Clients cause these events, so each Service gets at most one of a kind in this time."""
+"""The rate limit period, in seconds. Each Service gets at most one portability event of each type per period."""
 
 
 class PortabilityEvents:
-    """Limits the rate of the events."""
+    """Records rate-limited events about Services that rely on knarr-specific behavior."""
 
     def __init__(self, recorder: EventRecorder) -> None:
         self._recorder = recorder

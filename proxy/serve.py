@@ -1,4 +1,4 @@
-"""The proxy's main coroutine: routes, the data plane, the gRPC server, and the source of services."""
+"""The proxy's main coroutine, which sets up routes, starts the worker processes and watches Services."""
 
 import asyncio
 import logging
@@ -39,12 +39,12 @@ from knarr.rpc.serving import running as running_server
 log = logging.getLogger(__name__)
 
 DRAIN_S = 5.0
-"""How long a stopping proxy lets connections finish, seconds."""
+"""How many seconds open connections get to finish when the proxy stops."""
 
 
 @dataclass(frozen=True)
 class ClusterDNS:
-    """The cluster's DNS: its address, the domain of its names, and the resolv.conf with the servers for other names."""
+    """The cluster DNS settings: its IP address, the cluster domain, and the resolv.conf for upstream servers."""
 
     address: str
     zone: str = "cluster.local"
@@ -203,14 +203,14 @@ async def _watch_apiserver(
         if forwarded_ports is not None:
             tasks.create_task(watch.follow_forwarder(forwarded_ports), name="forwarded ports")
         if dns is not None:
-            await ready.wait()  # until then no name would seem to exist
+            await ready.wait()  # before the Services are loaded, every lookup would fail
             resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, exclude=[dns.address]))
             resolver.on_extra_name = watch.report_name
             await watch.dns_handover.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 
 
 async def _announce_addresses(addresses: LanAddresses, ready: asyncio.Event) -> None:
-    """Start announcing LAN addresses once there are listeners."""
+    """Start announcing Service addresses on the LAN once the proxy is ready."""
     await ready.wait()
     await addresses.run()
 

@@ -21,7 +21,7 @@ class Proxy(proxy_pb2_grpc.ProxyServicer):
     async def ListListeners(
         self, request: proxy_pb2.ListListenersRequest, context: grpc.aio.ServicerContext
     ) -> proxy_pb2.ListListenersResponse:
-        """See proxy.proto."""
+        """Return every listener with its backends, its connection counts and any error."""
         return proxy_pb2.ListListenersResponse(listeners=[_listener(status) for status in await self._plane.status()])
 
 

@@ -1,14 +1,16 @@
-"""Choose the backend for a new connection. Pure: the clock and the random number generator are passed in.
+"""Chooses the backend for each new connection.
 
-The rules, in the order in which they are applied:
+These rules apply, in order:
 
-1. A removed backend is *draining*: it keeps its open connections and gets no new ones.
-2. A client with session affinity gets its last backend, unless that is draining or has failed for this connection.
-3. A backend that recently refused a connection, or timed out, is *suspect*: it is chosen only if no other is left.
-4. The policy decides among the rest.
+1. A removed backend is *draining*. It keeps its open connections, but gets no new ones.
+2. A client with session affinity gets its last backend, unless that is draining or has just failed.
+3. A backend that recently refused a connection or timed out is chosen only if no other is left.
+4. The balancing policy chooses among the rest.
 
-A backend whose network policies deny the client is never chosen. A backend never denies itself. If the kernel balances,
-a client that is also a backend arrives here only because the kernel chose the client itself, so it gets itself.
+A backend is never chosen for a client that network policies deny, but a pod may always reach itself. When the kernel
+balances a pod's connection to that same pod, it passes the connection to the proxy, which keeps that choice.
+
+The caller supplies the clock and the random number generator, and the module does no I/O.
 """
 
 from collections import OrderedDict
@@ -20,11 +22,13 @@ from typing import NamedTuple
 from knarr.network.ranges import Ranges, contains, number
 
 SUSPECT_S = 1.0
-"""How long a backend that refused a connection is avoided, seconds. Short: a lasting failure soon makes it unready."""
+"""How many seconds to avoid a backend that refused a connection. Readiness probes handle longer failures."""
 
 SILENT_S = 30.0
-"""How long a backend that timed out is avoided, seconds. Long: each attempt costs a client seconds, and the pods
-of a lost node stay ready for most of a minute."""
+"""How many seconds to avoid a backend after a connection to it timed out.
+
+This is long because each timeout delays a client, and the pods of a failed node stay Ready for most of a minute.
+"""
 
 AFFINITY_CLIENTS_MAX = 65_536
 """The maximum number of clients with affinity per listener, so that a scan cannot fill the memory. Eviction is LRU."""
@@ -35,15 +39,13 @@ class Policy(StrEnum):
 
     ROUND_ROBIN = "round-robin"
     RANDOM = "random"
-    LEAST_CONNECTIONS = "least-connections"  # of two chosen at random: near the best of all, at constant cost
+    LEAST_CONNECTIONS = "least-connections"  # the better of two random backends, which is nearly optimal
     IN_ORDER = "in-order"  # the first that accepts; only for published ports
 
 
+# Not a dataclass, because that would cost the worker process two megabytes.
 class Backend(NamedTuple):
-    """The address of a pod, to which connections go. (A dataclass would cost the worker process two megabytes.)
-
-    ``closed_to``: the clients that network policies deny access to it.
-    """
+    """A pod address that receives connections. ``closed_to`` holds the client IP ranges that may not use it."""
 
     address: str
     port: int
@@ -53,7 +55,7 @@ class Backend(NamedTuple):
 
 
 class Slot:
-    """A backend and what the balancer knows about it."""
+    """A backend with its connection counts and health state."""
 
     __slots__ = ("backend", "draining", "is_new", "open", "suspect_until", "total")
 
@@ -72,12 +74,11 @@ class Balancer:
     def __init__(
         self, clock: Callable[[], float], rng: Random, policy: Policy = Policy.ROUND_ROBIN, affinity_s: float = 0
     ) -> None:
-        """``affinity_s``: how long an idle client keeps its backend, seconds; 0 means no affinity (Service
-        ``sessionAffinityConfig.clientIP.timeoutSeconds``)."""
+        """``affinity_s`` is the session affinity timeout in seconds, or 0 to disable affinity."""
         self.policy = policy
         self.affinity_s = affinity_s
         self.allows_hairpin = False
-        """Whether a client that is a backend gets itself. Set it before :meth:`update`."""
+        """Whether a pod that is one of the backends is always connected to itself. Set this before :meth:`update`."""
         self._hairpin_slots: dict[str, Slot] = {}
         self._clock = clock
         self._rng = rng
@@ -110,9 +111,9 @@ class Balancer:
         return list(self._slots.values())
 
     def pick(self, client: str, tried: Collection[Slot] = ()) -> Slot | None:
-        """Choose a backend for a new connection from ``client``, but none of ``tried``; None if no other is left.
+        """Choose a backend for a new connection from ``client``, excluding ``tried``. Return None if none is left.
 
-        The connection counts as open: the caller must call ``closed`` or ``failed`` for it, once.
+        The connection now counts as open, so the caller must later call either ``closed`` or ``failed``, exactly once.
         """
         if self._closed:
             address = number(client)
@@ -144,7 +145,7 @@ class Balancer:
         self.closed(slot)
 
     def avoid(self, address: str, port: int) -> None:
-        """Record that a connection to a backend timed out outside of this balancer."""
+        """Avoid a backend for a while, because a connection that the kernel forwarded to it timed out."""
         if (slot := self._slots.get((address, port))) is not None:
             slot.suspect_until = self._clock() + SILENT_S
 
@@ -181,7 +182,7 @@ class Balancer:
         return other if other.open < one.open else one
 
     def _next_round_robin(self, tried: Collection[Slot]) -> Slot | None:
-        """Return the next backend in order. If all are healthy, only one has to be checked."""
+        """Return the next backend in round-robin order, skipping recently failed ones if possible."""
         active = self._active
         now = self._clock()
         fallback = None

@@ -1,4 +1,4 @@
-"""``--services FILE``: Service and EndpointSlice manifests instead of a control plane."""
+"""Reads Services and EndpointSlices from a YAML file (``--services``), to run the proxy without an API server."""
 
 import asyncio
 import fcntl
@@ -24,7 +24,7 @@ KINDS = (Service, EndpointSlice, Endpoints)
 
 
 class ManifestError(ValueError):
-    """The file cannot be used; the message names it, the document and the field."""
+    """The manifest file cannot be read or is invalid."""
 
 
 def read_listeners(path: Path, node: str) -> dict[str, list[Listener]]:
@@ -58,10 +58,10 @@ def _plan(objects: list[Any], node: str) -> dict[str, list[Listener]]:
 
 @asynccontextmanager
 async def changes(path: Path) -> AsyncIterator[asyncio.Event]:
-    """Yield an event that is set on SIGHUP and whenever the file may have changed. The caller clears it.
+    """Yield an event that is set on SIGHUP and whenever the file may have changed. The caller must clear it.
 
-    The kernel reports changes in the file's directory (F_NOTIFY, fcntl(2)) by SIGIO, however an editor replaces the
-    file. Where it cannot (network file systems), only SIGHUP works.
+    The whole directory is watched (F_NOTIFY in fcntl(2)), so it does not matter if an editor replaces the file. On
+    network file systems, only SIGHUP works.
     """
     changed = asyncio.Event()
     loop = asyncio.get_running_loop()

@@ -1,9 +1,11 @@
-"""Plans the listeners of a host that runs several nodes (``ctl up --nodes``). Pure.
+"""Computes the Service listeners for a host that runs several nodes (``ctl up --nodes``).
 
-One proxy serves the pods of all its nodes. Where ``internalTrafficPolicy`` or ``trafficDistribution`` give them
-different backends, each backend is closed to the pods of the nodes that should not use it. Other clients on the host
-count as being on all of its nodes. For ``externalTrafficPolicy: Local``, the pods of one node are external clients of
-the other nodes' ports.
+One proxy serves all these nodes, although ``internalTrafficPolicy`` or ``trafficDistribution`` may select different
+backends for each. In that case, each backend denies the pod CIDRs of the nodes that should not use it. Other processes
+on the host may use the backends of any local node. With ``externalTrafficPolicy: Local``, a pod counts as an external
+client of the other nodes' node ports.
+
+This module is pure (it does no I/O).
 """
 
 from collections import Counter
@@ -29,7 +31,7 @@ class LocalNode:
 def plan_local_listeners(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
 ) -> list[Listener]:
-    """Return the listeners of a service for clients on this host. ``sites`` are its nodes, at least one."""
+    """Return a Service's listeners for clients on this host. ``sites`` lists the host's nodes and is never empty."""
     groups = _groups(service, slices, endpoints, sites)
     plans = [_plan(service, slices, endpoints, group[0]) for group in groups]
     return [_merge(listeners, groups) for listeners in zip(*plans, strict=True)]
@@ -38,7 +40,7 @@ def plan_local_listeners(
 def plan_node_ports(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
 ) -> list[Listener]:
-    """Return the node ports of each node that has its own address, for the pods of the host's other nodes."""
+    """Return the per-node NodePort listeners that apply ``externalTrafficPolicy: Local`` between nodes on one host."""
     if len(sites) == 1 or service.spec.externalTrafficPolicy != "Local":
         return []
     counts = Counter(site.address for site in sites)
@@ -61,7 +63,7 @@ def _plan(
 def _groups(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
 ) -> list[list[LocalNode]]:
-    """Group the nodes whose pods get the same backends, because a host may have a thousand hollow nodes."""
+    """Group the nodes whose pods get the same backends. This saves work on a host with many simulated nodes."""
     has_hints = any(endpoint.HasField("hints") for slice_ in slices for endpoint in slice_.endpoints)
     if len(sites) == 1 or not (has_hints or service.spec.internalTrafficPolicy == "Local"):
         return [[*sites]]
@@ -73,7 +75,7 @@ def _groups(
 
 
 def _endpoint_nodes(slices: Sequence[EndpointSlice], endpoints: Endpoints | None) -> Iterator[str]:
-    """The nodes that endpoints are on, or have a hint for."""
+    """Yield the node names that appear in the endpoints' ``nodeName`` fields and topology hints."""
     for endpoint in (endpoint for slice_ in slices for endpoint in slice_.endpoints):
         yield endpoint.nodeName
         yield from (hint.name for hint in endpoint.hints.forNodes)
@@ -83,7 +85,7 @@ def _endpoint_nodes(slices: Sequence[EndpointSlice], endpoints: Endpoints | None
 
 
 def _merge(listeners: Sequence[Listener], groups: Sequence[Sequence[LocalNode]]) -> Listener:
-    """Merge the listeners of the groups of nodes into one."""
+    """Merge one listener per node group into a single listener, in which each group can use only its own backends."""
     first = listeners[0]
     if all(listener.backends == first.backends for listener in listeners):
         return first

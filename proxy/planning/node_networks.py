@@ -17,24 +17,30 @@ from knarr.proxy.planning.services import ANY_IPV4, Listener
 
 NODE_PORTS = range(30000, 32768)
 OWNER = "published"
-"""The key of the published ports in the data plane. That of a Service has a slash."""
+"""The pseudo Service name under which published ports are registered. Real names contain a slash."""
 
 
 @dataclass(frozen=True)
 class NodeNetworks:
-    """``published``: the host's ports, each with the address of the node to which it leads."""
+    """Decides where the proxy listens when each node has its own network.
+
+    ``published`` lists the ports that are forwarded from the host, as (node IP, port mapping).
+    """
 
     published: Sequence[tuple[str, PublishedPort]] = ()
 
     def addresses_for(self, protocol: str, node_port: int, sites: Iterable[LocalNode]) -> list[str]:
-        """Where to listen for a node port. A port that is published on all addresses has those of the bridges, too."""
+        """Return the nodes' bridge addresses, on which the proxy listens for a node port.
+
+        The list is empty if the same port is published on 0.0.0.0, because that listener covers the bridges.
+        """
         wildcard = PublishedPort(ANY_IPV4, node_port, node_port, protocol)
         if any(port == wildcard for _, port in self.published):
             return []
         return [str(ip_network(site.pods)[1]) for site in sites if site.pods and _has_address(site)]
 
     def confine(self, listeners: Iterable[Listener], sites: Sequence[LocalNode]) -> Iterator[Listener]:
-        """Move the node ports among ``listeners`` from all addresses of the host to those of the bridges."""
+        """Yield ``listeners``, with node ports bound to the nodes' bridge addresses instead of 0.0.0.0."""
         for listener in listeners:
             if listener.address != ANY_IPV4:
                 yield listener
@@ -43,7 +49,7 @@ class NodeNetworks:
                     yield replace(listener, address=address)
 
     def plan_published(self, services: Sequence[Service], ingress_key: str) -> list[Listener]:
-        """The listeners of the published ports. ``ingress_key`` is that of the built-in Ingresses' Service."""
+        """Return a listener for each published host port. ``ingress_key`` identifies the built-in ingress Service."""
         listeners = []
         for node, port in self.published:
             backends = tuple(_backends(node, port, services, ingress_key))
@@ -53,15 +59,16 @@ class NodeNetworks:
 
 
 def _has_address(site: LocalNode) -> bool:
-    """Whether the node has an address in its pod CIDR. A hollow node has a CIDR, but no bridge."""
+    """Return whether the node's IP is the last usable address of its pod CIDR. That excludes simulated nodes."""
     return site.address == str(ip_network(site.pods)[-2])
 
 
 def _backends(node: str, port: PublishedPort, services: Sequence[Service], ingress_key: str) -> Iterator[Backend]:
-    """A node port leads to its Service. Any other leads to the node's pods, or else to the built-in Ingresses.
+    """Yield the backends for a published port, in the order in which to try them.
 
-    A node port does not lead to the node: while no Service has it, a connection would reach whichever program
-    listens on all addresses of the host, which may be this listener.
+    A port in the NodePort range is forwarded straight to its Service's cluster IP. Forwarding an unused node port to
+    the node could loop back to this listener. Any other port is forwarded to the node, with the built-in ingress as a
+    fallback.
     """
     is_node_port = port.node_port in NODE_PORTS
     if not is_node_port:

@@ -1,7 +1,7 @@
-"""Derive the listeners of a node, and their backends, from a Service and its endpoints. Pure.
+"""Computes the addresses to listen on for a Service, and the backends for each address.
 
-The rules are those of kube-proxy (the Service and EndpointSlice API conventions, KEP-1669 for terminating endpoints,
-KEP-2086 for the traffic policies), one function each. Every node's proxy does the same with the same objects.
+The rules match kube-proxy's. They come from the Service and EndpointSlice APIs, KEP-1669 (terminating endpoints) and
+KEP-2086 (traffic policies). This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.discovery_v1_pb2 import EndpointPort as SliceEndpointPort
 
 SERVICE_LABEL = "kubernetes.io/service-name"
-"""Names the service that an EndpointSlice belongs to."""
+"""The label that links an EndpointSlice to its Service."""
 
 PROXY_LABEL = "service.kubernetes.io/service-proxy-name"
-"""Label of a Service that another program serves, whatever its value."""
+"""The label that assigns a Service to another proxy. This proxy ignores any Service that has it."""
 
 HEADLESS_LABEL = "service.kubernetes.io/headless"
-"""Label of an EndpointSlice that is not for proxies, whatever its value."""
+"""The label on the EndpointSlices of headless Services, which the proxy does not load balance."""
 
 POLICY_ANNOTATION = "knarr.dev/balance"
-"""Annotation of a Service: ``round-robin`` (the default), ``random`` or ``least-connections``."""
+"""The Service annotation that selects ``round-robin`` (the default), ``random`` or ``least-connections``."""
 
 SOURCE_RANGES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
-"""Annotation of a Service: the older form of ``spec.loadBalancerSourceRanges``, with commas between the CIDRs."""
+"""The legacy Service annotation for ``spec.loadBalancerSourceRanges``, with comma-separated CIDRs."""
 
 AFFINITY_S_DEFAULT = 10_800
-"""``sessionAffinityConfig.clientIP.timeoutSeconds`` when absent, seconds (Service API)."""
+"""The default session affinity timeout in Kubernetes, in seconds."""
 
 ANY_IPV4 = "0.0.0.0"
 NO_SOURCES = ("0.0.0.0/32",)
@@ -42,7 +42,7 @@ NO_SOURCES = ("0.0.0.0/32",)
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One address of one service port, with its conditions as the EndpointSlice API defines them."""
+    """A candidate backend for a Service port, with its EndpointSlice conditions and topology hints."""
 
     backend: Backend
     ready: bool
@@ -50,12 +50,12 @@ class Endpoint:
     terminating: bool
     for_nodes: frozenset[str] = frozenset()
     for_zones: frozenset[str] = frozenset()
-    """The nodes and zones whose clients should use it (topology hints, KEP-3015). Empty: all."""
+    """The zones whose clients should prefer this endpoint (KEP-3015). It is empty if there are no hints."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where clients are: the name of their node, and its zone."""
+    """The node and zone of a client, for matching topology hints."""
 
     node: str = ""
     zone: str = ""
@@ -66,9 +66,10 @@ UNKNOWN_PLACE = Place()
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """An address to listen on, and its backends. Without backends the address must refuse connections.
+    """An address and port on which a Service accepts connections, with the backends to forward them to.
 
-    The listeners of a service are its *plan*. ``executors.py`` lists the fields that the kernel supports.
+    If there are no backends, connections must be refused. The list of a Service's listeners is called its *plan*.
+    ``executors.py`` lists the fields that the kernel supports.
     """
 
     namespace: str
@@ -89,17 +90,17 @@ class Listener:
 
     @property
     def endpoint(self) -> tuple[str, str, int]:
-        """Protocol, address and port: on one node only one listener can have them."""
+        """The (protocol, address, port) tuple, which only one listener on a node can bind."""
         return (self.protocol, self.address, self.port)
 
 
 def is_for_others(service: Service) -> bool:
-    """Whether another program serves the service's addresses."""
+    """Return whether the Service is labeled for another proxy implementation."""
     return PROXY_LABEL in service.metadata.labels
 
 
 def service_of(slice_: EndpointSlice) -> str:
-    """Return the key of a slice's service. For a slice without a service it is a key that no service has."""
+    """Return ``namespace/name`` of the Service that owns an EndpointSlice. The name is empty if there is none."""
     return f"{slice_.metadata.namespace}/{slice_.metadata.labels.get(SERVICE_LABEL, '')}"
 
 
@@ -111,11 +112,11 @@ def plan_listeners(
     outside: bool = True,
     place: Place = UNKNOWN_PLACE,
 ) -> list[Listener]:
-    """Return the listeners of one service on the node named ``node``. ``endpoints`` is used when there are no slices.
+    """Return the addresses that ``node`` must listen on for a Service, each with its backends.
 
-    Headless and ExternalName services have none: clients reach their pods without the proxy. With ``outside`` false,
-    all clients are on this host, and ``externalTrafficPolicy`` does not apply to them. Endpoints with a hint for
-    ``place`` are preferred.
+    Headless and ExternalName Services have no listeners. ``endpoints`` is used only if there are no slices. If
+    ``outside`` is false, the clients are local, so ``externalTrafficPolicy`` is ignored. Endpoints whose topology hints
+    match ``place`` are preferred.
     """
 
     def nodes(role: str) -> Collection[str]:
@@ -128,8 +129,10 @@ def plan_listeners(
 def plan_outside(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, nodes: Collection[str]
 ) -> list[Listener]:
-    """Return the listeners for external clients, if their source addresses must be preserved. The backends are those
-    on ``nodes``, the nodes of this host."""
+    """Return the listeners for external clients of a Service with ``externalTrafficPolicy: Local``.
+
+    Only pods on ``nodes`` become backends. For any other Service, the list is empty.
+    """
     if service.spec.externalTrafficPolicy != "Local":
         return []
     listeners = _plan(service, slices, endpoints, lambda role: nodes)
@@ -159,12 +162,15 @@ def _plan(
 def backends_of(
     service: Service, port: ServicePort, slices: Sequence[EndpointSlice], endpoints: Endpoints | None = None
 ) -> tuple[Backend, ...]:
-    """Return the backends of one service port, even if the service has no address."""
+    """Return the IPv4 backends of a Service port. This also works for headless Services."""
     return _usable(_candidates(service, port, slices, endpoints), ANY_IPV4, ())
 
 
 def without_silent(backends: tuple[Backend, ...], silent: Collection[str]) -> tuple[Backend, ...]:
-    """Return the backends whose node or address is not ``silent``; all of them if none would be left."""
+    """Filter out the backends on unresponsive hosts, unless that would leave none.
+
+    ``silent`` holds the node names and IP addresses of those hosts.
+    """
     return (
         tuple(backend for backend in backends if backend.node not in silent and backend.address not in silent)
         or backends
@@ -174,7 +180,7 @@ def without_silent(backends: tuple[Backend, ...], silent: Collection[str]) -> tu
 def count_ready(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, nodes: Collection[str]
 ) -> int:
-    """Return how many pods on ``nodes`` are ready. Those that terminate do not count, though they may still serve."""
+    """Return the number of the Service's ready pods on ``nodes``."""
     candidates = (endpoint for port in service.spec.ports for endpoint in _candidates(service, port, slices, endpoints))
     return len(
         {endpoint.backend.address for endpoint in candidates if endpoint.ready and endpoint.backend.node in nodes}
@@ -205,7 +211,7 @@ def _source_ranges(service: Service) -> Sequence[str]:
 
 
 def _sources(ranges: Iterable[str]) -> tuple[str, ...]:
-    """Return the valid CIDRs. If all are invalid, no client may connect: a typing error must not open a service."""
+    """Return the valid CIDRs. If all are invalid, allow no client, so that a typo cannot expose a Service."""
     written = [text.strip() for text in ranges]
     return tuple(text for text in written if is_network(text)) or (NO_SOURCES if written else ())
 
@@ -241,7 +247,7 @@ def is_network(text: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def is_ip(text: str) -> bool:
-    """Whether ``text`` is an IPv4 or IPv6 address. Anything else would be looked up as a name when it is used."""
+    """Return whether ``text`` is an IPv4 or IPv6 address, rather than a name that would need a DNS lookup."""
     try:
         ip_address(text)
     except ValueError:
@@ -250,7 +256,7 @@ def is_ip(text: str) -> bool:
 
 
 def _is_local(service: Service, role: str) -> bool:
-    """Whether only this node's endpoints may serve: internalTrafficPolicy for the cluster IP, external for the rest."""
+    """Return whether the traffic policy for this type of address is ``Local``."""
     spec = service.spec
     policy = spec.internalTrafficPolicy if role == "ClusterIP" else spec.externalTrafficPolicy
     return policy == "Local"
@@ -259,10 +265,11 @@ def _is_local(service: Service, role: str) -> bool:
 def _usable(
     endpoints: Iterable[Endpoint], address: str, nodes: Collection[str], place: Place = UNKNOWN_PLACE
 ) -> tuple[Backend, ...]:
-    """Return the ready endpoints or, if there are none, those that still serve while they terminate (KEP-1669).
+    """Return the sorted backends that should receive new connections to ``address``.
 
-    Only those of the address's family and, if ``nodes`` are given, on these; otherwise those with a hint for
-    ``place``. Sorted, so that equal inputs give equal plans.
+    They must have the same IP family as ``address``. If ``nodes`` is given they must be on those nodes, and otherwise
+    topology hints for ``place`` apply. If none is ready, terminating endpoints that are still serving are used
+    (KEP-1669).
     """
     near = [e for e in endpoints if _same_family(e.backend.address, address) and (not nodes or e.backend.node in nodes)]
     ready = [e for e in near if e.ready]
@@ -273,8 +280,10 @@ def _usable(
 
 
 def _filter_by_hints(place: Place, ready: list[Endpoint]) -> list[Endpoint]:
-    """Return the endpoints for the node, else those for its zone, else all. Hints apply only if every endpoint has
-    them, which means that there are enough endpoints (``spec.trafficDistribution``)."""
+    """Return the endpoints hinted for the client's node, falling back to its zone and then to all endpoints.
+
+    Hints apply only if every endpoint has them.
+    """
     for name, hints in (
         (place.node, [e.for_nodes for e in ready]),
         (place.zone, [e.for_zones for e in ready]),
@@ -328,7 +337,7 @@ def _from_endpoints(endpoints: Endpoints, port: ServicePort, include_unready: bo
 
 
 def _serves(endpoint_port: "EndpointPort | SliceEndpointPort", port: ServicePort) -> bool:
-    """Whether the endpoints' port belongs to the service's port: same name (or both none), same protocol."""
+    """Return whether an endpoint port has the same name and protocol as a Service port."""
     same_protocol = (endpoint_port.protocol or "TCP") == (port.protocol or "TCP")
     return same_protocol and endpoint_port.name == port.name
 
@@ -347,7 +356,7 @@ def policy_of(service: Service) -> Policy:
 
 
 def affinity_of(service: Service) -> int:
-    """Return how long a client keeps its backend, seconds; 0 without session affinity."""
+    """Return the Service's session affinity timeout in seconds, or 0 if it has no session affinity."""
     if service.spec.sessionAffinity != "ClientIP":
         return 0
     return service.spec.sessionAffinityConfig.clientIP.timeoutSeconds or AFFINITY_S_DEFAULT

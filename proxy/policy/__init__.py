@@ -1,1 +1,1 @@
-"""Network policies. The node's packet filter and the proxy enforce them together. See README.md."""
+"""Enforces NetworkPolicies, partly with nftables rules and partly in the proxy's choice of backends."""

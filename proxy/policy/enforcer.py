@@ -1,6 +1,6 @@
-"""Enforce network policies: watch the cluster's objects, close backends, and write the packet filter's table.
+"""Watches NetworkPolicies, and applies them to the proxy's backends and to the kernel's packet filter.
 
-In a cluster without policies this costs nothing: pods, namespaces and nodes are watched from the first policy on.
+Pods, namespaces and nodes are watched only while at least one policy exists.
 """
 
 import asyncio
@@ -24,14 +24,14 @@ LOOPBACK = "127.0.0.0/8"
 
 
 class Enforcer:
-    """Enforces the policies. The packet filter's table outlives this process, so they stay enforced during a restart.
+    """Enforces NetworkPolicies. Its nftables rules stay in effect while the proxy restarts.
 
-    The code that plans listeners calls ``refresh`` to learn whether it must plan all of them again, then ``close`` for
-    the listeners of each service, and finally ``enforce``.
+    On each update, call ``refresh`` to learn whether the policies have changed, then ``close`` for each affected
+    Service, and finally ``enforce``.
     """
 
     def __init__(self, client: Client, services: Sequence[str]) -> None:
-        """``services`` are the service networks. The first names the table, because clusters may share a host."""
+        """``services`` lists the Service CIDRs. The nftables table is named after the first one."""
         self._filter = PacketFilter(table_of(services, "policy"))
         # The source addresses of a node's connections to its own services.
         self._own = ranges.union(span for cidr in (*services, LOOPBACK) for span in ranges.network(cidr))
@@ -94,7 +94,7 @@ class Enforcer:
         return self._isolation != before
 
     def close(self, service: str, listeners: list[Listener]) -> list[Listener]:
-        """Return a service's listeners, with their backends closed to the clients that policies deny."""
+        """Return a Service's listeners, with each backend annotated with the clients that network policies deny."""
         self._blocked_clients.pop(service, None)
         if self._isolation is None:
             return listeners
@@ -104,7 +104,7 @@ class Enforcer:
         return guarded
 
     def denied_clients(self, address: str, port: int) -> ranges.Ranges:
-        """Return the clients that policies keep from a TCP port of a pod."""
+        """Return the client IP ranges that network policies block from this pod address and TCP port."""
         if self._isolation is None:
             return ranges.EMPTY
         try:
@@ -122,7 +122,7 @@ class Enforcer:
         return self._filter.forget()
 
     def filter_bridges(self, local_pods: Sequence[str]) -> None:
-        """While there are policies, make them apply within the bridges of pods. A bridge may be new at any time."""
+        """Enable packet filtering on pod bridges if there are policies. Call this periodically to cover new bridges."""
         if self._isolation is not None:
             self._filter.filter_bridges(self._isolation, local_pods)
 
@@ -147,7 +147,7 @@ def _close(listener: Listener, isolation: Isolation) -> Listener:
 
 
 def _blocked_clients(listener: Listener) -> list[Closed]:
-    """Return the clients to which all backends of the listener are closed. No backend is closed to itself."""
+    """Return the clients that every backend of this listener denies. Backend pods can always reach themselves."""
     if not any(backend.closed_to for backend in listener.backends):
         return []
     denied = reduce(ranges.common, (backend.closed_to for backend in listener.backends))

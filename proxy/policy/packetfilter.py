@@ -19,7 +19,7 @@ NAMES = {number: name for name, number in PROTOCOLS.items()}
 
 
 class PacketFilter:
-    """The nftables table of one cluster."""
+    """Writes and removes the nftables table that enforces one cluster's network policies."""
 
     def __init__(self, table: str) -> None:
         self.table = table
@@ -40,7 +40,7 @@ class PacketFilter:
             self._filters_bridges = True
 
     def keep(self, isolation: Isolation, closed: Sequence[Closed]) -> bool:
-        """Replace the table's content. If the kernel rejects it, logs the error and returns False; retry then."""
+        """Update the rules and cut off forbidden connections. If that fails, log the error and return False."""
         desired = replace_table(self.table, isolation, closed)
         if desired == self._written:
             return True
@@ -56,7 +56,7 @@ class PacketFilter:
         return True
 
     def _cut(self, kernel: Netlink, isolation: Isolation, closed: Sequence[Closed]) -> None:
-        """Mark forbidden connections, which the table then drops. Forget those that are allowed again."""
+        """Mark forbidden connections in conntrack so that they are dropped, and clear entries that are allowed again."""
         mark = cut_mark(self.table)
         changed = [
             (connection, is_cut)
@@ -67,7 +67,7 @@ class PacketFilter:
         conntrack.forget(kernel, (connection for connection, is_cut in changed if is_cut))
 
     def forget(self) -> bool:
-        """Write the table again next time, because it was flushed. Returns False if there is none to write."""
+        """Record that another program deleted the table. Return whether it must be written again."""
         is_needed = bool(self._written)
         self._written = None if is_needed else self._written
         return is_needed
@@ -85,9 +85,9 @@ class PacketFilter:
 
 
 def is_forbidden(connection: Connection, isolation: Isolation, closed: Sequence[Closed]) -> bool:
-    """Whether policies forbid an existing connection. Pure.
+    """Return whether network policies forbid an existing connection.
 
-    That happens if it was opened before the policies existed, or before the proxy knew of its pod.
+    Such a connection was opened before the policy existed, or before the proxy knew about its pod.
     """
     client, server = connection.client, connection.server
     protocol = NAMES.get(connection.protocol, "")

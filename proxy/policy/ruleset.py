@@ -42,7 +42,7 @@ DROP, ACCEPT, RETURN = (nft.verdict(code) for code in (nft.DROP, nft.ACCEPT, nft
 
 @dataclass(frozen=True)
 class Closed:
-    """A service's listener that some clients may not use, because all its backends are closed to them."""
+    """A Service address and port, with the client IP ranges that all of its backends deny."""
 
     address: str  # ANY: every address of the node
     protocol: str
@@ -51,7 +51,7 @@ class Closed:
 
 
 def cut_mark(name: str) -> int:
-    """Return the mark for connections that a table forbids. Each table has its own: several may share a host."""
+    """Return the conntrack mark for forbidden connections. It is per table, because clusters may share a host."""
     return crc32(name.encode())
 
 
@@ -85,7 +85,7 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
 
 
 def _pod_chains(table: Table, kind: str, pods: dict[int, int], isolation: Isolation) -> dict[bytes, str]:
-    """Return the chain of each isolated pod, by its address."""
+    """Create the ingress or egress chains, and return a mapping from each isolated pod's IP to its chain name."""
     end = "source" if kind == "ingress" else "destination"
 
     def rules(place: int) -> Iterator[Rule]:
@@ -104,7 +104,7 @@ def _match(table: Table, end: str, opening: Opening) -> Rule:
 
 
 def _service_chains(table: Table, closed: Iterable[Closed]) -> tuple[dict[bytes, str], dict[bytes, str]]:
-    """Return the chains of closed listeners by address, protocol and port, and those of node ports without address."""
+    """Create chains that drop denied clients. Return their lookup maps for Service addresses and for node ports."""
     services = {}
     nodeports = {}
     for listener in closed:

@@ -9,11 +9,11 @@ from knarr.network.ranges import Ranges
 PRIORITY_FILTER = 0
 
 Rule = Iterable[bytes]
-"""The expressions of a rule."""
+"""An nftables rule, as a sequence of encoded expressions."""
 
 
 class Table:
-    """Collects requests. Sets and chains with equal content are created once."""
+    """Collects the netlink requests that build an nftables table. Identical sets and chains are created only once."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -28,7 +28,7 @@ class Table:
         return nft.transaction([*fresh, *self._requests])
 
     def match(self, end: str, addresses: Ranges) -> list[bytes]:
-        """``ip saddr @SET`` (end "source") or ``ip daddr @SET`` ("destination")."""
+        """Return expressions that match a packet whose "source" or "destination" (``end``) is in ``addresses``."""
         name = self._sets.get(addresses)
         if name is None:
             name = self._sets[addresses] = f"addresses{len(self._sets) + 1}"
@@ -37,13 +37,16 @@ class Table:
         return nft.match_address(end, name, self._numbers[name])
 
     def jump(self, name: str, key: tuple[int, ...], loads: Iterable[bytes], chains: dict[bytes, str]) -> list[bytes]:
-        """``LOADS vmap @NAME``: jump to the chain for what ``loads`` put into the registers; ``key`` has its types."""
+        """Create the verdict map ``name`` from ``chains``, and return expressions that jump to a packet's chain.
+
+        ``loads`` are the expressions that read the lookup key from the packet, and ``key`` lists its data types.
+        """
         self._requests.append(nft.add_verdict_map(self._name, name, self._number(name), key))
         self._requests += nft.add_verdicts(self._name, name, chains)
         return [*loads, nft.lookup_chain(name, self._numbers[name], nft.R0)]
 
     def chain(self, kind: str, content: Hashable, rules: Iterable[Rule]) -> str:
-        """Return the name of the chain for ``content``. ``rules`` are evaluated only if it must be created."""
+        """Create a chain with ``rules`` and return its name. Chains are reused for equal ``kind`` and ``content``."""
         if (kind, content) not in self._chains:
             name = self._chains[kind, content] = f"{kind}{len(self._chains) + 1}"
             added = [nft.add_rule(self._name, name, *rule) for rule in rules]

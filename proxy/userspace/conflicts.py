@@ -1,4 +1,4 @@
-"""Reports the ports that the proxy cannot open, as events of their Services."""
+"""Records an event on a Service when the proxy cannot open one of its ports."""
 
 import asyncio
 import errno
@@ -15,12 +15,15 @@ from knarr.proxy.userspace.sockets import host_port
 IN_USE = os.strerror(errno.EADDRINUSE)
 
 Report = Callable[[str, tuple[str, str, int], str], None]
-"""Gets the key of a Service, the protocol, address and port, and why it cannot be opened. The cause is empty when a
-port that was reported is open. A port that stays closed is reported at least every 30 seconds."""
+"""A callback ``(service key, (protocol, address, port), cause)`` for a port that cannot be opened.
+
+It is repeated at least every 30 seconds while the failure lasts, and is called with an empty cause once the port is
+open.
+"""
 
 
 def explain(endpoint: tuple[str, str, int], cause: str) -> str:
-    """Add the holder of the port and a remedy to the cause, if that is a conflict. Blocks."""
+    """Expand an "address in use" error to say which process uses the port and what to do. This call blocks."""
     if cause != IN_USE:
         return cause
     protocol, address, port = endpoint
@@ -30,7 +33,7 @@ def explain(endpoint: tuple[str, str, int], cause: str) -> str:
 
 
 class Conflicts:
-    """Turns reports into events. ``find_service`` looks up a Service by its key."""
+    """Records events for Service ports that cannot be opened. ``find_service`` looks up a Service by its key."""
 
     def __init__(self, events: EventRecorder, find_service: Callable[[str], Service | None]) -> None:
         self._events = events
@@ -39,12 +42,12 @@ class Conflicts:
         self._wake = asyncio.Event()
 
     def report(self, service: str, endpoint: tuple[str, str, int], cause: str) -> None:
-        """See ``Report``."""
+        """Queue an event for a port that cannot be opened. An empty ``cause`` means that the port is now open."""
         self._pending[service, endpoint] = cause
         self._wake.set()
 
     async def run(self) -> None:
-        """Record the events, until canceled."""
+        """Record the queued port events, until canceled."""
         while True:
             await self._wake.wait()
             self._wake.clear()

@@ -1,8 +1,7 @@
-"""The control process's side of the data plane: sends listeners to its processes, and tracks their state.
+"""Tells the proxy's worker processes which addresses to listen on, and tracks the results.
 
-Level-triggered: ``replace`` sets the listeners that one service should have, and only differences are sent. If the
-first process dies, another is started and gets all listeners. A listener that could not be opened is retried when that
-may succeed.
+``replace`` sets the desired listeners of a Service, and only the differences are sent to the workers. If the main
+worker dies, its replacement is sent all listeners. A listener that cannot be opened is retried with backoff.
 """
 
 import asyncio
@@ -27,7 +26,7 @@ from knarr.proxy.userspace.worker_pool import Workers
 log = logging.getLogger(__name__)
 
 RETRY_S, RETRY_S_MAX = 1.0, 30.0
-"""First and longest pause before a listener whose address is taken is tried again, seconds."""
+"""The initial and maximum delays, in seconds, between attempts to listen on an address that is in use."""
 
 NO_ENDPOINTS = "no ready endpoints: connections are refused"
 
@@ -47,7 +46,7 @@ class Entry:
 
 @dataclass(frozen=True)
 class BackendStatus:
-    """One backend's counters. ``ready``: it gets new connections; else it is draining."""
+    """One backend's connection counts. ``ready`` is false if the backend is draining."""
 
     address: str
     port: int
@@ -69,14 +68,16 @@ class ListenerStatus:
 
 
 class DataPlane:
-    """The desired listeners by service, and the processes that serve them. Create it with ``running``."""
+    """Tracks each Service's listeners, and the worker processes that serve them. Create it with ``running``."""
 
     def __init__(
         self, on_address: Callable[[str, bool], None], processes: int = 0, redirects: Redirects | None = None
     ) -> None:
         """``on_address(address, in_use)`` is called when an address gets its first listener or loses its last.
-        ``processes`` is the maximum number of processes; 0 means one per CPU. Without ``redirects``, listeners are
-        bound to the ports of their services."""
+
+        ``processes`` limits the number of workers, and 0 means one per CPU. If ``redirects`` is None, the workers bind
+        the Service ports directly.
+        """
         self._on_address = on_address
         self.redirects = redirects or Redirects()
         self._addresses: Counter[str] = Counter()
@@ -90,14 +91,14 @@ class DataPlane:
         self.on_refusal: Callable[[Listener, str], None] | None = None
         """Called with a listener and the address of a client whose connection no backend accepted."""
         self.on_retry: Callable[[Listener], None] = lambda _: None
-        """Called with a listener that has given a connection to another backend, because the first one failed."""
+        """Called with the listener whenever a connection is retried on another backend."""
         self.on_first: Callable[[str], None] | None = None
         """Called with the address of a backend when a process makes its first TCP connection to it."""
         self.on_conflict: Report = lambda service, endpoint, cause: None
         self.other_failures: Callable[[], list[ListenerStatus]] = list
-        """Returns the listeners of the HTTP server that are not open."""
+        """A callback that returns the ingress HTTP server's failed listeners, for the status report."""
         self.kernel_counts: Callable[[], Counts] = dict
-        """Returns the counts of the connections that the kernel forwarded, bypassing the processes."""
+        """A callback that returns the counts of the connections that the kernel forwarded directly."""
 
     def replace(self, service: str, listeners: Iterable[Listener]) -> None:
         """Set the listeners of a service, which has the key ``namespace/name``."""
@@ -117,7 +118,7 @@ class DataPlane:
             del self._services[service]
 
     def hold(self, key: str, endpoints: Collection[tuple[str, str, int]]) -> None:
-        """Set the endpoints of a service that the HTTP or DNS server serves. They count like those of listeners."""
+        """Reserve and route the addresses of a Service that the built-in HTTP or DNS server listens on itself."""
         self.redirects.reserve(("held", key), endpoints)
         before = self._held.pop(key, set())
         addresses = {address for _, address, _ in endpoints}
@@ -131,9 +132,9 @@ class DataPlane:
         return set(self._services)
 
     async def status(self) -> list[ListenerStatus]:
-        """Return the state of every desired listener, in the order of service and address.
+        """Return the status of every listener, sorted by Service and address.
 
-        Each is then open or has an error, because a process handles messages in order.
+        Workers handle messages in order, so by the time this returns, each listener is either open or has an error.
         """
         entries = list(self._entries.values())
         report = await self.workers.report()
@@ -149,7 +150,7 @@ class DataPlane:
         self._apply(entry)
 
     def _count(self, address: str, change: int) -> None:
-        """Count the users of an address, and report when it gets its first user or loses its last."""
+        """Update an address's reference count, and call ``on_address`` when it changes from or to zero."""
         before = self._addresses.pop(address, 0)
         if before + change:
             self._addresses[address] = before + change
@@ -294,7 +295,7 @@ async def running(
 
 
 def _add_kernel_counts(counts: Counts, status: ListenerStatus) -> ListenerStatus:
-    """Add the kernel's connections."""
+    """Return ``status`` with its counters increased by the connections that the kernel forwarded directly."""
     listener = status.listener
     if not listener.by_kernel:
         return status

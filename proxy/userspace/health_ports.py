@@ -22,7 +22,7 @@ ANY_ADDRESS = "0.0.0.0"
 
 @dataclass
 class Port:
-    """An open port. ``pods`` is the number of ready pods of the service on this host."""
+    """A Service's health check port. ``pods`` is the number of the Service's ready pods on this host."""
 
     service: str
     pods: int
@@ -30,14 +30,14 @@ class Port:
 
 
 class HealthPorts:
-    """The ports that are open, by number."""
+    """Runs a small HTTP server on each Service's ``healthCheckNodePort``."""
 
     def __init__(self, report: Report = lambda service, endpoint, cause: None) -> None:
         self._report = report
         self._ports: dict[int, Port] = {}
 
     def replace(self, service: str, number: int, pods: int) -> None:
-        """Set the port of the service ``namespace/name``, 0 for none, and the number of its ready pods here."""
+        """Set a Service's health check port and its number of ready local pods. Port 0 stops the health check."""
         for old in [old for old, port in self._ports.items() if port.service == service and old != number]:
             self._ports.pop(old).serving.cancel()
         if number in self._ports:
@@ -79,7 +79,7 @@ class HealthPorts:
 
 
 def response(service: str, pods: int) -> bytes:
-    """Return the HTTP response to a load balancer's check. Pure."""
+    """Return the HTTP response to a load balancer's health check."""
     namespace, _, name = service.partition("/")
     report = {"service": {"namespace": namespace, "name": name}, "localEndpoints": pods, "serviceProxyHealthy": True}
     body = json.dumps(report, indent="\t").encode()
