@@ -1,13 +1,11 @@
-"""The pytest plugin; see docs/test/pytest.md.
+"""The pytest plugin, which provides these fixtures (see docs/test/pytest.md):
 
-| fixture | scope | value |
-| --- | --- | --- |
-| ``knarr`` | function | a ``Namespace``: a fresh namespace in the session's cluster |
-| ``knarr_env`` | function | the same, with the environment variables of client libraries set |
-| ``knarr_session`` | session | that ``TemporaryCluster``, which all workers of pytest-xdist share |
-| ``knarr_cluster`` | session | a separate ``Cluster`` for each process, whose components and machines a test may stop |
+- ``knarr`` is a fresh ``Namespace`` for each test, in the session's cluster.
+- ``knarr_env`` is like ``knarr``, and also sets the environment variables for client libraries.
+- ``knarr_session`` is the session's ``TemporaryCluster``, which all pytest-xdist workers share.
+- ``knarr_cluster`` is a separate ``Cluster`` for each process, whose components and machines a test may stop.
 
-pytest loads this module in every run, so it loads the test kit only when a fixture is used.
+pytest loads this module in every run, so the test kit is imported only when a fixture is used.
 """
 
 from __future__ import annotations
@@ -42,16 +40,19 @@ __all__ = [
 
 _SESSION = pytest.StashKey["api.TemporaryCluster"]()
 _SHARED = pytest.StashKey[dict[str, "Any"]]()
-"""In the controller of pytest-xdist: what identifies the cluster of its workers."""
+"""The stash key under which the pytest-xdist controller stores the identity of its workers' shared cluster."""
 _OWN: pytest.StashKey[tuple[api.Cluster, Keeper]] = pytest.StashKey()
-"""The cluster of ``knarr_cluster`` while it can be kept. One with machines is never kept."""
+"""The stash key for the ``knarr_cluster`` fixture's cluster, so that ``--knarr-keep-failed`` can keep it.
+
+It is not set for clusters with machines, which are never kept.
+"""
 
 
 class _PlainImports:
-    """Imports knarr's modules from their bytecode.
+    """An import hook that exempts knarr's modules from pytest's assertion rewriting.
 
-    pytest rewrites the assertions in every module of a plugin's distribution. It would compile each of knarr's modules
-    again for that, which takes seconds in a new environment, and in every run if the environment is read-only.
+    pytest would otherwise recompile every module in the plugin's distribution. That takes seconds in a new environment,
+    and happens on every run if the environment is read-only.
     """
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
@@ -62,7 +63,7 @@ sys.meta_path.insert(0, _PlainImports())  # before pytest's hook, and before a c
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the settings."""
+    """Register knarr's command-line options and ini settings."""
     parser.addini("knarr_nodes", "number of nodes in knarr's clusters (default 1)", default="")
     parser.addini("knarr_node_specs", "their sizes, labels and taints, as for 'ctl up --node-spec'", type="linelist")
     parser.addini("knarr_machines", "number of machines in the knarr_cluster fixture", default="0")
@@ -83,7 +84,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Exempt ``PortabilityWarning`` from ``filterwarnings = error``. A filter that names it still applies."""
+    """Exempt ``PortabilityWarning`` from ``filterwarnings = error``, unless a filter mentions it explicitly."""
     filters = config.getini("filterwarnings")
     if "error" in filters and not any("PortabilityWarning" in entry for entry in filters):
         config.addinivalue_line("filterwarnings", "default::knarr.PortabilityWarning")
@@ -91,7 +92,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(scope="session")
 def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
-    """A running cluster with the Kubernetes HTTP API, separate from that of ``knarr``; see ``knarr.Cluster``."""
+    """A running ``knarr.Cluster`` that serves the Kubernetes HTTP API, separate from the ``knarr`` fixture's cluster."""
     from knarr.ctl.testkit.keeper import Keeper
 
     config = request.config
@@ -120,7 +121,7 @@ def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
 
 @pytest.fixture(scope="session")
 def knarr_session(request: pytest.FixtureRequest) -> Iterator[api.TemporaryCluster]:
-    """The cluster of the ``knarr`` fixture, for fixtures of a wider scope; see ``knarr.TemporaryCluster``."""
+    """The ``knarr.TemporaryCluster`` behind the ``knarr`` fixture. Use it in module- or session-scoped fixtures."""
     config = request.config
     try:
         cluster = _configured_cluster(config)
@@ -137,7 +138,7 @@ def knarr_session(request: pytest.FixtureRequest) -> Iterator[api.TemporaryClust
 
 
 def _configured_kubernetes(config: pytest.Config) -> str:
-    """A version, or a directory. That of the setting is relative to the rootdir."""
+    """Return the configured Kubernetes version or binary directory. A path in the ini file is relative to rootdir."""
     value = config.getoption("knarr_kubernetes")
     base = config.invocation_params.dir
     if value is None:
@@ -166,14 +167,14 @@ def _configured_cluster(config: pytest.Config) -> api.TemporaryCluster:
 
 @pytest.fixture
 def knarr(knarr_session: api.TemporaryCluster, request: pytest.FixtureRequest) -> Iterator[api.Namespace]:
-    """A fresh namespace in the session's cluster, with build, apply, url and more; see ``knarr.Namespace``."""
+    """A fresh ``knarr.Namespace`` in the session's cluster, with methods such as ``build``, ``apply`` and ``url``."""
     with knarr_session.namespace(request.node.name) as namespace:
         yield namespace
 
 
 @pytest.fixture
 def knarr_env(knarr: api.Namespace) -> Iterator[api.Namespace]:
-    """``knarr``, with KUBECONFIG and DOCKER_HOST set for client libraries and child processes."""
+    """Like the ``knarr`` fixture, but also sets KUBECONFIG and DOCKER_HOST for client libraries and subprocesses."""
     from knarr.ctl.testkit.environment import client_environment
 
     with client_environment(knarr.env):
@@ -220,7 +221,7 @@ def pytest_configure_node(node: Any) -> None:
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Remove the cluster of the workers, if they have started one."""
+    """Remove the cluster that the pytest-xdist workers shared, if they started one."""
     if _SHARED in config.stash:
         cluster = api.TemporaryCluster()
         cluster.share(**config.stash[_SHARED])

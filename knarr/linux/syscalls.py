@@ -1,6 +1,6 @@
-"""System call numbers on x86-64 and aarch64. A seccomp program knows calls by their number only.
+"""System call numbers for x86-64 and aarch64, which seccomp filters and raw system calls need.
 
-None: the architecture lacks the call. Source: the kernel's unistd_64.h and asm-generic/unistd.h, up to Linux 6.15.
+Source: the kernel's unistd_64.h and asm-generic/unistd.h, up to Linux 6.15.
 """
 
 NUMBERS: dict[str, tuple[int | None, int | None]] = {
@@ -385,9 +385,9 @@ NUMBERS: dict[str, tuple[int | None, int | None]] = {
     "write": (1, 64),
     "writev": (20, 66),
 }
-"""Name: (number on x86-64, number on aarch64)."""
+"""Each system call's numbers on x86-64 and aarch64. None means that the architecture lacks the call."""
 
 
 def number_of(name: str, machine: str) -> int | None:
-    """Return the number of call ``name`` on ``machine`` (``x86_64`` or ``aarch64``); None if it does not exist."""
+    """Return a system call's number on ``machine`` (``x86_64`` or ``aarch64``), or None if it does not exist."""
     return NUMBERS.get(name, (None, None))[("x86_64", "aarch64").index(machine)]

@@ -1,5 +1,7 @@
-"""Measure, list and remove directory trees. Containers may leave trees of any depth, so nothing here recurses into
-them."""
+"""Measures, lists and removes directory trees.
+
+It avoids recursion, because containers can create trees of any depth.
+"""
 
 import fcntl
 import itertools
@@ -12,15 +14,15 @@ from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 OPEN_MAX = 32
-"""This many levels of a tree stay open while it is measured. A deeper one is closed, and found again through ``..``."""
+"""The number of directory levels that stay open during a walk. Deeper ones are closed and reopened through ``..``."""
 
 
 def make_top(top: Path) -> None:
-    """Create a directory, if it is missing, that holds unrelated trees. Raises OSError.
+    """Create a parent directory for many unrelated directory trees, if it is missing. Raises OSError.
 
     On ext4 without a journal, which many microVMs use, this sets the T flag (chattr(1)) to spread the trees over the
-    disk. Without it, a process that creates a file there waits until the kernel has checked every nearby inode that
-    was freed within the last minute.
+    disk. Otherwise creating files is slow, because the kernel checks every nearby inode that was freed in the last
+    minute.
     """
     top.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not _lacks_journal(top):
@@ -46,11 +48,10 @@ def _lacks_journal(path: Path) -> bool:
 
 
 def remove_tree(top: Path) -> None:
-    """Remove a directory and its contents. Links are not followed, and mounts and their contents are left alone.
-    Entries that cannot be removed are skipped. Idempotent.
+    """Remove a directory tree, skipping mount points and anything that cannot be removed.
 
-    Not recursive: each directory that is found is moved up into ``top`` and emptied later. So neither the stack, nor
-    the number of open descriptors, nor the length of a path grows with the depth.
+    Symlinks are not followed. Instead of recursing, this function moves each subdirectory up into ``top`` and empties
+    it there. So the stack, the number of open files and the path length do not grow with the tree's depth.
     """
     token = os.urandom(8).hex()
     names = (f"{token}-{number}" for number in itertools.count())
@@ -69,8 +70,11 @@ def remove_tree(top: Path) -> None:
 
 
 def _sweep(top: int, directory: int, names: Iterator[str]) -> bool:
-    """Empty ``directory``. Files are removed. In ``top``, subdirectories are removed with their contents; elsewhere
-    they are moved to ``top``, under the next of ``names``. Returns whether anything was removed or moved."""
+    """Make one pass at emptying ``directory``, and return whether anything was removed or moved.
+
+    Files are deleted. Direct subdirectories of ``top`` are deleted too, while deeper ones are moved into ``top`` under
+    a fresh name from ``names``.
+    """
     progressed = False
     with os.scandir(directory) as entries:
         for entry in entries:
@@ -102,8 +106,7 @@ def _remove_child(top: int, name: str, names: Iterator[str]) -> None:
 
 
 class _Level:
-    """A directory that is being measured: the bytes and the number of its entries, and the names of the subdirectories
-    that are still to be measured. Raises OSError."""
+    """One directory in a disk usage walk, with its entries' total size and its unvisited subdirectories."""
 
     def __init__(self, name: Path | str, parent_fd: int | None = None) -> None:
         self.fd = os.open(name, _DIRECTORY, dir_fd=parent_fd)
@@ -127,7 +130,7 @@ class _Level:
             self.waiting.append(entry.name)
 
     def suspend(self) -> None:
-        """Close the directory; :meth:`resume` opens it again."""
+        """Close the directory's file descriptor until :meth:`resume` reopens it."""
         self._identity = os.fstat(self.fd)
         os.close(self.fd)
         self.fd = -1
@@ -142,9 +145,9 @@ class _Level:
 
 
 def disk_usage(directory: Path) -> tuple[int, int]:
-    """Bytes and inodes below a directory; links are not followed. Files that vanish or move meanwhile do not count.
+    """Return the bytes and inodes that a directory tree uses, without following symlinks.
 
-    Neither the number of open descriptors nor the length of a path grows with the depth.
+    Files that are moved or deleted during the walk may be missed. The tree may have any depth.
     """
     try:
         # From ``directory`` to the current one. Invariant: the first and the last are open.
@@ -171,7 +174,7 @@ def disk_usage(directory: Path) -> tuple[int, int]:
 
 
 def _leave(levels: list[_Level]) -> None:
-    """Return to the parent. If it cannot be found, return to the nearest ancestor that is open."""
+    """Move the walk up to the parent directory, or to the nearest open ancestor if the parent is gone."""
     finished = levels.pop()
     try:
         if levels and levels[-1].fd < 0:
@@ -185,7 +188,7 @@ def _leave(levels: list[_Level]) -> None:
 
 
 def directories(top: Path) -> Iterator[Path]:
-    """``top`` and every directory below it, parents first; links are not followed. Raises OSError."""
+    """Yield ``top`` and all its subdirectories, parents first, without following symlinks. Raises OSError."""
     pending = [top]
     while pending:
         yield (current := pending.pop())

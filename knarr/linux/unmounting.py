@@ -1,9 +1,11 @@
-"""Unmounts what knarr or its containers have mounted, and nothing else. Source: mount_namespaces(7).
+"""Unmounts knarr's mounts without letting the unmount propagate to the host's own mounts.
 
-Under systemd all mounts are shared, so a bind mount is a *peer* of its source. The kernel repeats the unmount of a
-mount on all peers of its parent: unmounting ``pts`` in a bind mount of ``/dev`` also unmounts the host's ``/dev/pts``.
-Therefore a tree is first made private, and then unmounted as a whole. Only the unmount of its top propagates, to the
-copies that its mount had caused. The kernel spares a copy that has mounts below it, so that gets the same treatment.
+Under systemd all mounts are shared, so a bind mount is a *peer* of its source, and the kernel repeats unmounts in all
+peers. For example, unmounting ``pts`` in a bind mount of ``/dev`` would also unmount the host's ``/dev/pts``.
+
+So a mount tree is first made private, and then unmounted as a whole. Only the unmount of its top propagates, which
+removes the copies that propagation had created. The kernel skips copies that have submounts, so these are unmounted
+separately in the same way. Source: mount_namespaces(7).
 """
 
 import errno
@@ -28,9 +30,9 @@ def mounts_below(*directories: Path) -> list[Path]:
 
 
 def unmount(target: Path) -> None:
-    """Remove all mounts on ``target``, with those below them. Open files in them stay usable. Raises OSError.
+    """Lazily unmount everything at and below the mount point ``target``. Raises OSError.
 
-    ``target`` may have no mount, or not exist. If it is a link, that is not followed.
+    It is not an error if ``target`` is missing or is not a mount point. A symlink is not followed.
     """
     # Only the mount table is read, because a lookup of the target would block while its NFS server is down.
     path = str(target.parent.resolve() / target.name)
@@ -46,9 +48,9 @@ def unmount(target: Path) -> None:
 
 
 def _copies_of(path: str, table: list[procfs.Mount]) -> list[procfs.Mount]:
-    """The mounts on the same directory in the peers of the mount that contains ``path``. Pure.
+    """Return the copies of the mount at ``path`` that mount propagation has created elsewhere.
 
-    They exist if the state directory is itself a bind mount, and would prevent the removal of the mount point.
+    Such copies exist if the state directory is itself a bind mount. They would prevent the removal of the mount point.
     """
     shared = {entry.id: entry for entry in table if entry.is_shared}
     places = {}
@@ -88,10 +90,11 @@ def _make_private(top: int) -> None:
 
 
 def _replace_mount_point(target: Path) -> None:
-    """Remove the mounts on ``target`` without any propagation, if their mount point is empty.
+    """Remove stacked mounts on ``target`` without propagation, by deleting and recreating the empty mount point.
 
-    A disk that the user mounts on the source of a bind mount also covers that bind mount, which no path then leads to,
-    so it cannot be made private. But if a mount point is deleted in another namespace, the kernel drops its mounts.
+    If the user mounts a disk on the source of a bind mount, the disk also covers the bind mount, which can then no
+    longer be made private. But when a mount point is deleted from another mount namespace, the kernel drops all its
+    mounts.
     """
 
     def replace() -> None:

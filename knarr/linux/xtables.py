@@ -1,8 +1,8 @@
-"""Writes NAT rules that the program iptables can read back, without running it.
+"""Installs iptables-compatible NAT rules without running the iptables program.
 
-iptables has two variants, and each sees only its own rules. The nft variant stores them in nftables, with its own
-matches and targets as opaque expressions. The legacy variant exchanges a whole table with the kernel, as one block of
-entries. Both use the same binary structures for matches and targets.
+iptables has two variants, and each sees only its own rules. iptables-nft stores rules in nftables, with its matches and
+targets as opaque expressions. iptables-legacy passes a whole table to the kernel as one block. Both use the same binary
+structures for matches and targets.
 
 Source: Linux uapi headers x_tables.h, xt_tcpudp.h, nf_nat.h, nf_tables_compat.h and ip_tables.h.
 """
@@ -20,11 +20,13 @@ from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_CREATE, NLM_F_EXCL, Net
 
 TABLE = "nat"
 HOOKS = {"PREROUTING": nft.PRE_ROUTING, "INPUT": nft.INPUT, "OUTPUT": nft.OUTPUT, "POSTROUTING": nft.POST_ROUTING}
-"""The built-in chains of the table."""
+"""The netfilter hook of each built-in chain in the ``nat`` table."""
 PRIORITIES = {"PREROUTING": -100, "INPUT": 100, "OUTPUT": -100, "POSTROUTING": 100}
 PROTOCOLS = {"": 0, "tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}
 REVISIONS = {"DNAT": 2}
-"""Those that are not 0. iptables-nft decodes an extension as the newest revision that it knows, whichever it is."""
+"""The revision to use for each iptables extension, if it is not 0. iptables-nft always decodes an extension as the
+newest revision that it knows.
+"""
 ONE_ADDRESS = b"\xff" * 4
 MAPS_ADDRESS, MAPS_PORT = 1, 2
 IPT_SO_SET_REPLACE = 64
@@ -34,14 +36,14 @@ LEGACY_RETURN = -5
 
 @dataclass(frozen=True)
 class Jump:
-    """``-j CHAIN``"""
+    """An iptables target that jumps to another chain (``-j CHAIN``)."""
 
     chain: str
 
 
 @dataclass(frozen=True)
 class Nat:
-    """``-j DNAT --to-destination ADDRESS:PORT``, or the same with SNAT. An empty address is not translated."""
+    """An iptables DNAT or SNAT target. If ``address`` is empty, only the port is translated."""
 
     kind: Literal["DNAT", "SNAT"]
     address: str
@@ -50,7 +52,7 @@ class Nat:
 
 @dataclass(frozen=True)
 class Rule:
-    """Matches the address of one ``end`` of a packet and, with a ``protocol``, the port of that end."""
+    """A NAT rule that matches a source or destination address. If ``protocol`` is set, it also matches the port."""
 
     end: Literal["source", "destination"]
     address: str
@@ -63,7 +65,7 @@ Chains = Mapping[str, Sequence[Rule]]
 
 
 def _port_match(rule: Rule) -> bytes:
-    """struct xt_tcp or xt_udp, which both begin with the ranges of the source and the destination port."""
+    """Encode a port match as struct xt_tcp or xt_udp. Both begin with the source and destination port ranges."""
     one = (rule.port, rule.port)
     every = (0, 0xFFFF)
     ranges = (*one, *every) if rule.end == "source" else (*every, *one)
@@ -71,7 +73,7 @@ def _port_match(rule: Rule) -> bytes:
 
 
 def _nat_target(target: Nat) -> bytes:
-    """For DNAT struct nf_nat_range2, and for SNAT struct nf_nat_ipv4_multi_range_compat with one range."""
+    """Encode a DNAT target as struct nf_nat_range2, or an SNAT target as struct nf_nat_ipv4_multi_range_compat."""
     flags = MAPS_PORT | (MAPS_ADDRESS if target.address else 0)
     address = nft.ipv4(target.address or "0.0.0.0")
     ports = struct.pack("!HH", target.port, target.port)
@@ -116,7 +118,7 @@ def _add_rule(chain: str, rule: Rule) -> Request:
 
 
 def add_legacy_rules(chains: Chains) -> None:
-    """Fill the empty table of this thread's network namespace. Raises OSError, with EEXIST if it is not empty."""
+    """Install rules in iptables-legacy's ``nat`` table. Raises OSError, with EEXIST if the table is not empty."""
     # The target of a jump is an offset. No entry's size depends on it, so the first pass finds the offsets.
     _, starts, _ = _lay_out(chains, {})
     entries, starts, ends = _lay_out(chains, starts)
@@ -144,7 +146,7 @@ def add_legacy_rules(chains: Chains) -> None:
 
 
 def _lay_out(chains: Chains, targets: Mapping[str, int]) -> tuple[list[bytes], dict[str, int], dict[str, int]]:
-    """The entries of a table, and the offsets of each chain's first and last entry. Pure."""
+    """Encode a legacy table's entries. Also return the offsets of each chain's first and last entry."""
     entries: list[bytes] = []
     starts: dict[str, int] = {}
     ends: dict[str, int] = {}
@@ -175,7 +177,7 @@ def _rule_entry(rule: Rule, targets: Mapping[str, int]) -> bytes:
 
 
 def _entry(target: bytes, match: bytes = b"", addresses: bytes = b"", protocol: int = 0) -> bytes:
-    """struct ipt_entry, followed by its match and its target."""
+    """Encode a rule as a struct ipt_entry, followed by its match and its target."""
     layout = struct.Struct("=16s64xH6xHH20x")
     target_offset = layout.size + len(match)
     return layout.pack(addresses, protocol, target_offset, target_offset + len(target)) + match + target
@@ -191,5 +193,5 @@ def _verdict(code: int) -> bytes:
 
 
 def _extension(name: str, info: bytes) -> bytes:
-    """struct xt_entry_match or xt_entry_target."""
+    """Encode an iptables extension as a struct xt_entry_match or xt_entry_target."""
     return struct.pack("=H29sB", 32 + len(info), name.encode(), REVISIONS.get(name, 0)) + info

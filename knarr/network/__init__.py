@@ -1,1 +1,1 @@
-"""Addresses, HTTP proxies and the names of tunnels."""
+"""Networking helpers for address ranges, HTTP proxies, published ports, tunnels and local TLS certificates."""

@@ -26,7 +26,7 @@ _LOGIN = re.compile(r"(?P<scheme>[\w+.-]+://)(?P<login>[^/?#]*|[^/?#:\[]*:(?!\d*
 
 
 class UrlLogin(NamedTuple):
-    """The user and the password that a URL had. Code that may quote the URL in an error gets it without them."""
+    """The username and password from a URL. They are kept separately so that errors can safely quote the URL."""
 
     username: str
     password: str
@@ -41,15 +41,15 @@ class UrlLogin(NamedTuple):
 
     @property
     def secrets(self) -> tuple[str, str]:
-        """What a message must not contain. Without a password, the user name is a token."""
+        """The strings to redact from messages. If there is no password, the username is treated as a secret token."""
         return self.password or self.username, self.basic.removeprefix("Basic ")
 
 
 def split_login(url: str) -> tuple[str, UrlLogin | None]:
-    """Split a URL into the URL without a login, and the login if it has one.
+    """Remove the credentials from a URL. Return the cleaned URL and the credentials, if there were any.
 
-    People paste passwords with ``/``, ``?`` or ``#`` into URLs without encoding them. A strict parser takes the part
-    before that for a port, and quotes it in its error.
+    This tolerates an unencoded ``/``, ``?`` or ``#`` in the password. A strict parser would mistake the start of such a
+    password for a port, and quote it in an error.
     """
     match = _LOGIN.match(url)
     if match is None:
@@ -60,7 +60,7 @@ def split_login(url: str) -> tuple[str, UrlLogin | None]:
 
 
 def is_loopback(registry: str) -> bool:
-    """Whether ``host[:port]`` is a loopback address. It is reached by plain HTTP and never through a proxy."""
+    """Return whether ``host[:port]`` is a loopback address or a ``localhost`` name."""
     host = _split(registry.lower())[0].rstrip(".")
     if host == "localhost" or host.endswith(".localhost"):
         return True
@@ -69,7 +69,7 @@ def is_loopback(registry: str) -> bool:
 
 
 def proxy_of(url: str, environment: Mapping[str, str]) -> str:
-    """The URL of the proxy for ``url``; empty if no proxy is needed."""
+    """Return the URL of the proxy to use for ``url``, or an empty string for a direct connection."""
     parts = urlsplit(split_login(url)[0])
     scheme = parts.scheme.lower()
     proxy = _variable(environment, f"{scheme}_proxy")
@@ -81,15 +81,18 @@ def proxy_of(url: str, environment: Mapping[str, str]) -> str:
 
 
 def normalize_proxy(proxy: str) -> str:
-    """Add the default scheme to the URL of a proxy, and encode its login: it has no path that could contain an @."""
+    """Add ``http://`` to a proxy URL that lacks a scheme, and percent-encode its credentials."""
     scheme, _, rest = proxy.partition("://") if re.match(r"\w+://", proxy) else ("http", "", proxy)
+    # A proxy URL has no path, so the last @ always ends the credentials.
     login, at, address = rest.rpartition("@")
     return f"{scheme}://{quote(login, safe='%:', errors='surrogateescape')}{at}{address}"
 
 
 def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
-    """Like ``urlopen``, but support a login in the URL, and choose the proxy as :func:`proxy_of` does. Raises OSError,
-    ValueError and HTTPException, which quote no login."""
+    """Like ``urlopen``, but support credentials in the URL, and select the proxy with :func:`proxy_of`.
+
+    Raises OSError, ValueError or HTTPException. Their messages do not include the credentials.
+    """
     from urllib.error import HTTPError, URLError
     from urllib.request import BaseHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
@@ -169,7 +172,7 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def _split(text: str) -> tuple[str, str]:
-    """Host and port of ``host[:port]``, ``[v6][:port]`` or a bare IPv6 address; the port may be empty."""
+    """Split ``host[:port]``, ``[v6][:port]`` or a bare IPv6 address into a host and a possibly empty port."""
     if text.startswith("["):
         host, _, port = text[1:].partition("]")
         return host, port.removeprefix(":") if port[1:].isdecimal() else ""

@@ -1,22 +1,22 @@
-"""The local CA, which signs the certificates of ``.localhost`` and ``.test`` names.
+"""The local certificate authority, which issues certificates for ``.localhost`` and ``.test`` names.
 
-| file | content |
-| --- | --- |
-| ``root.crt`` | the root, which clients trust. Its key signs one intermediate, and is never stored |
-| ``ca.crt``, ``ca.key`` | the intermediate, which signs the certificates of servers |
-| ``previous.crt`` | the certificate of the legacy CA that this one replaces, if any |
+Its directory contains these files:
 
-The intermediate exists because clients may ignore the constraints of a root, as Java does. Both of them permit only
-the DNS names below ``DOMAINS``. A name form that a CA does not constrain is unrestricted (RFC 5280, 4.2.1.10), so they
-also exclude all IP addresses, and confine email addresses and URIs. They must not constrain any other form, such as
-directory names: Go and rustls would reject the chain. So the key is still a secret: OpenSSL and Java do not apply DNS
-constraints to a wildcard in the common name, which some clients use if a certificate has no alternative names.
+- ``root.crt`` is the root certificate, which clients trust. Its key signs one intermediate and is then discarded.
+- ``ca.crt`` and ``ca.key`` are the intermediate CA, which signs server certificates.
+- ``previous.crt`` is the certificate of the legacy CA that this one replaced, if any.
 
-The directory appears in one step and never changes, because browsers hold copies of the root. So every process that
-needs the CA may create it, and the first one wins.
+Both CAs have name constraints that permit only DNS names under ``DOMAINS``. The intermediate exists because some
+clients, such as Java, ignore a root's constraints. Any name type without a constraint is unrestricted (RFC 5280,
+4.2.1.10), so IP addresses, email addresses and URIs are constrained too. Directory names cannot be, because Go and
+rustls would reject the chain. The key must therefore stay secret: some clients fall back to the common name, and
+OpenSSL and Java do not apply DNS constraints to a wildcard there.
 
-A legacy CA, that of knarr 0.3, has no ``root.crt``, and its ``ca.crt`` is self-signed. It is used until ``ctl trust``
-activates a successor, which waits in a directory beside it.
+The directory is created atomically by the first process that needs it. It never changes, because browsers hold copies
+of the root.
+
+A *legacy* CA from knarr 0.3 has a self-signed ``ca.crt`` and no ``root.crt``. It stays in use until ``ctl trust``
+activates its successor, which is prepared in a sibling directory.
 """
 
 import os
@@ -43,19 +43,19 @@ KEY = "ca.key"
 PREVIOUS = "previous.crt"
 VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
 VALID_UNTIL = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-"""The CA does not expire (RFC 5280, 4.1.2.5), since only the user could put a successor into the trust stores."""
+"""The date that means "never expires" (RFC 5280, 4.1.2.5). A renewed CA would have to be trusted again by the user."""
 LEAF_LIFETIME = timedelta(days=30)
 SKEW = timedelta(days=1)
-"""How far the clock of a client may be behind."""
+"""How far certificates are backdated, in case a client's clock is behind."""
 ORGANIZATION = x509.NameAttribute(NameOID.ORGANIZATION_NAME, "knarr local development")
-"""A legacy CA permits only subjects that begin with it."""
+"""The organization in every certificate's subject. CAs from knarr 0.3 permit only subjects that begin with it."""
 NOWHERE = "invalid"
-"""The domain that never exists (RFC 6761)."""
+"""A domain that is guaranteed not to exist (RFC 6761), for name constraints that should permit nothing."""
 
 
 @dataclass(frozen=True)
 class LocalCA:
-    """The certificate and the key that sign for servers, and their root."""
+    """The CA certificate and private key that sign server certificates, together with the root certificate."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -69,7 +69,7 @@ class LocalCA:
 
     @property
     def is_legacy(self) -> bool:
-        """Whether the stored key is that of the root."""
+        """Whether this CA is from knarr 0.3, which signed directly with the root key and had no intermediate."""
         return self.certificate == self.root
 
     def issue(self, hostname: str, now: datetime) -> str:
@@ -89,7 +89,7 @@ class LocalCA:
 
 
 def ensure_ca(directory: Path) -> LocalCA:
-    """The CA in a directory, which is created if it is missing. It may be a link to a missing one. Raises OSError."""
+    """Load the CA from a directory, creating it first if needed. A dangling symlink is followed. Raises OSError."""
     directory = Path(os.path.realpath(directory))
     if not directory.exists():
         try:
@@ -100,7 +100,7 @@ def ensure_ca(directory: Path) -> LocalCA:
 
 
 def read_ca(directory: Path) -> LocalCA:
-    """The CA in a directory that exists. Raises OSError."""
+    """Load and validate an existing CA. Raises OSError if its files are missing or damaged."""
     damaged = f"the CA in {directory} is damaged: run 'ctl trust --undo', and delete that directory"
     root_name = ROOT if (directory / ROOT).exists() else CERTIFICATE
     try:
@@ -117,7 +117,7 @@ def read_ca(directory: Path) -> LocalCA:
 
 
 def ensure_successor(directory: Path) -> Path:
-    """The directory of the CA that will replace a legacy one. It is created if it is missing. Raises OSError."""
+    """Create the replacement for a CA from knarr 0.3, if needed, and return its directory. Raises OSError."""
     if directory.stat().st_uid != os.geteuid():  # the owner's clusters could not read the new key
         raise OSError(f"{directory} belongs to another user: run 'ctl trust' as that user")
     successor = _sibling(directory, "next")
@@ -127,7 +127,7 @@ def ensure_successor(directory: Path) -> Path:
 
 
 def activate_successor(directory: Path) -> None:
-    """Replace a legacy CA by its successor, and delete its key. Any other CA stays. Raises OSError."""
+    """If the CA is from knarr 0.3, switch to its prepared replacement and delete the old key. Raises OSError."""
     directory = Path(os.path.realpath(directory))
     retired = _sibling(directory, "retired")
     if ensure_ca(directory).is_legacy:
@@ -172,14 +172,14 @@ def _create(directory: Path, previous_pem: str = "") -> None:
 
 
 def _ca_name(title: str, root_key: ec.EllipticCurvePrivateKey) -> x509.Name:
-    """A unique name: trust stores find an issuer by its name, and one store may have the CAs of several users."""
+    """Return a unique CA name, because trust stores look up issuers by name and may hold several users' CAs."""
     key_id = x509.SubjectKeyIdentifier.from_public_key(root_key.public_key())
     name = x509.NameAttribute(NameOID.COMMON_NAME, f"{title} {key_id.digest.hex()[:8]}")
     return x509.Name([ORGANIZATION, name])
 
 
 def _sign_ca(key: ec.EllipticCurvePrivateKey, root_key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
-    """The root's certificate if both keys are the same; otherwise the intermediate's."""
+    """Create a CA certificate for ``key``. It is the self-signed root if ``key`` is ``root_key``."""
     is_root = key is root_key
     issuer = _ca_name("knarr local CA", root_key)
     subject = issuer if is_root else _ca_name("knarr local intermediate CA", root_key)
@@ -217,7 +217,7 @@ def _sign_ca(key: ec.EllipticCurvePrivateKey, root_key: ec.EllipticCurvePrivateK
 def _builder(
     subject: x509.Name, key: ec.EllipticCurvePrivateKey, begin: datetime, end: datetime
 ) -> x509.CertificateBuilder:
-    """The start of a certificate that is good for TLS servers only."""
+    """Return a builder for a certificate that is valid only for TLS server authentication."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

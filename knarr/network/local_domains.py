@@ -1,4 +1,7 @@
-"""The domains that no public server has (RFC 6761), whose names get certificates from the local CA. Pure."""
+"""Recognizes names under the reserved domains ``localhost`` and ``test`` (RFC 6761).
+
+The local CA issues certificates for these names. This module is pure (it does no I/O).
+"""
 
 import re
 
@@ -9,10 +12,10 @@ _NAME = re.compile(rf"(?:[a-z0-9_-]{{1,63}}\.)*(?:{'|'.join(DOMAINS)})")
 
 
 def is_local_name(name: str) -> bool:
-    """Whether a hostname in lower case is in one of ``DOMAINS``."""
+    """Return whether a lowercase hostname is under ``localhost`` or ``test``."""
     return len(name) <= NAME_LENGTH_MAX and bool(_NAME.fullmatch(name))
 
 
 def is_local_pattern(pattern: str) -> bool:
-    """The same for a name that may begin with a wildcard."""
+    """Like :func:`is_local_name`, but also accept a leading wildcard, as in ``*.app.test``."""
     return is_local_name(pattern.lower().lstrip("*").removeprefix("."))

@@ -1,4 +1,4 @@
-"""A port of the host that leads to a port of a node with its own network. Pure."""
+"""Port mappings from the host to nodes that have their own network. This module is pure (it does no I/O)."""
 
 import re
 from ipaddress import IPv4Address
@@ -8,7 +8,7 @@ ANY = "0.0.0.0"
 
 
 class PublishedPort(NamedTuple):
-    """``address`` and ``host_port`` are those of the host. ``protocol`` is TCP or UDP."""
+    """A mapping from a TCP or UDP port on one of the host's addresses to a port on a node."""
 
     address: str
     host_port: int
@@ -29,6 +29,6 @@ class PublishedPort(NamedTuple):
         return cls(str(address), int(match[2]), int(match[3]), protocol.upper())
 
     def conflicts_with(self, other: "PublishedPort") -> bool:
-        """Whether the two need the same port of the host."""
+        """Return whether both mappings would bind the same host port."""
         shares_address = self.address == other.address or ANY in (self.address, other.address)
         return shares_address and (self.host_port, self.protocol) == (other.host_port, other.protocol)

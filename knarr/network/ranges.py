@@ -1,4 +1,8 @@
-"""Sets of IPv4 addresses, as ranges of numbers from first to last: sorted, disjoint, never touching. Pure."""
+"""Set operations on IPv4 addresses.
+
+A set is a sorted tuple of inclusive ``(first, last)`` integer ranges, which neither overlap nor touch. This module is
+pure (it does no I/O).
+"""
 
 import socket
 from bisect import bisect_right
@@ -18,18 +22,18 @@ def number(address: str) -> int:
 
 
 def network(cidr: str) -> Ranges:
-    """Return the addresses of a network; none for an IPv6 network. Raises ValueError."""
+    """Convert a CIDR to an address range. The result is empty for IPv6. Raises ValueError."""
     parsed = ip_network(cidr, strict=False)
     return EMPTY if parsed.version == 6 else ((int(parsed.network_address), int(parsed.broadcast_address)),)
 
 
 def addresses(texts: Iterable[str]) -> Ranges:
-    """Return the set of these addresses."""
+    """Convert individual IPv4 addresses to sorted ranges."""
     return union((number(text), number(text)) for text in texts)
 
 
 def union(ranges: Iterable[tuple[int, int]]) -> Ranges:
-    """All addresses of ``ranges``, which may overlap and come in any order."""
+    """Sort the ranges, and merge those that overlap or are adjacent."""
     merged: list[tuple[int, int]] = []
     for first, last in sorted(ranges):
         if merged and first <= merged[-1][1] + 1:
@@ -40,14 +44,14 @@ def union(ranges: Iterable[tuple[int, int]]) -> Ranges:
 
 
 def invert(ranges: Ranges) -> Ranges:
-    """All other addresses."""
+    """Return all IPv4 addresses that are not in ``ranges``."""
     starts = [0, *(last + 1 for _, last in ranges)]
     ends = [*(first - 1 for first, _ in ranges), LAST]
     return tuple((first, last) for first, last in zip(starts, ends, strict=True) if first <= last)
 
 
 def common(one: Ranges, other: Ranges) -> Ranges:
-    """The addresses that are in both."""
+    """Return the intersection of two address sets."""
     return invert(union((*invert(one), *invert(other))))
 
 

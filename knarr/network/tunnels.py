@@ -4,10 +4,10 @@ import zlib
 
 
 def identifier_of(cluster: str) -> int:
-    """The VXLAN identifier of the cluster with these service ranges, comma-separated."""
+    """Derive a cluster's VXLAN ID from ``cluster``, the comma-separated list of its Service CIDRs."""
     return zlib.crc32(cluster.encode()) & 0xFFFFFF
 
 
 def devices_of(cluster: str) -> tuple[str, str]:
-    """The names of its VXLAN device and of its WireGuard device."""
+    """Return the names of a cluster's VXLAN and WireGuard devices."""
     return f"knarrt{identifier_of(cluster):x}", f"knarrw{identifier_of(cluster):x}"

@@ -1,1 +1,1 @@
-"""What every service needs: its start and exit, its metrics, and waiting for other programs and their files."""
+"""Process infrastructure for knarr's services: startup, shutdown, metrics, subprocesses and file watching."""

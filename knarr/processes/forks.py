@@ -1,13 +1,13 @@
-"""A fork server: starts programs as forks of one process that has imported their modules.
+"""A fork server, which starts Python programs quickly by forking a process that has already imported their modules.
 
 ``python -P -m knarr.processes.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard
-input, a socket of type SOCK_SEQPACKET. Forked programs share the memory of the modules, and start without loading them.
-A request can import more modules, so the first programs need not wait for the modules of the others.
-These modules must start no threads when they are imported, because a fork has only the thread that created it.
+input, which is a SOCK_SEQPACKET socket. The forked programs share the modules' memory. A request can import more
+modules, so the first programs need not wait for all imports. No module may start a thread on import, because threads do
+not survive a fork.
 
-A program runs like a new interpreter with the same command line: in its own session, with its output in its log.
-``PADDING`` is an argument at least as long as the longest command line. The kernel reads a process's arguments from
-their original location in memory, so each program's command line is written there.
+Each program gets its own session, log file and command line. To change the command line that ``ps`` shows, the program
+overwrites the server's arguments in memory. ``PADDING`` reserves the space for this, and must be at least as long as
+the longest command line.
 """
 
 import ctypes
@@ -27,9 +27,10 @@ REQUEST_BYTES_MAX = 1 << 17
 
 
 def main(modules: Sequence[str]) -> list[str]:
-    """Import the modules and serve. Returns in each forked process: the module to run there, and its arguments.
+    """Import the modules and serve fork requests. In each child, return the module to run and its arguments.
 
-    Exits when the client disconnects, or when a module's file has changed, so that new processes run the new code.
+    The server itself never returns. It exits when the client disconnects, or when a module's file has changed, so that
+    new processes run the new code.
     """
     connection = socket.socket(fileno=os.dup(0))
     files = module_mtimes() + _load(modules)
@@ -62,7 +63,7 @@ def main(modules: Sequence[str]) -> list[str]:
 
 
 def _load(modules: Sequence[str]) -> list[tuple[bytes, int]]:
-    """Import the modules, and return the :func:`module_mtimes` of those that are new."""
+    """Import the modules, and return the paths and modification times of the newly loaded files."""
     if all(module in sys.modules for module in modules):
         return []
     known = {*sys.modules}
@@ -76,10 +77,10 @@ def _load(modules: Sequence[str]) -> list[tuple[bytes, int]]:
 
 
 def module_mtimes(excluded: Collection[str] = ()) -> list[tuple[bytes, int]]:
-    """Return the files of all imported modules, except the ``excluded`` ones, with their modification times.
+    """Return the path and modification time of each imported module that is not in ``excluded``.
 
-    The names are copies. Accessing the modules before each fork would update their reference counts and so unshare
-    their memory: 6 MiB per process.
+    The paths are copied so that later checks need not touch the modules. Touching them would change reference counts,
+    and cost 6 MiB of copy-on-write memory per process.
     """
     modules = [sys.modules[name] for name in sys.modules.keys() - excluded]
     paths = [os.fsencode(path) for module in modules if (path := getattr(module, "__file__", None))]

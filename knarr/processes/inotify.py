@@ -10,14 +10,17 @@ from knarr.linux.libc import syscall
 from knarr.processes.subprocesses import wait_readable
 
 WRITES = 0x2
-"""IN_MODIFY"""
+"""The inotify mask for writes to files (IN_MODIFY)."""
 ENTRIES = 0x40 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800
-"""IN_MOVED_FROM, IN_MOVED_TO, IN_CREATE, IN_DELETE, IN_DELETE_SELF and IN_MOVE_SELF"""
+"""The inotify mask for entries being created, deleted or renamed, and for the directory being deleted or moved."""
 
 
 class DirectoryWatcher:
-    """Reports ``events`` in directories. If one is missing, or the user's inotify limits are exhausted, it reports a
-    possible change every ``poll_s`` instead. Use it as a context manager."""
+    """A context manager that watches directories with inotify.
+
+    It falls back to polling every ``poll_s`` seconds if a directory is missing or the user's inotify limits are
+    reached.
+    """
 
     def __init__(self, events: int, poll_s: float) -> None:
         self._events = events
@@ -35,7 +38,10 @@ class DirectoryWatcher:
             os.close(self._fd)
 
     def watch(self, *directories: Path) -> None:
-        """Name all directories to watch. Call it before reading them, so that no change is lost."""
+        """Watch these directories.
+
+        Pass the complete list, and call this before reading them so that no change is missed.
+        """
         self._is_complete = False
         with suppress(OSError):
             for directory in directories:

@@ -49,6 +49,7 @@ class _Version(argparse.Action):
     """Looks up the version only when the flag is used: the import takes as long as starting several processes."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
+        """The ``--version`` action. It looks up the version lazily, because the necessary import is slow."""
         from knarr.installation.release import release
 
         print("knarr", release())
@@ -56,11 +57,10 @@ class _Version(argparse.Action):
 
 
 def configure_logging(component: str, log_format: str = "text", level: str = "info") -> None:
-    """Log to stderr, one line per event, with the fields of ``extra=`` after the message. ``component`` names the
-    process.
+    """Configure logging to stderr, with one line per event. Fields from ``extra=`` follow the message.
 
-    ``level`` applies to our own loggers. Libraries log warnings and errors only: below that level some log the data
-    that they process. hpack, for example, logs every header that it decodes, credentials included.
+    ``level`` applies only to knarr's loggers. Libraries are limited to warnings and errors, because their debug logs
+    can contain secrets. For example, hpack logs every header that it decodes.
     """
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JSONFormatter(component) if log_format == "json" else TextFormatter())
@@ -78,10 +78,10 @@ def _fields(record: logging.LogRecord) -> dict[str, Any]:
 
 
 class TextFormatter(logging.Formatter):
-    """``2026-01-31T12:00:00.123Z INFO raftstore.member became leader member=1 term=4``"""
+    """Formats log records like ``2026-01-31T12:00:00.123Z INFO raftstore.member became leader term=4``."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """See the class."""
+        """Format a record as text, with secrets redacted."""
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         line = f"{stamp}.{int(record.msecs):03d}Z {record.levelname} {record.name} {record.getMessage()}"
         line += "".join(f" {key}={_quote_if_needed(value)}" for key, value in _fields(record).items())
@@ -94,14 +94,14 @@ def _quote_if_needed(value: object) -> str:
 
 
 class JSONFormatter(logging.Formatter):
-    """One JSON object per line: ts, level, component, logger, msg and the event's fields."""
+    """Formats each log record as one line of JSON, including any extra fields."""
 
     def __init__(self, component: str) -> None:
         super().__init__()
         self.component = component
 
     def format(self, record: logging.LogRecord) -> str:
-        """See the class."""
+        """Format a record as JSON, with secrets redacted."""
         event = {
             "ts": record.created,
             "level": record.levelname.lower(),

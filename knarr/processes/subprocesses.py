@@ -26,9 +26,9 @@ def start(command: Sequence[str | os.PathLike[str]], **options: Any) -> Process:
 
 
 async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **options: Any) -> CompletedProcess:
-    """Run a program to completion; return its exit code, stdout and stderr.
+    """Run a program to completion, and return its exit code, stdout and stderr. Raises OSError.
 
-    ``options`` as for :func:`start`. Canceling kills the program and everything it started. Raises OSError.
+    ``options`` are passed to ``Popen``. Cancellation kills the program's whole process group.
     """
     with (
         memory_file(stdin) as stdin_file,
@@ -75,7 +75,7 @@ def _set_ready(ready: "asyncio.Future[None]") -> None:
 
 
 def describe_failure(code: int, output: IO[bytes]) -> str:
-    """How a process has exited, and the last lines that it wrote to the file ``output``."""
+    """Describe a failed process by its exit status and the last lines of its output."""
     outcome = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
     lines = _read(output).decode(errors="replace").strip().splitlines()[-OUTPUT_LINES_MAX:]
     if not lines:
@@ -84,7 +84,7 @@ def describe_failure(code: int, output: IO[bytes]) -> str:
 
 
 def memory_file(content: bytes = b"") -> IO[bytes]:
-    """A file without a name, for the input or output of a process. The caller closes it. Raises OSError."""
+    """Create an in-memory file for a subprocess's input or output. The caller must close it. Raises OSError."""
     file = open(compat.memfd_create("program"), "w+b", buffering=0)  # noqa: PTH123, SIM115
     file.write(content)
     file.seek(0)
