@@ -10,7 +10,7 @@ import os
 import sys
 
 from knarr.ctl.client import warm
-from knarr.ctl.client.context import RUNTIME_CHOICES, Context
+from knarr.ctl.client.context import Context
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
@@ -240,9 +240,10 @@ def run(words: Sequence[str]) -> Any:
         if context.cluster_name is not None:
             _select_cluster(context, context.cluster_name)
         if context.given_flags:
-            from knarr.ctl.client.target_flags import check_target_flags
+            from knarr.ctl.client.target_flags import check_target_flags, override_runtime_variable
 
             check_target_flags(context, values)
+            override_runtime_variable(context)
         _warn_of_interruptions(context)
         return command.run(context, **values)
     except HelpRequested as request:
@@ -265,8 +266,7 @@ def _select_cluster(context: Context, name: str) -> None:
     if "state_dir" in context.given_flags:
         raise UsageError("--cluster and --state-dir both select a cluster: omit one of them")
     context.state_dir = state_dir_of(name)
-    for variable in ("KNARR_STATE_DIR", *RUNTIME_CHOICES):  # 'ctl env' may have set them for another cluster
-        os.environ.pop(variable, None)
+    os.environ.pop("KNARR_STATE_DIR", None)  # 'ctl env' may have set it for another cluster
 
 
 def _warn_of_interruptions(context: Context) -> None:

@@ -121,6 +121,13 @@ class Context(GlobalFlags):
         """The CRI endpoint of the node: the flag, crictl's variable, or the runtime of the cluster."""
         return self._requested_runtime or self._external_runtime or self.layout.runtime_endpoint
 
+    def is_own_runtime(self, endpoint: str) -> bool:
+        """Return whether a CRI endpoint belongs to a node of the cluster in the state directory."""
+        socket = os.path.realpath(endpoint.removeprefix("unix://"))
+        directories = (self._run, self.state_dir or DEFAULT_STATE_DIR)
+        is_inside = any(socket.startswith(f"{os.path.realpath(directory)}/") for directory in directories)
+        return is_inside or socket == os.path.realpath(f"{self._run}/node.sock")
+
     @property
     def _external_runtime(self) -> str:
         """The endpoint set by ``ctl up --runtime-endpoint``; empty if the cluster uses the built-in runtime."""

@@ -61,6 +61,8 @@ class GlobalFlags:
     act_as_groups: Sequence[str] = ()
     given_flags: Sequence[str] = ()
     """The attributes that the command line sets, as opposed to the environment."""
+    has_local_cluster_flag = False
+    """Whether a flag such as ``--state-dir`` selects a local cluster, which no variable may then override."""
     command_path: Sequence[str] = ()
     """The names of the command and of its groups, such as ``["set", "image"]``."""
     of_cri: Mapping[str, Any] = {}

@@ -1,8 +1,8 @@
-"""Keeps a command from acting on another target than the one that a global flag names.
+"""Makes sure that a command acts on the target that its global flags select.
 
-Every command accepts all global flags, but reads only some, and one flag can override another. A command that may
-delete or overwrite something refuses a flag that would have no effect. Only those in ``HARMLESS`` warn and continue, so
-a new command refuses by default.
+A flag always wins over an environment variable. But every command accepts all global flags and reads only some, so a
+flag can have no effect. The command is then refused if ignoring the flag could destroy something that the user did not
+mean. Otherwise it prints a warning and runs. A command that no table here lists is assumed to overwrite data.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ READ_BY: Mapping[str, Sequence[str]] = {
 }
 """The flags that a command or a group reads. All other commands read those of ``API``."""
 
-HARMLESS = {
+READING = {
     "": "get describe logs diff events explain wait why tree trace history top url auth port-forward cluster-info "
     "api-resources api-versions version plugin learn status clusters doctor env metrics example kustomize completion "
     "options help envtest pytest-path __complete",
@@ -59,9 +59,9 @@ HARMLESS = {
     "config": "view current-context get-contexts get-clusters get-users",
     "token": "list",
     "compose": "ps ls logs port config convert",
-    "container": "ps inspect logs port top stats diff events wait create run start",
-    "container network": "ls inspect create",
-    "container volume": "ls inspect create",
+    "container": "ps inspect logs port top stats diff events wait",
+    "container network": "ls inspect",
+    "container volume": "ls inspect",
     "container system": "df info version",
     "image": "ls inspect history referrers",
     "cri": "ps pods images inspect inspecti inspectp imagefsinfo stats statsp diff top tree logs events info version "
@@ -71,21 +71,60 @@ HARMLESS = {
     "kind": "get version",
     "lab": "list events",
 }
-"""The commands and groups that neither delete nor overwrite, by their parent."""
+"""The commands that change nothing, keyed by their parent group."""
+HARMLESS = {
+    "": "up upgrade create run expose autoscale ui config trust demo test-cluster",
+    "backup": "create",
+    "token": "create",
+    "compose": "build pull",
+    "container": "create export unpause context socket",
+    "container network": "create connect",
+    "container volume": "create",
+    "image": "build pull from-host import load save login logout",
+    "cri": "pull config",
+    "store snapshot": "save",
+    "kind": "create export load help",
+    "lab": "up ui heal resume start",
+}
+"""The commands that change something, but destroy no data if they run against the wrong cluster."""
+REMOVING = {
+    "": "down leave recover delete",
+    "backup": "restore",
+    "compose": "down rm",
+    "container": "prune",
+    "container network": "prune",
+    "container volume": "prune",
+    "container system": "prune",
+    "image": "prune",
+    "store": "del",
+    "store snapshot": "restore",
+    "kind": "delete",
+    "lab": "down",
+}
+"""The commands that can remove many things at once. A user may expect a flag such as ``-n`` to limit the damage."""
+BULK_OPTIONS = ("every", "everything", "prune")
+"""The parameters that make any other command act on many things at once."""
 
 
 def flags_read_by(path: Sequence[str]) -> Sequence[str]:
-    """The flags of ``FLAGS`` that the command reads. Pure."""
+    """Return the target flags that the command at ``path``, such as ``["image", "pull"]``, reads."""
     return READ_BY.get(" ".join(path), READ_BY.get(path[0], API))
 
 
-def is_harmless(path: Sequence[str]) -> bool:
-    """Whether the command is known to neither delete nor overwrite. Pure."""
-    return any(name in HARMLESS.get(" ".join(path[:depth]), "").split() for depth, name in enumerate(path))
+def _is_listed(path: Sequence[str], table: Mapping[str, str]) -> bool:
+    return any(name in table.get(" ".join(path[:depth]), "").split() for depth, name in enumerate(path))
+
+
+def is_dangerous_to_ignore(flag: str, path: Sequence[str], values: Mapping[str, object]) -> bool:
+    """Return whether the command could destroy something that the user did not mean if it ignored ``flag``."""
+    if _is_listed(path, READING) or _is_listed(path, HARMLESS):
+        return False
+    selects_cluster = flag in (*CONFIG, *LOCAL, "--server")
+    return selects_cluster or _is_listed(path, REMOVING) or any(values.get(name) for name in BULK_OPTIONS)
 
 
 def check_target_flags(context: Context, values: Mapping[str, object]) -> None:
-    """Raise UsageError, or warn, if a flag would have no effect. ``values`` are those of the command's parameters."""
+    """Raise UsageError, or warn, if a flag would have no effect. ``values`` are the command's own parameters."""
     path = context.command_path
     command = f"'ctl {' '.join(path)}'"
     given = {flag: vars(context)[name] for name, flag in FLAGS.items() if name in context.given_flags}
@@ -93,16 +132,35 @@ def check_target_flags(context: Context, values: Mapping[str, object]) -> None:
     for flag, value in given.items():
         if not value or flag in read or (read and flag in CONFIG and _selects_local_cluster(context)):
             continue
-        if is_harmless(path):
-            echo(f"Warning: {flag} has no effect on {command}", err=True)
-            continue
-        if flag.removeprefix("--") in values:
+        has_own_flag = flag.removeprefix("--") in values
+        if not is_dangerous_to_ignore(flag, path, values):
+            remedy = " here: write the flag in full, after the command" if has_own_flag else ""
+            echo(f"Warning: {flag} has no effect on {command}{remedy}", err=True)
+        elif has_own_flag:
             raise UsageError(f"{command} has its own {flag}: write the flag in full, after the command")
-        selectors = " or ".join(read[:2]) or "its own flags, after the command"
-        raise UsageError(f"{command} does not support {flag}: omit the flag, or select the target with {selectors}")
-    if not is_harmless(path):
-        for conflict in _conflicts(context, given, values):
+        else:
+            selectors = " or ".join(read[:2]) or "its own flags, after the command"
+            raise UsageError(f"{command} does not support {flag}: omit the flag, or select the target with {selectors}")
+    if _is_listed(path, READING):
+        return
+    for conflict in _conflicts(context, given, values):
+        # An empty state directory would mean the working directory, which even 'ctl up' must not fill.
+        if not _is_listed(path, HARMLESS) or given.get("--state-dir") == "":
             raise UsageError(f"the target of {command} is ambiguous: {conflict}")
+        echo(f"Warning: {conflict}", err=True)
+
+
+def override_runtime_variable(context: Context) -> None:
+    """If a flag selects a local cluster, unset ``$CONTAINER_RUNTIME_ENDPOINT`` unless it leads to one of its nodes.
+
+    ``ctl env`` may have set the variable for another cluster. Unsetting it also protects child processes.
+    """
+    is_selected = "state_dir" in context.given_flags or "cluster_name" in context.given_flags
+    if not is_selected and "--runtime-endpoint" in flags_read_by(context.command_path):
+        is_selected = bool(context.config or context.context_name) and _selects_local_cluster(context)
+    context.has_local_cluster_flag = is_selected
+    if is_selected and os.environ.get(RUNTIME_VARIABLE) and not context.is_own_runtime(os.environ[RUNTIME_VARIABLE]):
+        del os.environ[RUNTIME_VARIABLE]
 
 
 def _conflicts(context: Context, given: Mapping[str, object], values: Mapping[str, object]) -> Iterator[str]:
@@ -130,15 +188,13 @@ def _conflicts(context: Context, given: Mapping[str, object], values: Mapping[st
         yield "--namespace has no effect without TYPE/NAME. Name the object, or omit the flag"
 
     local = next((flag for flag in LOCAL if flag in given), None)
-    has_config = context.config and group != "config"
-    heeds_variable = group in (*RUNTIME_GROUPS, "dev") and not (context.runtime_flag or crictl_endpoint)
-    has_variable = heeds_variable and os.environ.get(RUNTIME_VARIABLE)
-    if local is None or not (has_config or has_variable) or not context.layout.settings.exists():
+    config = given.get("--kubeconfig")
+    if local is None or not config or group == "config" or "--kubeconfig" not in flags_read_by(context.command_path):
         return
-    if has_config and not _selects_local_cluster(context):
+    # Comparing strings first saves the common case from importing the modules that read a config.
+    is_own_file = config == f"{vars(context)['state_dir']}/config" and not context.context_name
+    if not is_own_file and context.layout.settings.exists() and not _selects_local_cluster(context):
         yield f"{local} and --kubeconfig select different clusters. Omit one of them"
-    if has_variable and _has_other_runtime(context):
-        yield f"{local} and ${RUNTIME_VARIABLE} select different clusters. Unset the variable, or omit the flag"
 
 
 def _selects_local_cluster(context: Context) -> bool:
@@ -157,12 +213,3 @@ def _selects_local_cluster(context: Context) -> bool:
         return access.ca.read_bytes().split() == layout.admin_tls().ca.read_bytes().split()
     except (CtlError, OSError):
         return False
-
-
-def _has_other_runtime(context: Context) -> bool:
-    """Whether crictl's variable names a runtime that is not part of the state directory's cluster."""
-    endpoint = os.environ[RUNTIME_VARIABLE]
-    socket = os.path.realpath(endpoint.removeprefix("unix://"))
-    run = context.layout.run.resolve()
-    is_inside = socket.startswith((f"{run}/", f"{context.layout.state_dir.resolve()}/"))
-    return not is_inside and socket != os.path.realpath(run / "node.sock")

@@ -9,12 +9,13 @@ import pytest
 
 from knarr.ctl import main
 from knarr.ctl.client import target_flags
+from knarr.ctl.cri.group import settings_of
 from knarr.ctl.lib.parsing import cli, parser
 from knarr.ctl.lib.parsing.parser import UsageError
 from knarr.ctl.local.state.layout import Layout
 
 NOT_TARGETS = {"request_timeout", "field_manager", "chunk_size"}
-DESTRUCTIVE = r"\b(rm[ip]?|del(ete)?|prune|down|up|stopp?|kill|restore|put|set|tag|load|save|cp|exec|undo|edit)\b"
+DESTRUCTIVE = r"\b(rm[ip]?|del(ete)?|prune|down|compose up|stopp?|kill|restore|put|set|tag|cp|exec|undo|edit)\b"
 
 
 def walk(group=main.ROOT, path=()):
@@ -61,9 +62,14 @@ def test_all_flags_and_commands_are_classified():
     }
     assert main.HOST_COMMANDS.issubset(target_flags.READ_BY)
     names = {" ".join(path[:depth]) for path, _ in walk() for depth in (1, 2, 3)}
-    harmless = {f"{group} {name}".strip() for group, text in target_flags.HARMLESS.items() for name in text.split()}
-    assert names >= {*harmless, *target_flags.READ_BY}
-    assert not [name for name in names if re.search(DESTRUCTIVE, name) and target_flags.is_harmless(name.split())]
+    tables = (target_flags.READING, target_flags.HARMLESS, target_flags.REMOVING)
+    listed = {f"{group} {name}".strip() for table in tables for group, text in table.items() for name in text.split()}
+    assert names >= {*listed, *target_flags.READ_BY}
+    for name in names:
+        if re.search(DESTRUCTIVE, name) and not name.startswith("config"):
+            assert target_flags.is_dangerous_to_ignore("--context", name.split(), {}), name
+        if re.search(r"\b(prune|down)\b", name):
+            assert target_flags.is_dangerous_to_ignore("--namespace", name.split(), {}), name
 
 
 def test_no_flag_that_names_a_target_is_accepted_only_for_compatibility():
@@ -89,7 +95,8 @@ def test_each_flag_in_each_position_is_read_or_reported(run, capsys):
                     continue
                 assert "other" in str(getattr(context, flag.name)), line
                 is_read = target_flags.FLAGS[flag.name] in target_flags.flags_read_by(path)
-                assert is_read or (has_warned and target_flags.is_harmless(path)), line
+                is_dangerous = target_flags.is_dangerous_to_ignore(target_flags.FLAGS[flag.name], path, values)
+                assert is_read or (has_warned and not is_dangerous), line
 
 
 def test_the_flag_of_a_command_or_group_is_not_dropped_in_another_position(run):
@@ -127,8 +134,12 @@ def test_the_flag_of_a_command_or_group_is_not_dropped_in_another_position(run):
         "--cluster a delete pods --all --server b",
         "--state-dir '' down --purge",
         "undo -n other",
-        "-n other config set-context --current",
-        "--context b config set-context --current -n other",
+        "--kubeconfig b/config container run -v data:/data box",
+        "--context production container exec db reset",
+        "-n other container volume prune",
+        "-n other compose down",
+        "--as viewer down --purge",
+        "--state-dir '' up",
     ],
 )
 def test_refused(run, line):
@@ -154,8 +165,61 @@ def test_accepted(run, line, capsys):
     assert not capsys.readouterr().err
 
 
-def test_the_variable_of_another_cluster_does_not_override_the_state_directory(run, monkeypatch, tmp_path):
-    monkeypatch.setenv("CONTAINER_RUNTIME_ENDPOINT", Layout(tmp_path / "a").runtime_endpoint)
-    run("--state-dir a image prune")
-    with pytest.raises(UsageError, match="CONTAINER_RUNTIME_ENDPOINT"):
-        run("--state-dir b image prune")
+@pytest.mark.parametrize(
+    "line",
+    [
+        "--context b config set-context --current --namespace other",
+        "-n other config set-context --current",
+        "-n other container exec web true",
+        "-n other container rm web",
+        "-n other image pull box",
+        "-n other backup create file",
+        "-n other compose up",
+        "-n other up",
+        "--context production image build .",
+        "-r unix:///b apply -f file",
+        "--cluster a create namespace x --server b",
+    ],
+)
+def test_a_flag_that_is_safe_to_ignore_causes_a_warning(run, line, capsys):
+    run(line)
+    assert re.fullmatch("Warning: .*has no effect.*\n", capsys.readouterr().err)
+
+
+@pytest.fixture
+def env_of_a(monkeypatch, tmp_path):
+    """Every variable that can select a runtime leads to the cluster a."""
+    endpoint = Layout(tmp_path / "a").runtime_endpoint
+    (tmp_path / "crictl.yaml").write_text(f"runtime-endpoint: {endpoint}\nimage-endpoint: {endpoint}\ntimeout: 7\n")
+    monkeypatch.setenv("CRI_CONFIG_FILE", str(tmp_path / "crictl.yaml"))
+    monkeypatch.setenv("CONTAINER_RUNTIME_ENDPOINT", endpoint)
+    monkeypatch.setenv("IMAGE_SERVICE_ENDPOINT", endpoint)
+
+
+@pytest.mark.parametrize("flag", ["--state-dir {}/b", "--cluster b", "-r unix://{}/b/run/cri.sock"])
+@pytest.mark.parametrize("command", ["container run box", "container ps", "image prune", "dev", "cri rmi box"])
+def test_a_flag_wins_over_the_variables_of_another_cluster(run, env_of_a, tmp_path, flag, command):
+    context, _ = run(f"{flag.format(tmp_path)} {command}")
+    expected = Layout(tmp_path / "b").runtime_endpoint
+    assert context.runtime_endpoint == expected
+    if command.startswith("cri"):
+        settings = settings_of(context)
+        assert (settings.runtime_endpoint, settings.image_endpoint, settings.timeout) == (expected, "", 7)
+
+
+def test_a_new_state_directory_wins_too(run, env_of_a, tmp_path):
+    context, _ = run(f"--state-dir {tmp_path}/new container run box")
+    assert context.runtime_endpoint == Layout(tmp_path / "new").runtime_endpoint
+
+
+def test_the_context_of_the_local_cluster_wins_too(run, env_of_a, monkeypatch, tmp_path):
+    monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path / "b"))
+    context, _ = run("--context b image prune")
+    assert context.runtime_endpoint == Layout(tmp_path / "b").runtime_endpoint
+
+
+def test_a_variable_may_select_a_node_of_the_flags_cluster(run, monkeypatch, tmp_path):
+    endpoint = f"unix://{tmp_path}/a/nodes/node-2/run/cri.sock"
+    monkeypatch.setenv("CONTAINER_RUNTIME_ENDPOINT", endpoint)
+    context, _ = run("--state-dir a image prune")
+    assert context.runtime_endpoint == endpoint
