@@ -1,7 +1,7 @@
-"""Keeps the executors in sync with the apiserver: informers report changes, ``Executors.replace`` applies them.
+"""Watches Services and their endpoints, and updates the userspace proxy and the kernel's rules to match.
 
-Level-triggered: an event only marks a service, whose listeners are then planned again. While the apiserver is not
-available, the last known state stays in force. The informers reconnect by themselves and report only what differs.
+A watch event only marks a Service as changed, and the main loop then recomputes all its listeners. While the API server
+is unavailable, the last known state stays in effect.
 """
 
 import asyncio
@@ -70,16 +70,14 @@ RETRY_S = 5.0
 """The delay before policies that the kernel rejected are tried again, in seconds."""
 
 BATCH_SIZE = 100
-"""How many services are planned before other tasks get their turn."""
+"""The number of Services to process before yielding to other asyncio tasks."""
 
 
 class ServiceWatch:
-    """Keeps a data plane in sync with the apiserver, and looks up services for the DNS (``dns.records.Directory``).
+    """Keeps the proxy in sync with the API server, and looks up Services for the DNS server and the ingress.
 
-    ``dns`` is the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods,
-    they take over. ``addresses`` are the service addresses on the hosts' LAN. ``zone`` is the cluster domain. With
-    ``host_ports``, ingresses are also served at the host's own addresses. With ``localhost``, load balancers are also
-    served on 127.0.0.1. ``local_ca``, ``dev_ports``, ``node_networks`` and ``borrowed_ports`` are those of ``serve``.
+    ``dns`` is the cluster DNS address if this node serves it, and ``zone`` is the cluster domain. ``addresses`` manages
+    the Service addresses on the LAN. ``serve`` in serve.py documents the other options.
     """
 
     def __init__(
@@ -196,12 +194,12 @@ class ServiceWatch:
             self._portability.report(service, Leniency.CONNECTION_RETRY, f"port {listener.port}")
 
     def report_name(self, name: str) -> None:
-        """Record an event of the DNS Service: it has resolved a name that only knarr defines."""
+        """Record a portability event on the DNS Service, because a pod resolved a name that only knarr defines."""
         for service in self.services_at(self._dns):
             self._portability.report(service, Leniency.DNS_NAME, name)
 
     def place(self, sites: Sequence[LocalNode], others: Collection[str]) -> None:
-        """Set the nodes of this host, and the ranges of other hosts' pods. Nothing is served until they are known."""
+        """Set this host's nodes and the other hosts' pod CIDRs. The proxy serves nothing until this is called."""
         before, self._sites = self._sites, sorted(sites, key=lambda site: site.node) or [LocalNode(self._node)]
         self._executors.place([site.pods for site in sites if site.pods], others)
         self._wake.set()
@@ -210,7 +208,7 @@ class ServiceWatch:
         self._placed.set()
 
     def avoid(self, silent: Collection[str]) -> None:
-        """Set the names of the nodes, and the addresses of the hosts, that do not respond."""
+        """Steer new connections away from unresponsive hosts. ``silent`` holds their addresses and node names."""
         self.silent = silent
         self._plan_all()
 
@@ -306,8 +304,11 @@ class ServiceWatch:
     def _plan_outside(
         self, key: str, service: Service | None, slices: Sequence[EndpointSlice], endpoints: Endpoints | None
     ) -> list[Listener]:
-        """Return the listeners for ``externalTrafficPolicy: Local``, and direct clients to the hosts that have pods:
-        load balancers by ``healthCheckNodePort``, clients on the LAN by ARP."""
+        """Return a Service's listeners for ``externalTrafficPolicy: Local``.
+
+        Also update its ``healthCheckNodePort`` and ARP announcements, so that external clients go to the hosts that run
+        its pods.
+        """
         service = service or Service()
         nodes = {self._node, *(site.node for site in self._sites)}
         listeners = plan_outside(service, slices, endpoints, nodes)
@@ -328,23 +329,23 @@ class ServiceWatch:
     # -- the directory -------------------------------------------------------------------------------------------
 
     def service(self, key: str) -> Service | None:
-        """A service."""
+        """Return the Service ``namespace/name``, or None if it does not exist."""
         return self._services.get(key)
 
     def slices(self, key: str) -> list[EndpointSlice]:
-        """The endpoints of a service."""
+        """Return the EndpointSlices of a Service."""
         return self._slices.by_index("service", key)
 
     def endpoints(self, key: str) -> Endpoints | None:
-        """The endpoints of a service that has no slices."""
+        """Return a Service's Endpoints object, which is used if it has no EndpointSlices."""
         return self._endpoints.get(key)
 
     def resolve(self, name: str) -> list[str]:
-        """See ``ingress.plan.Directory``."""
+        """Resolve a cluster DNS name to its IPv4 addresses. An external name is returned unresolved."""
         return addresses_of_name(name, self._zone, self)
 
     def denied_clients(self, address: str, port: int) -> Ranges:
-        """See ``ingress.plan.Directory``."""
+        """Return the client IP ranges that network policies block from this pod address and TCP port."""
         return self._enforcer.denied_clients(address, port)
 
     def has_namespace(self, namespace: str) -> bool:
@@ -352,18 +353,18 @@ class ServiceWatch:
         return bool(self._services.by_index("namespace", namespace))
 
     def host_address(self) -> str:
-        """The IPv4 address at which this node's pods reach its host; empty until the node has a pod network."""
+        """Return the IPv4 address at which local pods reach the host, or "" if it is not known yet."""
         pods = next((site.pods for site in self._sites if site.pods), "")
         return host_access.host_address(source_address(str(ip_network(pods)[-2])) if pods and ":" not in pods else "")
 
     def node_address(self, name: str) -> str:
-        """See ``dns.records.Directory``."""
+        """Return a local node's IP address if each node has its own network. Otherwise return ""."""
         if self._node_networks is None:
             return ""
         return next((site.address for site in self._sites if site.node == name), "")
 
     def route_address(self, name: str) -> str:
-        """The cluster IP at which an Ingress or a Gateway serves this hostname; empty if none does."""
+        """Return the cluster IP of the Ingress or Gateway that serves this hostname, or "" if there is none."""
         return most_specific(self._ingresses.hostnames, name) or ""
 
     def services_at(self, address: str) -> list[Service]:

@@ -1,7 +1,6 @@
-"""The event loop of the data path: epoll, timers, and a table from descriptor to handler.
+"""A minimal epoll event loop with timers, for the proxy's worker processes.
 
-It has one purpose: to move bytes between sockets with as little Python code per event as possible. The control process
-runs on asyncio, like every other service.
+The workers use it instead of asyncio, so that as little Python code as possible runs for each socket event.
 """
 
 import heapq
@@ -13,13 +12,13 @@ from collections.abc import Callable
 from typing import Any
 
 Handler = Callable[[int], None]
-"""Called with the epoll events of its descriptor. Events are hints: their cause may have been handled already."""
+"""A callback that receives a descriptor's epoll event mask. It must tolerate events that are out of date."""
 
 EVENTS_PER_POLL = 512
 
 
 class Timer:
-    """A call that will be made once unless canceled."""
+    """A handle for a scheduled callback, with which the callback can be canceled."""
 
     __slots__ = ("call",)
 
@@ -32,7 +31,7 @@ class Timer:
 
 
 class Reactor:
-    """epoll and timers. Single-threaded; everything is called from ``run``."""
+    """A single-threaded event loop that dispatches epoll events and timers."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.clock = clock
@@ -45,7 +44,7 @@ class Reactor:
         self._running = False
 
     def add(self, fd: int, events: int, handler: Handler) -> None:
-        """Watch ``fd``. Closing it removes it from epoll; ``forget`` removes its handler."""
+        """Call ``handler`` when any of ``events`` occurs on ``fd``. Call ``forget`` before closing the descriptor."""
         self.handlers[fd] = handler
         self._epoll.register(fd, events)
 
@@ -56,24 +55,24 @@ class Reactor:
     def forget(self, fd: int) -> None:
         """Remove the handler of a descriptor that is about to be closed.
 
-        Its remaining events of this poll are discarded. Otherwise a new socket with the same number would get them, and
-        the backend behind it would seem to have failed.
+        Events already fetched for it are discarded. Otherwise a new socket that reuses the descriptor number would
+        receive them, and its backend would appear to have failed.
         """
         self.handlers.pop(fd, None)
         self._unregistered.add(fd)
 
     def call_soon(self, call: Callable[..., None], argument: object) -> None:
-        """Call after the current events, so that one busy connection does not starve the others."""
+        """Schedule ``call(argument)`` to run after the current batch of events."""
         self._soon.append((call, argument))
 
     def call_later(self, delay_s: float, call: Callable[[], None]) -> Timer:
-        """Call once, ``delay_s`` seconds from now."""
+        """Schedule ``call`` to run once, after ``delay_s`` seconds."""
         timer = Timer(call)
         heapq.heappush(self._timers, (self.clock() + delay_s, next(self._order), timer))
         return timer
 
     def run(self) -> None:
-        """Run until ``stop``. An exception in a handler ends the loop: do not continue after a broken invariant."""
+        """Run the loop until ``stop`` is called. A handler's exception propagates, since the state may be corrupt."""
         self._running = True
         handlers = self.handlers
         forgotten = self._unregistered

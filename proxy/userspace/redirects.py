@@ -1,23 +1,20 @@
-"""Keeps service ports apart from the ports of the host: chooses the ports that the proxy really listens on.
+"""Redirects Service ports to spare high ports, so that Services do not conflict with programs on the host.
 
-``knarr/linux/redirects.py`` has the kernel's table. An endpoint of a service is in one of these states:
+For example, the proxy binds 10.96.0.5:64080, and an nftables rule (``knarr/linux/redirects.py``) redirects 10.96.0.5:80
+to it. Another program can then still bind 0.0.0.0:80. Each Service address and port is in one of these states:
 
-| state | set by | its connections |
-| --- | --- | --- |
-| reserved | ``reserve`` | are refused, so that no program on 0.0.0.0 receives them |
-| claimed | ``claim`` | are redirected to a port of ``OWN_PORTS`` at the same address, on which the caller listens |
-| borrowed | ``claim(borrow=True)`` | likewise, but only while no other program has the port; for the host's addresses |
+- *Reserved:* connections are refused, so that they do not reach a program that listens on 0.0.0.0.
+- *Claimed:* connections are redirected to a port in ``OWN_PORTS``, on which the caller listens.
+- *Borrowed:* a port on one of the host's own addresses is redirected, but only while no program binds it.
 
-``borrow_for_others`` borrows a port for another process, such as the registry. That lasts as long as the cluster, so it
-is not worth a fast poll: the process itself passes connections on to a program that has just bound the port.
+``borrow_for_others`` borrows a port for another process, such as the registry. Such ports are polled less often,
+because that process itself forwards connections to a program that has just bound the port.
 
-Node ports, IPv6 addresses, and external IPs that are addresses of this host are not redirected: they are bound as they
-are, and can conflict.
+Node ports, IPv6 addresses, and external IPs that belong to this host are bound directly, and can conflict. If another
+cluster on this host serves the same external IP and port, claiming it fails and reserving it has no effect.
 
-Other clusters of this host may have the same external IP. An endpoint that one of them serves cannot be claimed, and
-its reservation has no effect meanwhile.
-
-The table outlives a proxy that is killed. The next one replaces it in one transaction, once it knows all services.
+The nftables table survives if the proxy is killed. The next proxy replaces it atomically once it has loaded all
+Services.
 """
 
 import asyncio
@@ -43,17 +40,17 @@ from knarr.proxy.userspace.sockets import is_host_local
 log = logging.getLogger(__name__)
 
 OWN_PORTS = range(61_000, 65_536)
-"""The ports above Linux's ephemeral range. Each service address has all of them."""
+"""The ports that the proxy binds in place of Service ports. They lie above Linux's ephemeral port range."""
 
 PROTOCOLS: dict[str, int] = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 
 POLL_S = 0.25
-"""How often to check whether a program has bound a borrowed port, in seconds. The kernel does not report it."""
+"""How often, in seconds, to check whether another program has bound a host port that the proxy redirects."""
 RETRY_S = 5.0
 
 
 class Claim(NamedTuple):
-    """A listener on the port ``target``, for ``endpoints``. They differ only in their protocol."""
+    """A redirect from one address and port to the port ``target``. ``endpoints`` has one entry per protocol."""
 
     endpoints: tuple[Endpoint, ...]
     target: int
@@ -61,9 +58,9 @@ class Claim(NamedTuple):
 
 
 def candidates(port: int) -> Iterable[int]:
-    """Return the own ports to try for a service port: 64080 for 80 or 8080, then the following ones. Pure.
+    """Return the ports to try binding in place of a Service port, such as 64080, 64081, ... for port 80.
 
-    The next proxy makes the same choice, so that the UDP flows in the conntrack table stay valid.
+    The order is deterministic, so that UDP conntrack entries stay valid when the proxy restarts.
     """
     first = OWN_PORTS.index(64_000 + port % 1000)
     ordered = (OWN_PORTS[(first + step) % len(OWN_PORTS)] for step in range(len(OWN_PORTS)))
@@ -71,10 +68,13 @@ def candidates(port: int) -> Iterable[int]:
 
 
 class Redirects:
-    """The redirects of one cluster. Outside of its context, or if the kernel lacks NAT, it redirects nothing."""
+    """A context manager for the nftables rules that redirect Service ports to the ports that the proxy binds.
+
+    Outside the ``with`` block, or if the kernel lacks NAT support, nothing is redirected.
+    """
 
     def __init__(self, name: str = "", networks: Sequence[str] = ()) -> None:
-        """``name`` is that of the table. ``networks`` are the CIDRs whose addresses only services use."""
+        """``name`` is the nftables table's name. ``networks`` lists the CIDRs that are used only for Services."""
         self._name = name
         parsed = [ip_network(network, strict=False) for network in networks]
         self._is_exclusive = cache(lambda address: any(ip_address(address) in network for network in parsed))
@@ -89,7 +89,7 @@ class Redirects:
         self._written: Content | None = None  # None: unknown, so write everything
         self._changed = asyncio.Event()
         self.own_sockets: set[Endpoint] = set()
-        """The host's ports that the proxy has bound itself, and that therefore stay borrowed."""
+        """The host ports that the proxy itself has bound, which must not be mistaken for another program's."""
 
     def __enter__(self) -> Self:
         """Create the table, unless an earlier proxy left it."""
@@ -113,7 +113,10 @@ class Redirects:
             self._socket = None
 
     def reserve(self, owner: Hashable, endpoints: Iterable[tuple[str, str, int]]) -> None:
-        """Set the endpoints (``Listener.endpoint``) that refuse connections while they are not claimed."""
+        """Make these (protocol, address, port) tuples refuse connections whenever the proxy is not listening.
+
+        This replaces the earlier reservations of ``owner``.
+        """
         before = self._reserved.pop(owner, frozenset())
         requested = (Endpoint(PROTOCOLS[name], ip, port) for name, ip, port in endpoints if name in PROTOCOLS)
         if after := frozenset(end for end in requested if end in before or self._can_redirect(end.address)):
@@ -124,9 +127,10 @@ class Redirects:
     def claim(
         self, owner: Hashable, address: str, port: int, protocols: Collection[str] = ("TCP",), borrow: bool = False
     ) -> int:
-        """Return the port on which ``owner`` must listen to serve ``port``. An owner has one claim until ``release``.
+        """Set up a redirect for ``address`` and ``port``, and return the port that the caller must bind.
 
-        Raises OSError if another owner or cluster has the endpoint, or if no port is free.
+        Each ``owner`` holds one redirect until it calls ``release``. If the address cannot be redirected, ``port`` is
+        returned. Raises OSError if another owner or cluster uses the port, or if no spare port is free.
         """
         if owner in self._claims:
             return self._claims[owner].target
@@ -154,7 +158,7 @@ class Redirects:
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
     def release(self, owner: Hashable) -> None:
-        """Release the claim of ``owner``, if it has one."""
+        """Remove the redirect that ``owner`` holds, if any."""
         if (claim := self._claims.pop(owner, None)) is None:
             return
         for endpoint in claim.endpoints:
@@ -166,19 +170,25 @@ class Redirects:
         self._changed.set()
 
     def borrow_for_others(self, targets: Mapping[Endpoint, int]) -> None:
-        """Set the endpoints that lead to ports of other processes while they are free. Call it periodically, too."""
+        """Redirect host ports to the ports of other knarr processes, as long as no program binds the host ports.
+
+        Call this periodically, so that such a program is noticed.
+        """
         self._borrowed_for_others = targets
         if self._written is not None and self._written.host != self._free_borrowed():
             self._changed.set()
 
     def _can_redirect(self, address: str) -> bool:
-        """A Service must not take a port of the host's own addresses, such as 22, from the program that has it."""
+        """Return whether the ports of an address may be redirected.
+
+        The host's own addresses are excluded, so that a Service cannot take over a port such as 22.
+        """
         if self._socket is None or ":" in address or is_host_local(address):
             return False
         return self._is_exclusive(address) or address not in routes.own_addresses()
 
     def _served_elsewhere(self, endpoints: Collection[Endpoint]) -> dict[Endpoint, str]:
-        """The endpoints on which other clusters listen, each with the first address of that cluster's services."""
+        """Return the endpoints that another cluster on this host serves, each with that cluster's Service network."""
         if not endpoints or not self._socket:
             return {}
         served = {}
@@ -186,7 +196,8 @@ class Redirects:
             for name, targets in table.read_others(self._socket, self._name):
                 for endpoint in endpoints:
                     target = targets.get(endpoint, REFUSE)
-                    if target != REFUSE and not is_free(*endpoint._replace(port=target)):  # free: it was killed
+                    # a killed proxy's port is free
+                    if target != REFUSE and not is_free(*endpoint._replace(port=target)):
                         served[endpoint] = name.removeprefix(table.PREFIX).replace("_", ".")
         return served
 
@@ -248,7 +259,7 @@ class Redirects:
         return None
 
     def _delete_stale_flows(self, old: Content, new: Content) -> None:
-        """Delete the UDP flows that lead to another port than they should: they would last as long as clients send."""
+        """Delete UDP conntrack entries that point to an outdated port, since active flows would never expire."""
         changed = {endpoint for endpoint, _ in old.services.items() ^ new.services.items()}
         targets = {
             (int(ip_address(endpoint.address)), endpoint.port): new.services.get(endpoint)

@@ -9,7 +9,7 @@ from knarr.linux.constants import IP_FREEBIND, SO_MARK, SO_REUSEPORT, TCP_KEEPID
 from knarr.linux.firewall.marks import MARK
 
 KEEPALIVE_IDLE_S = 60
-"""How long a peer may be silent before the kernel probes it, seconds. A deleted pod does not close its connections."""
+"""The idle time before TCP keepalive probes start, in seconds. The probes detect pods that were deleted."""
 
 BACKLOG = 4096
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
@@ -18,12 +18,12 @@ Networks = tuple[IPv4Network | IPv6Network, ...]
 
 
 def admits(sources: Networks, client: str) -> bool:
-    """Whether the address ``client`` may use a listener that is open to the networks ``sources``; empty: to all."""
+    """Return whether the IP address ``client`` is in ``sources``. If ``sources`` is empty, all are allowed."""
     return not sources or any(ip_address(client) in network for network in sources)
 
 
 def family_of(address: str) -> socket.AddressFamily:
-    """AF_INET6 for an address with a colon in it."""
+    """Return AF_INET6 for an IPv6 address, and AF_INET otherwise."""
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
@@ -51,7 +51,7 @@ def is_host_local(host: str) -> bool:
 
 
 def host_port(address: str, port: int) -> str:
-    """``address:port``, an IPv6 address in brackets."""
+    """Format ``address:port``, with brackets around an IPv6 address."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
@@ -76,11 +76,10 @@ def open_socket(address: str) -> socket.socket:
 
 
 def listen(address: str, port: int, is_shared: bool = False) -> socket.socket:
-    """A listening socket whose accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)).
+    """Return a listening TCP socket whose connections inherit TCP_NODELAY and keepalive (tcp(7)).
 
-    The address need not belong to the node yet (IP_FREEBIND); ``hosts/routes.py`` makes packets reach it.
-    ``is_shared``:
-    others may listen there, too (SO_REUSEPORT). Raises OSError, most likely because the address and port are in use.
+    The address does not have to be local yet (IP_FREEBIND). If ``is_shared`` is true, other processes may listen on it
+    too (SO_REUSEPORT). Raises OSError, usually because the port is in use.
     """
     sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
@@ -109,6 +108,6 @@ def reset_on_close(sock: socket.socket) -> None:
 
 
 def reset(sock: socket.socket) -> None:
-    """Refuse a connection after accepting it."""
+    """Close a connection with a TCP reset."""
     reset_on_close(sock)
     sock.close()

@@ -1,7 +1,7 @@
-"""Pipes for splice(2), which moves a bulk transfer from socket to socket without passing its data through Python.
+"""Pipes for splice(2), which moves data between sockets without copying it through Python.
 
-A pipe holds pages by reference, so a transfer costs two system calls per megabyte and no copy. It also costs two
-descriptors and two extra calls per read, so only a direction that proved to be bulk gets one.
+Splicing takes two system calls per megabyte, but each pipe needs two descriptors and adds overhead to small reads. So a
+connection gets a pipe only after it has started to transfer data in bulk.
 """
 
 import fcntl
@@ -11,10 +11,10 @@ from knarr.linux import compat
 from knarr.linux.constants import F_GETPIPE_SZ, F_SETPIPE_SZ, SPLICE_F_MOVE, SPLICE_F_NONBLOCK
 
 PIPE_BYTES = 1 << 20
-"""The size requested for each pipe. The kernel gives less when the user's pipe pages are used up."""
+"""The capacity to request for each pipe. If the user's pipe quota is used up, the default size is kept."""
 
 IDLE_PIPES_MAX = 32
-"""Empty pipes kept for the next bulk transfer."""
+"""The maximum number of empty pipes to keep for reuse."""
 
 
 class Pipe:
@@ -38,11 +38,11 @@ class Pipe:
         return moved
 
     def drain_to(self, fd: int) -> None:
-        """Move bytes from the pipe to ``fd``, as many as it takes. Raises BlockingIOError, OSError."""
+        """Move as much data from the pipe to ``fd`` as it accepts. Raises BlockingIOError or OSError."""
         self.held -= compat.splice(self.read_fd, fd, self.held, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
 
     def close(self) -> None:
-        """Drop the pipe and what is in it."""
+        """Close the pipe, discarding any data in it."""
         os.close(self.read_fd)
         os.close(self.write_fd)
 
@@ -54,7 +54,7 @@ class PipePool:
         self._idle: list[Pipe] = []
 
     def take(self) -> Pipe | None:
-        """Return an empty pipe. None if no descriptors are left: copying works as well, only slower."""
+        """Return an empty pipe, or None if there are no file descriptors left."""
         if self._idle:
             return self._idle.pop()
         try:
@@ -63,7 +63,7 @@ class PipePool:
             return None
 
     def give_back(self, pipe: Pipe) -> None:
-        """Return a pipe; one with bytes in it is dropped with them."""
+        """Return a pipe to the pool, or close it if it still contains data or the pool is full."""
         if pipe.held or len(self._idle) >= IDLE_PIPES_MAX:
             pipe.close()
         else:

@@ -1,17 +1,16 @@
-"""The TCP data path: accept, choose a backend, connect, and forward bytes both ways until both sides are done.
+"""The userspace TCP proxy. It accepts a client, connects to a backend, and copies bytes in both directions.
 
-A ``Connection`` has two ``End``s, each a non-blocking socket that knows its peer. Every socket is registered once,
-edge-triggered, for all events. So no further ``epoll_ctl`` is needed, and no event arrives while an end waits for a
-slow peer. This requires some rules:
+A ``Connection`` has two ``End`` objects, one for each non-blocking socket. Each socket is registered with epoll once,
+in edge-triggered mode, which avoids further ``epoll_ctl`` calls. The code follows these rules:
 
-- *Read until the socket is empty.* A short read from a stream socket means that it is empty (epoll(7)). But if the
-  events reported a hangup, read on until end of file, because no further edge will announce it.
-- *Backpressure.* Data that a full socket did not take waits in ``pending`` (at most one buffer) or in a pipe. Its peer
-  is not read meanwhile. After the edge EPOLLOUT the rest is written, and the peer is read until it is empty.
-- *Half-close.* End of file on one end shuts down the writing half of the other, after all bytes are written. The
-  connection ends when both directions have ended. A reset on one end becomes a reset on the other.
-- *Connect first, read after.* The client is not read before its backend is connected. If that refuses, another backend
-  can be tried, with nothing to replay.
+- *Read until the socket is empty.* A short read means that it is empty (epoll(7)). After a hangup,
+  however, reading continues until end of file, because no further event will arrive.
+- *Backpressure.* Data that a full socket did not accept waits in ``pending`` or in a pipe. The other
+  socket is not read until EPOLLOUT arrives and that data has been written.
+- *Half-close.* End of file on one socket shuts down writing on the other, after all data is written.
+  The connection closes when both directions have ended. A reset is passed on as a reset.
+- *Connect before reading.* Nothing is read from the client until a backend is connected, so another
+  backend can be tried without replaying data.
 """
 
 import errno
@@ -27,10 +26,10 @@ from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket,
 from knarr.proxy.userspace.splice import Pipe, PipePool
 
 BUFFER_BYTES = 64 << 10
-"""The size of one read. All connections share the buffer: it is empty again before the next event is handled."""
+"""The size of the read buffer, which all connections share."""
 
 BULK_READS = 3
-"""After this many full buffers in a row a direction counts as a bulk transfer, and uses splice."""
+"""The number of consecutive full reads after which a socket switches to splice(2)."""
 
 TURN_READS = 16
 """How many reads one connection may do before others get their turn."""
@@ -51,7 +50,7 @@ NO_RESPONSE_ERRORS = {errno.EHOSTUNREACH, errno.ETIMEDOUT}
 
 
 class DataPath:
-    """State that all connections share: the loop, the buffer, the pipes, and the count of what is open."""
+    """The state that a worker's connections share, such as the event loop, the read buffer and the limits."""
 
     def __init__(self, reactor: Reactor, connections_max: int) -> None:
         """When ``connections_max`` connections are open, new ones wait in the kernel's backlog."""
@@ -73,7 +72,7 @@ class DataPath:
         self._waiting: list[Listener] = []
 
     def full(self) -> bool:
-        """Whether no further connection may be accepted now."""
+        """Return whether the connection limit has been reached."""
         return len(self.connections) >= self.connections_max
 
     def wait_for_capacity(self, listener: "Listener") -> None:
@@ -82,14 +81,16 @@ class DataPath:
             self._waiting.append(listener)
 
     def watch_connect(self, connection: "Connection") -> None:
-        """Make ``connection`` try another backend if this one does not respond in time. One timer serves all: their
-        timeouts are equal, so the oldest is due first."""
+        """Start the connect timeout, after which ``connection`` tries another backend.
+
+        All timeouts have the same length, so a single timer for the oldest connection is enough.
+        """
         self._connecting[connection] = self.reactor.clock() + CONNECT_TIMEOUT_S
         if self._watchdog is None:
             self._watchdog = self.reactor.call_later(CONNECT_TIMEOUT_S, self._expire_connects)
 
     def cancel_connect_timeout(self, connection: "Connection") -> None:
-        """Cancel the connect timeout of ``connection``: its backend has responded, or is no longer needed."""
+        """Cancel the connect timeout of ``connection``."""
         self._connecting.pop(connection, None)
 
     def _expire_connects(self) -> None:
@@ -122,7 +123,7 @@ class Listener:
         sock: socket.socket,
         sources: Networks = (),
     ) -> None:
-        """``sock`` is bound and listening; the listener owns it. ``sources``: networks that may connect; empty: all."""
+        """Take ownership of the listening socket ``sock``. If ``sources`` is given, only those networks may connect."""
         self.path = path
         self.balancer = balancer
         self.sources = sources
@@ -168,7 +169,7 @@ class Listener:
             self._retry = self.path.reactor.call_later(RETRY_ACCEPT_S, self.resume)
 
     def resume(self, _: None = None) -> None:
-        """Accept again. Called when a connection has ended, and after a while, as others may have freed descriptors."""
+        """Resume accepting connections after a pause for lack of resources."""
         if self._paused and self._sock.fileno() >= 0:
             self._paused = False
             if self._retry is not None:
@@ -186,7 +187,7 @@ class Listener:
 
 
 class End:
-    """One end of a connection: its socket, and what waits to be written to it."""
+    """One of the two sockets of a proxied connection, with the data that is waiting to be written to it."""
 
     __slots__ = (
         "connection",
@@ -225,9 +226,9 @@ class End:
             self.pump(events & HANGUP)
 
     def pump(self, until_end: int = 1) -> None:
-        """Copy from our socket to the peer's until ours is empty, the peer's is full, or our turn is over.
+        """Copy data from this socket to its peer, until either would block or ``TURN_READS`` reads are done.
 
-        ``until_end``: a short read does not mean that the socket is empty; continue until EAGAIN or end of file.
+        If ``until_end`` is true, do not stop at a short read, but continue until EAGAIN or end of file.
         """
         peer = self.peer
         if peer is None or peer.full or peer.unwritable or self.done:
@@ -271,7 +272,7 @@ class End:
         return self._wait_for_next_iteration()
 
     def _pump_pipe(self, pipe: Pipe, peer: "End") -> None:
-        """Like ``pump``, but through a pipe. It always reads until empty: each call moves up to a megabyte."""
+        """Copy data from this socket to its peer with splice(2), using ``pipe`` as the buffer."""
         moved = 0
         for _ in range(TURN_READS):
             if not pipe.held:
@@ -296,7 +297,7 @@ class End:
         return self._wait_for_next_iteration()
 
     def _wait_for_next_iteration(self) -> None:
-        """Let other connections read before we continue. Schedule only one turn, even if events bring us here again."""
+        """Continue reading later, so that other connections get a turn. Repeated calls schedule only one read."""
         if not self.waiting:
             self.waiting = True
             self.path.reactor.call_soon(self._take_turn, None)
@@ -325,7 +326,7 @@ class End:
         peer.pump(1)
 
     def _end_of_file(self, peer: "End") -> None:
-        """Handle end of file on our socket. The peer's socket has taken all data before it."""
+        """Handle end of file by half-closing the peer, or by closing the connection if both directions are done."""
         self.done = True
         self._drop_pipe()
         if peer.done or self.unwritable:
@@ -336,7 +337,7 @@ class End:
             self.connection.reset()
 
     def _on_peer_reset(self, peer: "End") -> None:
-        """Handle a reset of the peer's socket, found when writing to it. Forward what it sent before, then end."""
+        """Handle a failed write to the peer. Forward any data that the peer sent earlier, then close the connection."""
         peer.unwritable = True
         peer.pending = None
         self._drop_pipe()
@@ -417,7 +418,7 @@ class Connection:
             upstream.pump(1)
 
     def next_backend(self, is_silent: bool) -> None:
-        """Abandon this backend and try another. ``is_silent``: it did not respond at all."""
+        """Give up on the current backend and try another. ``is_silent`` means that the backend never responded."""
         self.path.cancel_connect_timeout(self)
         if self.upstream is not None:
             self.upstream.close()
@@ -432,7 +433,7 @@ class Connection:
             self.slot = None
 
     def reset(self) -> None:
-        """Close both sides with RST: data may have been lost, and the other side must know."""
+        """Close both sockets with a TCP reset, which tells the client and the backend that data may have been lost."""
         for end in (self.client, self.upstream):
             if end is not None and end.sock.fileno() >= 0:
                 reset_on_close(end.sock)

@@ -1,10 +1,11 @@
-"""The UDP data path: forwards a client's datagrams to one backend, for as long as they keep coming.
+"""The userspace UDP proxy, which forwards all datagrams from one client to the same backend.
 
-UDP has no connections, so the proxy keeps *flows*: a client's address and port, a backend, and a socket connected to
-it, which receives the responses. A flow ends after ``IDLE_S`` without traffic, or when its backend reports that the
-port is closed (ICMP, seen as ECONNREFUSED). Unlike a TCP connection, it also ends as soon as its backend is removed:
-the client would never notice the missing responses, and the next datagram finds a live backend. (Kernel NAT gets this
-wrong until its conntrack entries are flushed.)
+UDP has no connections, so the proxy tracks *flows*. A flow links a client's address and port to a socket that is
+connected to a backend. It ends after ``IDLE_S`` without traffic, or when the backend reports through ICMP that its port
+is closed.
+
+Unlike a TCP connection, a flow also ends as soon as its backend is removed. Otherwise the client would keep sending to
+a pod that no longer exists.
 """
 
 import select
@@ -19,11 +20,10 @@ from knarr.proxy.userspace.sockets import Networks, admits, family_of, mark_for_
 from knarr.proxy.userspace.tcp import DataPath
 
 IDLE_S = 120.0
-"""How long a flow may be idle before it ends, in seconds. conntrack uses the same time for a stream of datagrams."""
+"""The idle timeout of a UDP flow, in seconds. It matches conntrack's timeout for UDP streams."""
 
 TURN_DATAGRAMS = 64
-"""How many datagrams one socket may deliver before others get their turn. The rest is reported again
-(level-triggered)."""
+"""The maximum number of datagrams to read from one socket before other sockets get a turn."""
 
 PKTINFO_BYTES = socket.CMSG_SPACE(12)
 
@@ -32,7 +32,7 @@ class DatagramListener:
     """An open UDP listener on a service address."""
 
     def __init__(self, path: DataPath, balancer: Balancer, sock: socket.socket, sources: Networks = ()) -> None:
-        """``sock`` is bound; the listener owns it. ``sources``: networks that may use it; empty: all."""
+        """Take ownership of the bound socket ``sock``. If ``sources`` is given, only those networks are served."""
         self.path = path
         self.balancer = balancer
         self.sources = sources
@@ -68,7 +68,7 @@ class DatagramListener:
             flow = None
 
     def _open(self, client: tuple[Any, ...], local: bytes, tried: tuple[Slot, ...]) -> "Flow | None":
-        """Create a flow for a client. None if it may not connect or there is no backend: the datagram is then lost."""
+        """Create a UDP flow for a client. Return None if the client is not allowed or no backend is available."""
         if not admits(self.sources, client[0]):
             return None
         slot = self.balancer.pick(client[0], tried)
@@ -88,8 +88,11 @@ class DatagramListener:
         return flow
 
     def _evict_flow(self) -> None:
-        """If there are too many flows, evict the longest idle one: of this listener if it has used its share, else of
-        the listener with the most flows. So a flood at one service does not lock out the clients of another."""
+        """If the flow limit has been reached, close a listener's least recently used flow.
+
+        This listener loses the flow if it has at least its fair share. Otherwise the listener with the most flows does,
+        so that a flood at one Service cannot lock out another's clients.
+        """
         path = self.path
         if path.flows < path.flows_max or not path.flows:
             return
@@ -150,7 +153,7 @@ class DatagramListener:
 
 
 class Flow:
-    """The datagrams between one client and one backend."""
+    """The UDP session between one client and one backend, with its own socket to the backend."""
 
     __slots__ = ("_fd", "_send", "_sock", "client", "last_active_at", "listener", "local", "slot")
 
@@ -203,7 +206,7 @@ class Flow:
 
 
 def bind(address: str, port: int) -> socket.socket:
-    """Return a bound UDP socket. On 0.0.0.0 it reports the address that was used (IP_PKTINFO). Raises OSError."""
+    """Return a bound UDP socket. On 0.0.0.0, it reports each datagram's destination (IP_PKTINFO). Raises OSError."""
     sock = socket.socket(family_of(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
         sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
@@ -219,6 +222,8 @@ def bind(address: str, port: int) -> socket.socket:
 
 
 def reply_pktinfo(request_info: bytes) -> bytes:
-    """Build the ``in_pktinfo`` of a response from that of the request: the source is the address that the client used.
-    The route decides on the interface (ipi_ifindex 0)."""
+    """Build the ``in_pktinfo`` that sends a reply from the address that the request was sent to.
+
+    The interface index is left at 0, so that the routing table chooses the interface.
+    """
     return bytes(4) + request_info[8:12] + bytes(4)

@@ -1,9 +1,8 @@
-"""The processes of the data plane, as the control process sees them.
+"""Starts and supervises the worker processes that forward TCP and UDP traffic.
 
-The first process has every listener. When all are busy while a CPU is idle, another starts. It shares the TCP
-listeners: the kernel distributes new connections among the processes (SO_REUSEPORT). Clients of UDP services and those
-with session affinity keep their backend, which only the first process tracks, so it serves them alone. The additional
-processes keep running when they are idle again, because their connection counters would be lost otherwise.
+The first worker serves every listener. When all workers are busy and a CPU is idle, another one starts and shares the
+TCP listeners (SO_REUSEPORT). UDP and session affinity need per-client state, so they stay in the first worker. Extra
+workers keep running when the load drops, because their connection counters would otherwise be lost.
 """
 
 import asyncio
@@ -26,13 +25,13 @@ log = logging.getLogger(__name__)
 Message = dict[str, Any]
 
 BUSY = 0.7
-"""A process is added when each process uses this share of a CPU, and as much of another CPU is idle."""
+"""The fraction of a CPU that every worker must use, and the host must have spare, before a worker is added."""
 
 RECENT_S = 10.0
-"""The longest interval whose average still reflects the current load, in seconds."""
+"""The longest measurement interval, in seconds, whose average still counts as the current CPU load."""
 
 RESTART_S = 0.5
-"""Pause before the first process is replaced if it died, seconds."""
+"""The delay before the main worker process is restarted after a crash, in seconds."""
 
 LINE_BYTES_MAX = 256 << 20
 
@@ -45,7 +44,7 @@ class CpuMonitor:
         self._time = time.monotonic()
 
     def idle(self) -> float:
-        """Return how many were idle on average since the last call; 0 if that was long ago."""
+        """Return the average number of idle CPUs since the last call, or 0 if that call was too long ago."""
         before = self._idle
         then = self._time
         self._idle = _idle_s()
@@ -68,11 +67,11 @@ def start_worker(module: str) -> tuple[Process, socket.socket]:
 
 
 class Worker:
-    """A process, and the messages to and from it, see ``worker.py``."""
+    """A handle for one worker process and its message channel. ``worker.py`` describes the messages."""
 
     def __init__(self, process: Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.load = 0.0
-        """The share of a CPU that it uses."""
+        """The fraction of a CPU that the worker last reported using."""
         self.has_reported = False
         self._process = process
         self._reader = reader
@@ -80,18 +79,18 @@ class Worker:
         self._waiters: deque[asyncio.Future[Message]] = deque()  # callers that wait for a report, in order
 
     def send_message(self, message: Message) -> None:
-        """Send a message."""
+        """Send a message to the worker as a line of JSON."""
         self._writer.write(json.dumps(message, separators=(",", ":")).encode() + b"\n")
 
     async def report(self) -> Message:
-        """Return the counters of its listeners; none if it dies. It has handled all earlier messages then."""
+        """Return the worker's connection counters once it has handled all earlier messages, or {} if it dies."""
         response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self._waiters.append(response)
         self.send_message({"op": "report"})
         return await response
 
     async def messages(self) -> AsyncIterator[Message]:
-        """Yield all other messages, until the process exits."""
+        """Yield the worker's messages until it exits. Responses to ``report`` go to their callers instead."""
         try:
             while line := await self._reader.readline():
                 message = json.loads(line)
@@ -108,7 +107,7 @@ class Worker:
             first.set_result(report)
 
     async def reap(self) -> None:
-        """Clean up after the last message of a process that died."""
+        """Clean up after the worker has died, and log its exit code."""
         while self._waiters:
             self._resolve_report({})
         self._writer.close()
@@ -116,7 +115,7 @@ class Worker:
         log.error("data plane died, its connections are lost", extra={"exit_code": code})
 
     async def wait_drained(self, grace_s: float) -> None:
-        """Wait until the last connection has closed. The process was asked to exit after ``grace_s`` seconds."""
+        """Wait for the draining worker to exit, and kill it if it takes more than ``grace_s`` plus two seconds."""
         try:
             async with asyncio.timeout(grace_s + 2):
                 await wait_for_exit(self._process)
@@ -128,21 +127,22 @@ class Worker:
 
 
 class Workers:
-    """All processes. Its messages to them are those of ``worker.py``."""
+    """The pool of worker processes that forward TCP and UDP traffic."""
 
     def __init__(
         self, on_start: Callable[[], None], on_message: Callable[[Message], None], max_workers: int = 0
     ) -> None:
-        """``on_start`` is called when there is a new first process, which has no listeners yet, and ``on_message`` with
-        each report about listeners and backends. ``max_workers`` is the maximum number of processes; 0 means one per
-        CPU."""
+        """``on_start`` is called whenever the first worker has started or restarted, and needs its listeners.
+
+        ``on_message`` receives the workers' status messages. If ``max_workers`` is 0, the limit is one worker per CPU.
+        """
         self._on_start = on_start
         self._on_message = on_message
         self._processes_max = max_workers or len(os.sched_getaffinity(0))
         self._cpus = CpuMonitor()
         self._first: Worker | None = None
         self._others: list[Worker] = []
-        self._shared: dict[int, Message] = {}  # what opened each listener that the others have, too
+        self._shared: dict[int, Message] = {}  # the "open" message of each listener that all workers serve
         self._is_sharing = self._is_growing = self._is_stopping = False
 
     async def run(self) -> None:
@@ -176,12 +176,12 @@ class Workers:
         self.send_message({"op": "close", "id": key})
 
     def send_message(self, message: Message) -> None:
-        """Send a message to all."""
+        """Send a message to every worker."""
         for worker in self._all():
             worker.send_message(message)
 
     async def report(self) -> Message:
-        """Return the counters of all listeners. The processes have handled all earlier messages then."""
+        """Return the combined connection counters, once every worker has handled all earlier messages."""
         return merge_reports(await asyncio.gather(*(worker.report() for worker in self._all())))
 
     @property
@@ -249,7 +249,7 @@ class Workers:
 
 
 def merge_reports(reports: Iterable[Message]) -> Message:
-    """Add the counters of further processes to those of the first."""
+    """Sum the connection counters from several workers. The first report is updated in place and returned."""
     sums, *others = [*reports] or [{}]
     for key, counts in ((key, counts) for other in others for key, counts in other.items() if key in sums):
         sums[key]["accepted"] += counts["accepted"]
