@@ -1,10 +1,11 @@
-"""The data plane's process: one thread, one epoll loop, no gRPC. ``python -m knarr.proxy.worker FD``
+"""The worker process that forwards TCP and UDP traffic: ``python -m knarr.proxy.worker FD``.
 
-It is a separate process so that Python code in the control process, such as the decoding of ten thousand services,
-never delays traffic, and so that connections survive when the control process is killed. It knows nothing of
-Kubernetes: ``userspace/dataplane.py`` sends it listeners over a socket pair. End of file there means that the control
-process has exited. The worker then closes the listeners immediately, so that the next proxy can open them, and drains
-the open connections.
+It is separate from the proxy's control process, so that slow work there never delays traffic, and so that connections
+survive if the control process is killed. The worker knows nothing about Kubernetes. It receives its listeners from
+``userspace/dataplane.py`` over the socket FD.
+
+When the control process exits, the worker closes its listeners immediately so that the next proxy can open them. It
+then lets the open connections finish.
 """
 
 import argparse
@@ -31,12 +32,12 @@ from knarr.proxy.userspace.udp import DatagramListener, bind
 log = logging.getLogger("knarr.proxy.worker")
 
 ORPHAN_GRACE_S = 60.0
-"""How long connections may continue after the control process has died, seconds."""
+"""How many seconds open connections may continue after the control process has died."""
 
 RESERVED_DESCRIPTORS = 64
 
 REFUSALS_MAX, REFUSALS_S = 10, 30.0
-"""At most this many refused clients are reported in this many seconds, each once. Every report becomes an event."""
+"""The rate limit for events about refused clients: at most ``REFUSALS_MAX`` every ``REFUSALS_S`` seconds."""
 
 LOAD_S = 1.0
 """The interval over which CPU usage is measured, in seconds."""
@@ -45,7 +46,7 @@ IDLE = 0.05
 
 
 class LoadReporter:
-    """Reports the share of a CPU that this process uses: every second, from a new connection until it is idle."""
+    """Reports this process's CPU usage every second. A new connection starts the reports, and they stop when idle."""
 
     def __init__(self, reactor: Reactor, report: Callable[[float], None]) -> None:
         self._reactor = reactor
@@ -68,21 +69,25 @@ class LoadReporter:
 
 
 class Worker:
-    """Executes the messages of the control process, one JSON object per line:
+    """Executes commands from the control process, which arrive as one JSON object per line.
 
-    - ``{"op": "open", "id", "protocol", "address", "port", "backends": [[address, port, pod, node]], "policy",
-      "affinity_s", "sources", "by_kernel"}``: open the listener, or change it if it is open. Response: ``{"id",
-      "error"}``; the error is empty if the listener is open.
-    - ``{"op": "close", "id"}``: no response.
-    - ``{"op": "avoid", "id", "address", "port"}``: choose this backend only if no other is left, for some seconds.
-    - ``{"op": "report"}``: response ``{"report": {id: {"accepted", "backends": [[address, port, pod, node, ready, open,
-      total]]}}}``.
-    - unsolicited: ``{"first": address}`` reports that a backend has received its first TCP connection.
-    - unsolicited: ``{"refused": id, "client"}`` reports that no backend of a listener accepted a client's connection.
-    - unsolicited: ``{"retried": id}`` reports that a backend accepted a connection after another one had failed.
-    - ``{"op": "share"}``: let other processes of this program listen on the addresses of TCP listeners.
-    - unsolicited: ``{"load": 0.7}`` reports every second the share of a CPU that it uses, while it is busy.
-    - ``{"op": "drain", "grace_s"}``: close every listener; exit when the last connection has ended or the time is up.
+    The ``op`` field of a command names the method to call:
+
+    | op | Other fields | Response |
+    | --- | --- | --- |
+    | open | id, protocol, address, port, backends, policy, affinity_s, sources, by_kernel | id, error |
+    | close | id | none |
+    | avoid | id, address, port | none |
+    | report | none | report |
+    | share | none | none |
+    | drain | grace_s | none |
+
+    The worker also sends these notifications:
+
+    - ``{"first": address}`` when a backend has received its first TCP connection.
+    - ``{"refused": id, "client": address}`` when no backend accepted a client's connection.
+    - ``{"retried": id}`` when a backend accepted a connection after another one had failed.
+    - ``{"load": 0.7}`` every second while it is busy, with the fraction of a CPU that it uses.
     """
 
     def __init__(self, channel: socket.socket) -> None:
@@ -105,12 +110,12 @@ class Worker:
         self.reactor.add(channel.fileno(), select.EPOLLIN, self._on_channel)
 
     def run(self) -> None:
-        """Work until drained."""
+        """Run the event loop until the worker has been told to stop and has drained its connections."""
         self._divide_descriptors()
         self.reactor.run()
 
     def open(self, message: dict[str, Any]) -> None:
-        """See the class."""
+        """Open or update a listener, and respond with an error message, which is empty on success."""
         key = message["id"]
         listener = self.listeners.get(key)
         if listener is None:
@@ -154,30 +159,30 @@ class Worker:
         return Listener(self.path, balancer, listen(message["address"], message["port"], self._is_shared))
 
     def share(self, _message: dict[str, Any]) -> None:
-        """See the class."""
-        self._is_shared = True  # not before: another cluster's proxy could share them as well, unnoticed
+        """Let other worker processes listen on the same TCP addresses (SO_REUSEPORT)."""
+        self._is_shared = True  # only on request, or another cluster's proxy could silently share these ports
         for listener in self.listeners.values():
             if isinstance(listener, Listener):
                 listener.share()
 
     def close(self, message: dict[str, Any]) -> None:
-        """See the class."""
+        """Close the listener with the given ID, if it is open."""
         listener = self.listeners.pop(message["id"], None)
         if listener is not None:
             listener.close()
             self._divide_descriptors()
 
     def avoid(self, message: dict[str, Any]) -> None:
-        """See the class."""
+        """Avoid an unresponsive backend for a while, unless no other backend is left."""
         if (listener := self.listeners.get(message["id"])) is not None:
             listener.balancer.avoid(message["address"], message["port"])
 
     def report(self, _message: dict[str, Any]) -> None:
-        """See the class."""
+        """Send the connection counters of every listener to the control process."""
         self._send({"report": {key: _report(listener) for key, listener in self.listeners.items()}})
 
     def drain(self, message: dict[str, Any]) -> None:
-        """See the class."""
+        """Close all listeners, and exit when the last connection ends or the grace period expires."""
         for listener in self.listeners.values():
             listener.close()
         self.listeners.clear()
@@ -188,8 +193,10 @@ class Worker:
         return None
 
     def _divide_descriptors(self) -> None:
-        """Divide the descriptors that listeners do not need: three quarters for connections (two each), an eighth for
-        UDP flows, and an eighth for the pipes of bulk transfers."""
+        """Set the connection and flow limits from the number of spare file descriptors.
+
+        Three quarters go to TCP connections, which need two each. UDP flows and splice pipes get one eighth each.
+        """
         spare = self.descriptors - len(self.listeners) - RESERVED_DESCRIPTORS
         self.path.connections_max = max(16, spare * 3 // 8)
         self.path.flows_max = max(16, spare // 8)
@@ -247,12 +254,12 @@ def _report(listener: Listener | DatagramListener) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Run the worker on the socket whose descriptor is the argument."""
+    """Run the worker, reading commands from the file descriptor given on the command line."""
     parser = argparse.ArgumentParser(prog="python -m knarr.proxy.worker", description=__doc__)
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     options = parser.parse_args()
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
-    for number in (signal.SIGTERM, signal.SIGINT):  # a terminal signals the whole group: the parent decides
+    for number in (signal.SIGTERM, signal.SIGINT):  # Ctrl-C signals the whole group; let the parent stop us
         signal.signal(number, signal.SIG_IGN)
     gc.freeze()
     Worker(socket.socket(fileno=options.fd)).run()

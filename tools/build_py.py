@@ -1,6 +1,6 @@
-"""The build step of setuptools: it generates the code of the .proto files, and puts all packages below ``knarr``.
+"""A setuptools build step that generates the protobuf code and moves all packages under ``knarr``.
 
-docs/internals/packages.md describes the resulting layout. pyproject.toml names :class:`BuildPy`.
+pyproject.toml registers :class:`BuildPy`, and docs/internals/packages.md describes the resulting layout.
 """
 
 import shutil
@@ -16,10 +16,13 @@ import knarr  # noqa: E402
 from knarr.installation.aliases import PACKAGES  # noqa: E402
 
 SUFFIXES = (".py", ".pyi", ".proto", ".tsv", ".sh")
-"""The files of a package that are installed, besides those in a directory ``static``."""
+"""The extensions of the files to install. Files in a ``static`` directory are installed regardless."""
 STAND_INS = "knarr/top_level_names"
 PATH_FILE = "zz_knarr.pth"
-"""Python reads these files in alphabetical order, and the stand-ins must come after the paths of other projects."""
+"""The .pth file that adds top-level aliases such as ``ctl`` to ``sys.path``.
+
+Python reads .pth files in alphabetical order, so this name lets other projects' packages take precedence.
+"""
 STAND_IN = '''\
 """Stands for knarr.{name}, unless another module has this name."""
 
@@ -30,7 +33,7 @@ resolve(__name__)
 
 
 class BuildPy(build_py):
-    """For a wheel, it copies the packages into ``knarr``. An editable install uses the links there."""
+    """Copies the packages into ``knarr`` for a wheel, or symlinks them there for an editable install."""
 
     def run(self) -> None:
         generate_protos()
@@ -56,7 +59,7 @@ def generate_protos() -> None:
 
 
 def link_packages(checkout: Path) -> None:
-    """Create the links that git tracks, because a source distribution lacks them and pip unzips them as files."""
+    """Recreate the package symlinks in ``knarr``, which an sdist omits and pip unzips as regular files."""
     for name in PACKAGES:
         link = checkout / "knarr" / name
         link.unlink(missing_ok=True)
@@ -72,7 +75,7 @@ def copy_package(name: str, site: Path) -> None:
 
 
 def write_stand_in(name: str, site: Path) -> None:
-    """Write the package that has the top-level name. Only type checkers read its stubs, one for each module."""
+    """Write a top-level package ``name`` as an alias of ``knarr.<name>``, with stubs for type checkers."""
     source = site / "knarr" / name
     stand_in = site / STAND_INS / name
     for path in source.rglob("*.py"):

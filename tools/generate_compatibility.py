@@ -45,7 +45,7 @@ POD_DIFFERENCES = (
 
 
 def paragraph(text: str) -> str:
-    """Text, wrapped to the width of the page."""
+    """Wrap text to the width of the page."""
     return textwrap.fill(" ".join(text.split()), WIDTH, break_long_words=False, break_on_hyphens=False)
 
 
@@ -57,7 +57,7 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 @cache
 def _locations() -> dict[str, tuple[str, str]]:
-    """The kind and the path where users find each field. A path in a Pod is preferred, then the shortest."""
+    """Map each protobuf field to the kind and JSON path under which to list it. Pods and short paths are preferred."""
     locations: dict[str, tuple[str, str]] = {}
     for kinds in ([kind for kind in SERVED if kind.kind == "Pod"], SERVED):
         pending = deque((kind.kind, "", kind.message.DESCRIPTOR) for kind in kinds)
@@ -73,7 +73,7 @@ def _locations() -> dict[str, tuple[str, str]]:
 
 
 def _format_fields(names: Iterable[str], annotation: str = "") -> str:
-    """The fields, grouped by their kind and their parent."""
+    """Format field names as Markdown, grouped by kind and parent field."""
     if annotation:
         return f"{', '.join(_locations()[name][0] for name in names)}: annotation `{annotation}`"
     by_parent: dict[tuple[str, str], list[str]] = {}
@@ -94,7 +94,7 @@ def _format_gap(gap: Gap) -> tuple[str, str, str]:
 
 
 def kubernetes_fields() -> Iterator[str]:
-    """The gaps and limits of the built-in kinds."""
+    """Yield the sections on unsupported Kubernetes fields and other differences from Kubernetes."""
     yield "## Kubernetes fields"
     yield paragraph("""
         The server of `ctl envtest` agrees with kube-apiserver 1.36.2 on whether to accept a request in 99.9% of 11,776
@@ -158,7 +158,7 @@ def _leniencies() -> Iterator[str]:
 
 
 def ingress_section() -> Iterator[str]:
-    """The annotations that the proxies implement."""
+    """Yield the section on supported Ingress annotations."""
     yield "## Ingress annotations"
     yield paragraph(f"""
         These annotations are supported, and apply to all paths of an Ingress. Names without a prefix are those of
@@ -182,7 +182,7 @@ def _code(names: Iterable[str]) -> str:
 
 
 def docker_api() -> Iterator[str]:
-    """The fields and parameters of the Engine API."""
+    """Yield the section on unsupported fields and parameters of the Docker Engine API."""
     yield "## Docker API"
     yield paragraph("""
         A field or query parameter that the engine does not support is named in a warning: in `Warnings` when a
@@ -220,7 +220,7 @@ def docker_api() -> Iterator[str]:
 
 
 def builds() -> Iterator[str]:
-    """The options of the classic builder and of BuildKit, and Dockerfiles."""
+    """Yield the section on unsupported build options and Dockerfile features."""
     yield "## Builds"
     yield paragraph("""
         An unsupported option is named in the build's output: buildx shows a step `[internal] warnings`, and the classic
@@ -244,7 +244,10 @@ def builds() -> Iterator[str]:
 
 
 def _compose_gaps(support: compose.Support, section: str) -> dict[str, Iterable[str]]:
-    """The keys of a section that cause a warning, each as short as possible, with the values that cause none."""
+    """Map each unsupported key in a Compose section to the values that are nevertheless accepted.
+
+    If a whole group of keys is unsupported, only the parent key is listed.
+    """
     supported = support.supported(section)
     groups = compose.groups_of(tuple(supported))
     gaps: dict[str, Iterable[str]] = {}
@@ -259,7 +262,7 @@ def _compose_gaps(support: compose.Support, section: str) -> dict[str, Iterable[
 
 
 def _compose_rows(support: compose.Support, section: str) -> Iterator[tuple[str, str]]:
-    """The keys of a section that cause a warning, grouped by their parent, and at most ``KEYS_PER_ROW`` in a row."""
+    """Yield table rows for a Compose section's unsupported keys, grouped by parent key."""
     by_parent: dict[str, list[str]] = defaultdict(list)
     for key, exceptions in _compose_gaps(support, section).items():
         parent, _, name = f"{section}.{key}".rpartition(".")
@@ -270,7 +273,7 @@ def _compose_rows(support: compose.Support, section: str) -> Iterator[tuple[str,
 
 
 def compose_keys() -> Iterator[str]:
-    """The keys of a Compose file, for ``up`` and ``convert``."""
+    """Yield the section on Compose keys that ``ctl compose up`` or ``convert`` does not support."""
 
     def gaps_of(support: compose.Support) -> str:
         rows = [row for section in ("services", *RESOURCES) for row in _compose_rows(support, section)]
@@ -306,7 +309,7 @@ def _ignored_flags(command: cli.Command | cli.Group, path: str) -> Iterator[tupl
 
 
 def ctl_flags() -> Iterator[str]:
-    """The flags that are accepted with a warning."""
+    """Yield the section on the flags that ``ctl`` ignores with a warning."""
     yield "## Flags of ctl"
     yield paragraph("""
         An unknown flag is an error; for a flag of `docker`, the error says what to use instead. A flag that another
@@ -323,7 +326,7 @@ def ctl_flags() -> Iterator[str]:
 
 
 def gateway_api() -> Iterator[str]:
-    """A link to the limits in the guide."""
+    """Yield the section on the Gateway API, which links to its guide."""
     yield "## Gateway API"
     yield paragraph("""
         A Gateway or a route with an unsupported field is not accepted, and its status names the field.

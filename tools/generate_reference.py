@@ -21,11 +21,11 @@ PUBLIC = {
     "knarr.raftstore.client": ("Client",),
     "knarr.raftstore.replicated": (),
 }
-"""The documented names of each module. Without names, all public classes and functions are documented."""
+"""The names to document for each module. An empty tuple selects the module's public names automatically."""
 
 
 def commands_page() -> str:
-    """The help of every command, under the headings of ``ctl --help``."""
+    """Render the command reference, with each command's help grouped as in ``ctl --help``."""
     parts = [
         "# ctl commands",
         NOTICE,
@@ -49,7 +49,7 @@ def _command_sections(path: list[str], command: Any) -> Iterator[str]:
 
 
 def python_page() -> str:
-    """The signatures and docstrings of the public names."""
+    """Render the Python API reference from the public signatures and docstrings."""
     parts = [
         "# Python API",
         NOTICE,
@@ -104,7 +104,7 @@ def _signature(name: str, function: Any) -> str:
 
 
 def _docstring(value: Any) -> str:
-    """The docstring as Markdown: its roles become code, and its arguments a list."""
+    """Convert an object's docstring to Markdown, turning Sphinx roles into code and ``Args:`` into a list."""
     text = re.sub(r":\w+:`", "`", inspect.cleandoc(value.__doc__ or "")).replace("``", "`")
     text = re.sub(r"(?m)^Args:\n((?:    .*\n?)+)", lambda args: re.sub(r"(?m)^    (\w+):", r"- `\1`:", args[1]), text)
     return re.sub(r"(?m)^Returns:\n +", "Returns: ", text).replace("::\n", ":\n")

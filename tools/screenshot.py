@@ -24,7 +24,7 @@ APPS = {"frontend": (4, SERVER), "api": (3, SERVER), "db": (1, SERVER), "mailer"
 
 
 class NamedCluster(Cluster):
-    """A cluster whose nodes do not have the name of this host."""
+    """A cluster with a fixed node name, so that the screenshot does not show this host's name."""
 
     def up(self) -> str:
         return self.ctl("up", f"--port-offset={self.port_offset}", f"--nodes={self.nodes}", "--node-name=dev")
@@ -41,7 +41,7 @@ def deployment(name: str, replicas: int, command: list[str]) -> dict[str, object
 
 
 def deploy(cluster: Cluster) -> None:
-    """Start a shop in its own namespace. Its mailer lacks a setting."""
+    """Deploy a sample shop app. Its mailer crashes on purpose, so that the screenshot shows a failing pod."""
     cluster.ctl("image", "from-host", "python3", "--tag", "python:host")
     cluster.ctl("create", "namespace", "shop")
     for name, (replicas, command) in APPS.items():

@@ -1,6 +1,7 @@
-"""MkDocs hooks that build the site from the repository's own layout, so that the same links work in both.
+"""MkDocs hooks that keep the repository's layout on the site, so that relative links work in both.
 
-The site has the README and every file that links lead to from it. Its navigation is the index, ``docs/README.md``.
+The site contains every file that is reachable by links from the README. Its navigation is built from
+``docs/README.md``.
 """
 
 import os
@@ -16,7 +17,7 @@ INDEX_ENTRY = re.compile(r"^(?:## (.+)|- \[(.+?)\]\((.+?)\))", re.MULTILINE)
 
 
 def on_config(config: Any) -> None:
-    """Make each heading of the index a section of the navigation, with the first link of each list item."""
+    """Build the site's navigation from the headings and links in ``docs/README.md``."""
     config.nav = [{"Overview": "README.md"}, {"Contents": "docs/README.md"}]
     for heading, title, target in INDEX_ENTRY.findall((ROOT / "docs/README.md").read_text()):
         if heading:
@@ -38,7 +39,7 @@ def on_page_markdown(markdown: str, **_: Any) -> str:
 
 
 def reachable_files() -> set[str]:
-    """The files that links lead to from the README, relative to the repository."""
+    """Return the repository paths of all files that are reachable by following links from the README."""
     found = set()
     pending = ["README.md"]
     while pending:
