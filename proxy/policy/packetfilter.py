@@ -56,7 +56,7 @@ class PacketFilter:
         return True
 
     def _cut(self, kernel: Netlink, isolation: Isolation, closed: Sequence[Closed]) -> None:
-        """Mark forbidden connections in conntrack so that they are dropped, and clear entries that are allowed again."""
+        """Mark forbidden connections in conntrack so they are dropped, and clear entries that are allowed again."""
         mark = cut_mark(self.table)
         changed = [
             (connection, is_cut)
