@@ -6,6 +6,7 @@ asyncio's TLS cannot be used: it closes a connection when the client half-closes
 
 import asyncio
 import logging
+import re
 import socket
 import ssl
 from collections.abc import Callable
@@ -20,6 +21,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 CHUNK_BYTES = 1 << 16
 HANDSHAKE_S = 20.0
+SESSION_REQUEST = re.compile(rb"POST (/v[\d.]+)?/(exec/\w+/start|containers/[\w.-]+/attach)[ ?]")
+"""The requests that may outlast the client's certificate. ``/grpc`` is not one, because it can start new builds."""
 
 
 class Connection:
@@ -30,6 +33,9 @@ class Connection:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._is_session: bool | None = None
+        """Whether the first request has started an exec or attach session. None until its response."""
+        self._first_request = b""
 
     async def serve(self, protocol: Callable[[], asyncio.Protocol]) -> None:
         """Authenticate the client, then relay data between it and a new ``protocol`` until either side closes."""
@@ -48,9 +54,10 @@ class Connection:
 
     async def _copy_inbound(self, server: asyncio.StreamWriter) -> None:
         while data := await self._drive(lambda: self._tls.read(CHUNK_BYTES)):
-            if reason := rejection_of(self._tls):
+            if not self._is_session and (reason := rejection_of(self._tls)):
                 log.info("connection closed", extra={"cause": reason})
                 return
+            self._first_request = self._first_request or data
             server.write(data)
             await server.drain()
         server.write_eof()
@@ -58,6 +65,10 @@ class Connection:
 
     async def _copy_outbound(self, server: asyncio.StreamReader) -> None:
         while data := await server.read(CHUNK_BYTES):
+            if self._is_session is None:
+                self._is_session = data.startswith(b"HTTP/1.1 101 ") and bool(
+                    SESSION_REQUEST.match(self._first_request)
+                )
             self._tls.write(data)
             await self._flush()
         with suppress(ssl.SSLWantReadError):  # close_notify is sent; do not wait for the client's

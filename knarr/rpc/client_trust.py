@@ -11,6 +11,7 @@ costs three comparisons. Otherwise the chain is verified again.
 | the engine's TCP port | all received data | no response |
 
 The server then closes the connection, so that a client with a renewed certificate presents that one.
+A running session, such as an exec or a port forward, is authenticated only when it starts, and continues.
 """
 
 import ssl

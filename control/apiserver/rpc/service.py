@@ -49,7 +49,7 @@ from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr import insight_pb2 as insight_pb
 from knarr.protos.knarr import stream_pb2 as stream
 from knarr.protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
-from knarr.rpc.http2.call import keeps_requests
+from knarr.rpc.http2.call import authenticated_once, keeps_requests
 
 log = logging.getLogger(__name__)
 
@@ -239,6 +239,7 @@ class Cluster(CommandServicer):
         user = self._authorize(context, "create", account_tokens.ACCOUNTS, namespace, name, "token")
         return _object(await account_tokens.create_token(self._registry, namespace, name, token_request, user))
 
+    @authenticated_once
     @stream_handler
     async def Log(
         self, request: stream.LogRequest, context: grpc.aio.ServicerContext
@@ -249,6 +250,7 @@ class Cluster(CommandServicer):
         async for chunk in self._relay.log(request):
             yield chunk
 
+    @authenticated_once
     @keeps_requests
     @stream_handler
     async def Exec(
@@ -263,6 +265,7 @@ class Cluster(CommandServicer):
             async for message in messages:
                 yield message
 
+    @authenticated_once
     @keeps_requests
     @stream_handler
     async def Attach(
@@ -277,6 +280,7 @@ class Cluster(CommandServicer):
             async for message in messages:
                 yield message
 
+    @authenticated_once
     @stream_handler
     async def PortForward(
         self, request_iterator: AsyncIterator[stream.PortForwardRequest], context: grpc.aio.ServicerContext

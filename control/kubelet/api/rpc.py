@@ -29,7 +29,7 @@ from knarr.control.spdystreams import forward_to_runtime
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import node_pb2, node_pb2_grpc
 from knarr.protos.knarr import stream_pb2 as pb
-from knarr.rpc.http2.call import keeps_requests
+from knarr.rpc.http2.call import authenticated_once, keeps_requests
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +61,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         self.runtime: Runtime = kubelet.services.runtime
         self.stats = Stats(self.runtime)
 
+    @authenticated_once
     async def Log(self, request: pb.LogRequest, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.LogChunk]:
         """Stream a container's log."""
         await self._authorize(context)
@@ -72,6 +73,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         except MAPPED_ERRORS as err:
             await _abort(context, err)
 
+    @authenticated_once
     @keeps_requests
     async def Exec(
         self, requests: AsyncIterator[pb.ExecRequest], context: grpc.aio.ServicerContext
@@ -81,6 +83,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             async for message in messages:
                 yield message
 
+    @authenticated_once
     @keeps_requests
     async def Attach(
         self, requests: AsyncIterator[pb.AttachRequest], context: grpc.aio.ServicerContext
@@ -119,6 +122,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             async for message in messages:
                 yield message
 
+    @authenticated_once
     async def PortForward(
         self, requests: AsyncIterator[pb.PortForwardRequest], context: grpc.aio.ServicerContext
     ) -> AsyncIterator[pb.PortForwardResponse]:

@@ -69,6 +69,15 @@ def keeps_requests(method: F) -> F:
     return method
 
 
+def authenticated_once(method: F) -> F:
+    """Mark a streaming handler as a session, such as exec, that may outlast the client's certificate.
+
+    Do not use this for a stream whose messages are separate requests, because each of those must be authenticated.
+    """
+    method.is_authenticated_once = True  # type: ignore[attr-defined]
+    return method
+
+
 class Call(Stream, ABC):
     """One call, which is one stream of the connection. Subclasses run the handler."""
 
@@ -89,6 +98,11 @@ class Call(Stream, ABC):
         self._timer: asyncio.TimerHandle | None = None
         if head.timeout_s is not None:
             self._timer = connection.loop.call_later(head.timeout_s, self._expire)
+
+    @property
+    def is_authenticated_once(self) -> bool:
+        """Whether the call's handler has the decorator :func:`authenticated_once`."""
+        return getattr(self.handler.stream_stream or self.handler.unary_stream, "is_authenticated_once", False)
 
     # -- receiving -----------------------------------------------------------------------------------------------
 

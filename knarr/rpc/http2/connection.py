@@ -53,6 +53,7 @@ class Connection(asyncio.Protocol):
         self._tls: ssl.SSLObject | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._held = 0
+        self._has_only_sessions = False
         self._last_received_at = self.loop.time()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -105,8 +106,8 @@ class Connection(asyncio.Protocol):
             return
         self._last_received_at, had_preface = self.loop.time(), self.sender.has_preface
         try:
-            if self._tls is not None and (reason := rejection_of(self._tls)):
-                raise H2ConnectionError(ErrorCode.NO_ERROR, reason)
+            if self._tls is not None and not self._has_only_sessions and (reason := rejection_of(self._tls)):
+                self._end_all_but_sessions(reason)
             self.sender.receive(data)
             if not had_preface and self.sender.has_preface and not self.sender.is_closed:
                 self._schedule_keepalive()
@@ -164,6 +165,20 @@ class Connection(asyncio.Protocol):
         """Close at once."""
         if self._transport is not None:
             self._transport.abort()
+
+    def _end_all_but_sessions(self, reason: str) -> None:
+        """Stop serving a client that is no longer trusted. As in Kubernetes, its running sessions continue.
+
+        Raises H2ConnectionError if the client has no such session.
+        """
+        others = [call for call in self.calls.values() if not call.is_authenticated_once]
+        if len(others) == len(self.calls):
+            raise H2ConnectionError(ErrorCode.NO_ERROR, reason)
+        self._has_only_sessions = True
+        self.drain()
+        for call in others:
+            call.finish(grpc.StatusCode.UNAVAILABLE, reason)
+            call.cancel_handler()
 
     def _close_soon(self) -> None:
         self.sender.flush()

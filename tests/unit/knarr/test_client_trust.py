@@ -27,6 +27,7 @@ from knarr.control.client.http.messages import Call, Unreachable
 from knarr.cri_runtime.engine.tls import Connection
 from knarr.rpc import blocking_client, client_trust, server_context
 from knarr.rpc.client_trust import ClientChain
+from knarr.rpc.http2.call import authenticated_once
 from knarr.rpc.http2.channel import Channel
 from knarr.rpc.serving import TLS, open_channel, running, shared_server
 
@@ -189,3 +190,64 @@ async def test_a_client_switches_to_its_renewed_certificate_without_a_failed_cal
         site.install(renewed, old.bundle)
         with pytest.raises((grpc.RpcError, blocking_client.CallFailed, Unreachable)):
             await call()
+
+
+async def test_only_sessions_outlast_the_certificate_over_grpc(site):
+    def echo(decorate):
+        async def handle(requests, context):
+            async for request in requests:
+                yield request
+
+        return grpc.stream_stream_rpc_method_handler(decorate(handle))
+
+    async def exchange(call):
+        await call.write(b"line")
+        assert await call.read() == b"line"
+
+    chain = expiring("leaf")
+    site.install(chain, chain.bundle)
+    server = shared_server(lambda: lambda: web.Server(respond))
+    server.add_registered_method_handlers("test", {"Exec": echo(authenticated_once), "Watch": echo(lambda same: same)})
+    async with running(server, [site.address], site.server), open_channel(site.address, site.client) as channel:
+        session, watch = (channel.stream_stream(f"/test/{name}")(timeout=60) for name in ("Exec", "Watch"))
+        await exchange(session)
+        await exchange(watch)
+        site.offset_s = 2 * DAY_S
+        await exchange(session)
+        assert await watch.code() == grpc.StatusCode.UNAVAILABLE
+        assert await channel.stream_stream("/test/Exec")(timeout=60).code() == grpc.StatusCode.UNAVAILABLE
+        await exchange(session)
+        session.cancel()
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "continues"),
+    [
+        ("/v1.47/exec/0a1/start", 101, True),
+        ("/containers/web-1/attach?stdin=1", 101, True),
+        ("/v1.47/exec/0a1/start", 404, False),
+        ("/grpc", 101, False),
+    ],
+)
+async def test_only_sessions_outlast_the_certificate_on_the_engines_port(site, path, status, continues):
+    response = f"HTTP/1.1 {status} \r\n\r\n".encode()
+
+    class Engine(asyncio.Protocol):
+        def connection_made(self, transport):
+            self.data_received = lambda _: transport.write(response)
+
+    def exchange():
+        with site.connect(site.client.client_context(["http/1.1"])) as client:
+            client.sock.sendall(f"POST {path} HTTP/1.1\r\n\r\n".encode())
+            assert client.sock.recv(99) == response
+            site.offset_s = 2 * DAY_S
+            client.sock.sendall(b"input")
+            assert client.sock.recv(99) == (response if continues else b"")
+
+    def accept(*streams):
+        tasks.create_task(Connection(site.server.server_credentials(), *streams).serve(Engine))
+
+    chain = expiring("leaf")
+    site.install(chain, chain.bundle)
+    async with asyncio.TaskGroup() as tasks, await asyncio.start_server(accept, "127.0.0.1", site.port):
+        await asyncio.to_thread(exchange)
