@@ -12,6 +12,7 @@ if __name__ == "__main__":  # the imports below need Linux
     exit_unless_linux("the container runtime")
 
 from knarr.cri_runtime.daemon import Config, check_platform, serve
+from knarr.cri_runtime.images.client.borrowed_port import parse_borrowed_port
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
 from knarr.cri_runtime.pod.cdi import DIRECTORIES
 from knarr.cri_runtime.teardown import teardown
@@ -44,6 +45,12 @@ def parser() -> argparse.ArgumentParser:
         type=Path,
         metavar="SOCKET",
         help="a Docker daemon whose containers are reached by their names, as registries",
+    )
+    flags.add_argument(
+        "--root-registry-port",
+        type=parse_borrowed_port,
+        metavar="PORT=TARGET",
+        help="a port of localhost on which only root may serve images; while it is free, the port TARGET is used",
     )
     flags.add_argument(
         "--cni-conf-dir",

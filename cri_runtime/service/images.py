@@ -9,6 +9,7 @@ import grpc
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.execute import Builder
+from knarr.cri_runtime.images.client.borrowed_port import BorrowedPort
 from knarr.cri_runtime.images.client.hosts import load_registries
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.storage.store import ImageStore
@@ -38,7 +39,11 @@ class ImageSubsystem:
 
 @asynccontextmanager
 async def open_images(
-    root: Path, registries: Path | None = None, certs_dir: Path | None = None, docker_socket: Path | None = None
+    root: Path,
+    registries: Path | None = None,
+    certs_dir: Path | None = None,
+    docker_socket: Path | None = None,
+    borrowed: BorrowedPort | None = None,
 ) -> AsyncIterator[ImageSubsystem]:
     """Open the image store below ``root`` and the objects that use it, for the duration of the block.
 
@@ -48,7 +53,7 @@ async def open_images(
     if certs_dir is not None:
         hosts = replace(hosts, directories=(certs_dir, *hosts.directories))
     store = await in_thread(ImageStore, root)
-    async with Session(docker_socket) as session:
+    async with Session(docker_socket, borrowed) as session:
         puller = Puller(store, hosts, session)
         builder = Builder(store, puller.pull_base, session)
         yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))

@@ -39,6 +39,7 @@ class Server(NamedTuple):
     address: str
     port: int
     inode: int
+    uid: int
 
 
 class Holder(NamedTuple):
@@ -64,7 +65,7 @@ def read_servers(protocol: int, process: int | str) -> list[Server]:
     rows = [*procfs.sockets(process, table, state)]
     with suppress(FileNotFoundError):  # IPv6 may be off
         rows += procfs.sockets(process, f"{table}6", state)
-    return [Server(_format_address(address), port, inode) for address, port, inode in rows]
+    return [Server(_format_address(address), port, inode, uid) for address, port, inode, uid in rows]
 
 
 def is_free(protocol: int, address: str, port: int) -> bool:

@@ -216,13 +216,13 @@ def routes() -> list[Route]:
     return [Route(line) for line in _lines(read("thread-self", "net/route"))[1:]]
 
 
-def sockets(process: int | str, table: str, state: str) -> "Iterator[tuple[bytes, int, int]]":
-    """Yield the local address, port and inode of each socket in ``state``, from a /proc/net file such as ``tcp6``."""
+def sockets(process: int | str, table: str, state: str) -> "Iterator[tuple[bytes, int, int, int]]":
+    """Yield the local address, port, inode and owner of each socket that has ``state`` in a table such as ``tcp6``."""
     with open(f"/proc/{process}/net/{table}") as lines:  # a busy host has too many to read them at once
         for fields in map(str.split, lines):
             if fields[3] == state:
                 address, _, port = fields[1].partition(":")
-                yield _address(address), int(port, 16), int(fields[9])
+                yield _address(address), int(port, 16), int(fields[9]), int(fields[7])
 
 
 def _address(digits: str) -> bytes:

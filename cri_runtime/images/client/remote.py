@@ -311,7 +311,7 @@ class Remote:
         token = Token(f"Bearer {fixed}", ()) if fixed else self._session.token(key)
         is_inherited = not self._has_new_token
         response = await self._send(method, url, token.header if token else None, headers, data)
-        if response.status < 400 or not self._is_same_origin(str(response.url)):
+        if response.status < 400 or not self._is_same_origin(self.url_of(response)):
             return response
         received = parse_challenges(response.headers.getall("Www-Authenticate", []))
         challenges: Sequence[Challenge] = received
@@ -361,6 +361,10 @@ class Remote:
         return await self._session.send(
             method, url, headers=headers_for, data=data, tls=self.endpoint.tls_to, is_confined=self.endpoint.is_confined
         )
+
+    def url_of(self, response: aiohttp.ClientResponse) -> str:
+        """Return the URL that was requested for ``response``, after any redirects."""
+        return self._session.url_of(response)
 
     def _is_same_origin(self, url: str) -> bool:
         """Whether a URL has the endpoint's host, port and scheme, so that credentials may be sent to it.

@@ -6,6 +6,7 @@ is quoted differently. So URLs are sent as received, never parsed and rebuilt.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import time
@@ -15,8 +16,10 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
+from weakref import WeakKeyDictionary
 
 from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
+from knarr.cri_runtime.images.client.borrowed_port import BorrowedPort
 from knarr.cri_runtime.images.client.challenges import Challenge
 from knarr.cri_runtime.images.client.container_names import find_container
 from knarr.cri_runtime.images.client.trust import system_context
@@ -54,7 +57,9 @@ class Session:
     With ``docker_socket``, a host name without a dot may be that of a container of this daemon.
     """
 
-    def __init__(self, docker_socket: Path | None = None) -> None:
+    def __init__(self, docker_socket: Path | None = None, borrowed: BorrowedPort | None = None) -> None:
+        self._borrowed = borrowed
+        self._requested_urls: WeakKeyDictionary[aiohttp.ClientResponse, str] = WeakKeyDictionary()
         self._docker_socket = docker_socket
         self._tokens: dict[tuple[str, str, str], tuple[Token, float]] = {}
         self.schemes: dict[str, str] = {}
@@ -125,7 +130,7 @@ class Session:
                 {**IDENTITY_ENCODING, **((headers(url) if callable(headers) else headers) or {})},
                 data() if callable(data) else data,
                 system_context() if trust is True and url.startswith("https:") else trust,
-                self._confined if is_confined(url) else self._direct,
+                is_confined(url),
             )
             location = response.headers.get("Location", "")
             if not follow or response.status not in _REDIRECTS or not location:
@@ -146,14 +151,15 @@ class Session:
         headers: dict[str, str],
         data: object,
         trust: ssl.SSLContext | bool,
-        client: aiohttp.ClientSession,
+        is_confined: bool,
     ) -> aiohttp.ClientResponse:
         """Send one request. aiohttp quotes the URL of a proxy in its errors, so it gets the login as a header."""
         import aiohttp
 
         parts = urlsplit(url)
         server_name = None
-        if address := await self._find_container(parts):
+        client = self._confined if is_confined else self._direct
+        if address := await self._find_local_registry(parts, is_confined) or await self._find_container(parts):
             headers = {"Host": parts.netloc, **headers}
             server_name = parts.hostname if parts.scheme == "https" else None
         proxy, login = ("", None) if address else _proxy(url)
@@ -179,7 +185,22 @@ class Session:
         if proxy and response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
             response.close()
             raise _proxy_refusal(url, proxy, login, response.status)
+        if address:
+            self._requested_urls[response] = url
         return response
+
+    def url_of(self, response: aiohttp.ClientResponse) -> str:
+        """Return the URL of a response with the registry's name, even if the request was sent to another address."""
+        return self._requested_urls.get(response) or str(response.url)
+
+    async def _find_local_registry(self, url: SplitResult, is_confined: bool) -> str:
+        """Return the address to use if ``url`` is on the borrowed port of localhost, or else an empty string."""
+        if self._borrowed is None or url.port != self._borrowed.port:
+            return ""
+        if re.fullmatch(r"127(\.\d+){3}", url.hostname or "") and url.hostname != "127.0.0.1":
+            return ""  # the local registry never responds on the other loopback addresses
+        is_localhost = is_confined or is_loopback(url.netloc)
+        return await asyncio.to_thread(self._borrowed.find_server) if is_localhost else ""
 
     async def _find_container(self, url: SplitResult) -> str:
         name = url.hostname or ""

@@ -188,7 +188,7 @@ class Pusher:
         location = response.headers.get("Location", default)
         if not location:
             raise RegistryError(remote.host, f"registry {remote.host} did not return an upload location")
-        return remote.absolute(location, str(response.url))
+        return remote.absolute(location, remote.url_of(response))
 
     async def _upload_with_retries(self, remote: Remote, location: str, blob: Descriptor, report: Report) -> None:
         """Upload a blob. After a lost connection start a new upload: the old one would append the second try."""

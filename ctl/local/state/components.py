@@ -333,6 +333,11 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
         f"--engine-log-max-files={settings.docker_log_files or ''}",
         f"--build-cache-max-size={settings.build_cache_bytes_max}",
     ]
+    # Inside a user namespace, the listeners of root and of other users cannot be told apart.
+    if settings.borrowed_port and settings.pushes != "everybody" and not rootless_user():
+        argv.append(f"--root-registry-port={settings.borrowed_port}={settings.port('registry')}")
+    else:
+        argv.append("--root-registry-port=")  # 'ctl up' would not notice an omitted flag
     if not settings.id_emulation:
         argv.append("--no-id-emulation")
     elif rootless_user():
