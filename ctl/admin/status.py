@@ -18,7 +18,7 @@ from knarr.ctl.local.host import certificates, processes, supervisor_client
 from knarr.ctl.local.host.clients import api_servers, client_of
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.health import disk_trouble, is_healthy
-from knarr.ctl.local.host.port_conflicts import forwarding_conflict, service_conflicts
+from knarr.ctl.local.host.port_conflicts import dead_redirects, forwarding_conflict, service_conflicts
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.rootless.namespaces import inside, read_record
 from knarr.ctl.local.membership import overview
@@ -68,8 +68,13 @@ def status(context: Context) -> None:
         if settings.control_plane.is_upstream_here:
             cli.echo(f"\nThe control plane is {settings.control_plane.name} ({settings.kubernetes_dir}).")
         if ("proxy", "Healthy") in [row[:2] for row in rows]:
-            for conflict in (*conflicts, *(service_conflicts(settings) or ())):
-                cli.echo(f"warning: {conflict.message}\n  {conflict.remedy}", err=True)
+            conflicts += service_conflicts(settings) or ()
+        elif layout.rootless.exists():  # its redirects are in its own network namespace, and do not affect the host
+            conflicts = []
+        else:
+            conflicts = dead_redirects(cluster)
+        for conflict in conflicts:
+            cli.echo(f"warning: {conflict.message}\n  {conflict.remedy}", err=True)
         if not is_local(settings.node_ip):
             cli.echo(f"\nthis host has lost its address {settings.node_ip}: 'ctl up' switches to the new one.")
         hosts = asyncio.run(machines(layout))

@@ -2,13 +2,14 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from support.rootless_host import Computer
+from support.rootless_host import USER, Computer
 from support.waiting import until
 
 from knarr.ctl.local.host.port_forwarder.start import borrowed_ports
@@ -67,13 +68,13 @@ class Host(Computer):
         self.run("ctl", *flags, "create", "-f", "-", input=json.dumps(pod))
 
     @contextmanager
-    def program(self) -> Iterator[None]:
+    def program(self, *prefix: str) -> Iterator[None]:
         """Run a server of the host on port 5000, as Flask would."""
         pages = self.directory / "pages"
         (pages / "v2").mkdir(parents=True, exist_ok=True)
         (pages / "v2/index.html").write_text("program")
         command = ["busybox", "httpd", "-f", "-p", "127.0.0.1:5000", "-h", str(pages)]
-        with subprocess.Popen([*self.as_user, *command]) as process:
+        with subprocess.Popen([*self.as_user, *prefix, *command]) as process:
             try:
                 until(lambda: "busybox" in self.run("ss", "-Hltnp", "sport = 5000").stdout, "the program to listen")
                 yield
@@ -177,3 +178,38 @@ def test_a_flag_moves_the_port(host: Host) -> None:
     assert host.get() == ""
     with host.program():
         assert host.get() == "program"
+
+
+@pytest.fixture
+def root_host() -> Iterator[Host]:
+    with Host(is_root=True) as host:
+        try:
+            host.ctl("up")
+            host.wait_for(REGISTRY)
+            yield host
+        finally:
+            host.ctl("down", "--purge")
+
+
+def test_another_user_cannot_serve_roots_images(root_host: Host) -> None:
+    host = root_host
+    pull = ("ctl", "image", "pull", "localhost:5000/shop")
+    with host.program("setpriv", f"--reuid={USER}"):
+        refusal = host.run(*pull, check=False).stderr
+        assert f"user {USER} listens on localhost:5000" in refusal
+        for command in re.findall(r"'(ctl [^']+)'", refusal):
+            host.run("sh", "-c", command)
+        assert "not found" in host.run(*pull, check=False).stderr.lower(), "the user's server has no such image"
+
+
+def test_a_redirect_that_outlives_the_cluster_is_explained(root_host: Host) -> None:
+    host = root_host
+    for pid in [host.pid_of(name) for name in ("supervisor", "proxy", "registry")]:
+        os.kill(pid, signal.SIGKILL)
+    with host.program():
+        until(lambda: "port 5000" in host.run("ctl", "status", check=False).stderr, "the warning of ctl status")
+        report = " ".join(host.run("ctl", "doctor", check=False).stdout.split())
+        assert host.get() == ""
+        host.run("sh", "-c", re.findall(r"port 5000 .*? run '([^']+)'", report)[0])
+        host.wait_for("program")
+        assert "5000" not in host.run("ctl", "status").stderr

@@ -66,6 +66,7 @@ CHECKS = (
     _check("clock-synchronised", "clock.check_synchronization"),
     _check("network-ports", "network.ports"),
     _check("network-services", "network.service_ports"),
+    _check("network-redirects", "network.redirects"),
     _check("network-ranges", "network.ranges", is_quick=True),
     _check("network-firewall", "network.firewall"),
     _check("network-outside", "network.port_forwarding"),

@@ -32,6 +32,14 @@ def service_ports(facts: Facts) -> Iterator[Finding]:
         yield warning(*conflict)
 
 
+def redirects(facts: Facts) -> Iterator[Finding]:
+    """Check that a crashed cluster has not left a redirect that blocks a port of the host."""
+    for conflict in facts.dead_redirects:
+        yield warning(*conflict)
+    if not facts.dead_redirects:
+        yield ok("no port of the host is redirected to a stopped process")
+
+
 def ranges(facts: Facts) -> Iterator[Finding]:
     """Whether another network, for example of a company or a VPN, uses addresses of the cluster's ranges."""
     taken = {network: device for network, device in facts.routes.items() if network.prefixlen}

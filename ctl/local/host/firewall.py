@@ -14,7 +14,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.linux import forwarding, nft
+from knarr.linux import forwarding, nft, redirects
 from knarr.linux.firewall import kernel, ruleset
 from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
 from knarr.linux.firewall.plan import Obstacle, remaining_obstacles
@@ -75,6 +75,14 @@ def _packets(settings: Settings, cluster_nodes: Iterable[Node], with_services: b
         yield from pod_packets(node.bridge, pod, uplink)
         if with_services:
             yield from service_packets(node.bridge, pod, service, uplink)
+
+
+def borrowed_ports(settings: Settings) -> dict[redirects.Endpoint, int]:
+    """Return the host's ports that the cluster redirects, each with its target. Without root, the result is empty."""
+    with suppress(OSError), Netlink(NETLINK_NETFILTER) as socket:
+        if content := redirects.read(socket, redirects.PREFIX + _suffix(settings)):
+            return dict(content.host)
+    return {}
 
 
 def remove(settings: Settings) -> None:

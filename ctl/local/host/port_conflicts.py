@@ -6,9 +6,12 @@ from typing import NamedTuple
 
 import grpc
 
+from knarr.ctl.lib.sudo import as_typed
+from knarr.ctl.local.host import firewall
 from knarr.ctl.local.host.health import CHECK_TIMEOUT_S
+from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.settings import Settings
-from knarr.linux.port_holder import find_holder
+from knarr.linux.port_holder import find_holder, is_free
 from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
 from knarr.rpc.serving import open_channel
 
@@ -41,6 +44,21 @@ def service_conflicts(settings: Settings) -> list[Conflict] | None:
         explain(f"service {item.namespace}/{item.service}: {item.error}", item.address, item.protocol == "UDP")
         for item in listeners
         if item.error.startswith(CANNOT_LISTEN)
+    ]
+
+
+def dead_redirects(cluster: LocalCluster) -> list[Conflict]:
+    """Return the host's ports, such as 5000, that the kernel still redirects to a process that has been killed."""
+    layout = cluster.layout
+    ctl = as_typed([] if layout.is_default else ["--state-dir", str(layout.state_dir)])
+    return [
+        Conflict(
+            f"port {endpoint.port} of {endpoint.address} refuses all clients, even if your own server listens on it, "
+            "because it is still redirected to a process of the cluster that has stopped",
+            f"run '{ctl} up' or '{ctl} down'",
+        )
+        for endpoint, target in sorted(firewall.borrowed_ports(cluster.settings).items())
+        if is_free(*endpoint._replace(port=target))
     ]
 
 

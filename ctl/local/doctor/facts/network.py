@@ -43,6 +43,13 @@ class Network(Program):
         is_running = self.layout.settings.exists() and processes.find(proxy(self.cluster), self.layout)
         return service_conflicts(self.settings) if is_running else None
 
+    @cached_property
+    def dead_redirects(self) -> "list[Conflict]":
+        """The host's ports that are still redirected to a killed process of the cluster."""
+        from knarr.ctl.local.host.port_conflicts import dead_redirects
+
+        return dead_redirects(self.cluster) if self.layout.settings.exists() else []
+
     def forwarding_conflict(self, port: dict[str, str]) -> "Conflict":
         """What keeps the port forwarder from opening a port of its report."""
         from knarr.ctl.local.host.port_conflicts import forwarding_conflict
