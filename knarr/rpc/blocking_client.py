@@ -34,12 +34,12 @@ CODES = (
 
 
 class CallFailed(Exception):
-    """The service returned an error, or is unreachable. ``is_unsent``: it definitely did not receive the request."""
+    """A gRPC call failed or could not connect. If ``is_unsent`` is set, the server never received the request."""
 
     def __init__(
         self, code: str, details: str, metadata: Mapping[str, str | bytes] | None = None, is_unsent: bool = False
     ) -> None:
-        """``metadata`` has bytes where the name ends in ``-bin``."""
+        """Store the call's status and trailers. In ``metadata``, keys that end in ``-bin`` have bytes values."""
         super().__init__(f"{code}: {details}")
         self.code = code
         self.details = details
@@ -48,7 +48,7 @@ class CallFailed(Exception):
 
 
 def failure_of(err: BaseException) -> CallFailed | None:
-    """Convert the error of a failed call, ours or grpcio's, to CallFailed; return None if ``err`` is something else."""
+    """Convert a gRPC error from grpcio or from this module to CallFailed. Return None for other exceptions."""
     grpc = sys.modules.get("grpc")
     if grpc is not None and isinstance(err, grpc.aio.UsageError):
         return CallFailed("UNAVAILABLE", "the client is closed")
@@ -60,7 +60,7 @@ def failure_of(err: BaseException) -> CallFailed | None:
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that awaits only calls of a :class:`Service`. Raises what the coroutine raises."""
+    """Run a coroutine without an event loop. It may only await the blocking calls of a :class:`Service`."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -85,10 +85,10 @@ def methods_of(service: ServiceDescriptor) -> dict[str, Method]:
 
 
 class Service:
-    """The client stub of a service: ``await service.Method(request)``, or ``async for`` with a stream of responses.
+    """A blocking gRPC client stub. Call ``await service.Method(request)``, or use ``async for`` for a stream.
 
-    A method with a stream of requests takes an iterable. A call reuses the connection of the previous call if that has
-    ended. Abandoning a call closes its connection. Close the stub, or use it in a ``with`` statement.
+    Client-streaming methods take an iterable of requests. The connection is reused after a call completes, and is
+    closed if a call is abandoned. Close the stub when you are done, or use it in a ``with`` statement.
     """
 
     _idle: Connection | None = None
@@ -100,7 +100,7 @@ class Service:
         tls: TLS | None = None,
         connect_timeout_s: float | None = None,
     ) -> None:
-        """``endpoint`` is ``unix:///path`` or ``host:port``. Raises OSError for a certificate that cannot be used."""
+        """Create a stub for ``unix:///path`` or ``host:port``. Raises OSError if the TLS files are unusable."""
         self._connect_timeout_s = () if connect_timeout_s is None else (connect_timeout_s,)
         self._endpoint = endpoint
         self._methods = methods
@@ -115,13 +115,13 @@ class Service:
         self.close()
 
     def __del__(self) -> None:
-        """A connection is part of a reference cycle, so its socket would stay open until a garbage collection."""
+        """Close a leaked connection, which a reference cycle would otherwise keep open until garbage collection."""
         if self._idle is not None:
             self.close()
             warn(f"unclosed gRPC client of {self._endpoint}", ResourceWarning, 2)
 
     def __getattr__(self, name: str) -> Any:
-        """The method ``name``. Raises AttributeError."""
+        """Return a function that calls the RPC method ``name``. Raises AttributeError if there is none."""
         method = self._methods.get(name)
         if method is None:
             raise AttributeError(name)
@@ -201,7 +201,7 @@ def _check(trailers: Mapping[str, str]) -> None:
 
 
 class Response:
-    """The response to a call: ``await`` returns its only message, ``async for`` yields the messages of a stream."""
+    """A pending gRPC response. Use ``await`` for a single message, or ``async for`` for a stream."""
 
     def __init__(self, parse: Callable[[bytes], Any], messages: Generator[bytes, None, None]) -> None:
         self._parse = parse
@@ -214,7 +214,6 @@ class Response:
         return self._parse(response)
 
     def __aiter__(self) -> Self:
-        """Iterate over the messages as they arrive."""
         return self
 
     async def __anext__(self) -> Any:
@@ -224,7 +223,7 @@ class Response:
         raise StopAsyncIteration
 
     def iter_messages(self) -> Iterator[Any]:
-        """Yield the messages as they arrive, outside of coroutines. Raises CallFailed."""
+        """Return an ordinary iterator over the messages, for use outside coroutines. It may raise CallFailed."""
         return map(self._parse, self._messages)
 
     def cancel(self) -> None:

@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 RECEIVE_WINDOW_BYTES = frames.WINDOW_MAX
 """How much the service may send before we send a WINDOW_UPDATE."""
 READ_BYTES = 1 << 16
-"""How much to read at once. It is more than a TLS record, so the TLS library never buffers data that poll misses."""
+"""The size of each socket read. It exceeds a TLS record, so OpenSSL never buffers data that poll would miss."""
 
 PORT_DEFAULT = "443"
 CONNECT_TIMEOUT_S = 10.0
 """How long a remote host may take to accept a connection."""
 KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBE_INTERVAL_S, KEEPALIVE_PROBES = 30, 5, 3
-"""TCP keepalive: the silence before the first probe, the interval between probes, and their number."""
+"""The TCP keepalive settings: idle time before the first probe, time between probes, and number of probes."""
 
 LOST = "the connection was lost"
 CLOSED_AFTER_HANDSHAKE = (
@@ -75,7 +75,7 @@ def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any
 
 
 def _connect_to(host: bytes, port: str, timeout_s: float) -> _socket.socket:
-    """Connect to the first address of ``host`` that accepts. Raises OSError, that of the last address."""
+    """Try each of the host's addresses, and return the first connection. If all fail, raise the last OSError."""
     failure: OSError | None = None
     for family, kind, protocol, _, address in _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM):
         remote = _socket.socket(family, kind, protocol)
@@ -91,10 +91,10 @@ def _connect_to(host: bytes, port: str, timeout_s: float) -> _socket.socket:
 
 
 class Connection(Events):
-    """A connection to ``endpoint`` (``unix:///path`` or ``host:port``), and its current call."""
+    """A blocking HTTP/2 connection to ``unix:///path`` or ``host:port`` that runs one gRPC call at a time."""
 
     def __init__(self, endpoint: str, tls: ssl.SSLContext | None, connect_timeout_s: float = CONNECT_TIMEOUT_S) -> None:
-        """Raises OSError."""
+        """Connect to the endpoint. Raises OSError."""
         is_local = endpoint.startswith("unix:")
         self._scheme = "https" if tls else "http"
         self._authority = "localhost" if is_local else endpoint
@@ -103,11 +103,11 @@ class Connection(Events):
         self._is_reusable = True
         """Whether another call may use this connection."""
         self._deadline: float | None = None
-        """The deadline of the call."""
+        """The current call's deadline on the monotonic clock, if it has one."""
         self._received = bytearray()
         """Received message bytes that have not been yielded yet."""
         self._trailers: dict[str, str] | None = None
-        """The trailers of the call; None until it has ended."""
+        """The current call's trailers, or None until the call ends."""
         self._failure: ConnectionError | None = None
         """Why the call cannot complete. Messages received earlier are still yielded."""
         self._core = Core(self, True, time.monotonic)
@@ -119,7 +119,7 @@ class Connection(Events):
         self._socket.close()
 
     def can_reuse(self) -> bool:
-        """Whether another call may use the connection. Bytes received after the last call may be a GOAWAY."""
+        """Return whether another call may use the connection. Unread input rules this out, since it may be a GOAWAY."""
         from select import POLLIN, poll  # select() fails for descriptors from 1024 on
 
         poller = poll()
@@ -210,7 +210,7 @@ class Connection(Events):
             raise NotGrpc from err
 
     def on_data(self, stream: Stream, data: bytes, ends: bool) -> None:
-        """See Events."""
+        """Buffer response data, and extend the flow-control window when needed."""
         if ends:  # a gRPC response ends with trailers
             raise NotGrpc
         self._received += data
@@ -218,16 +218,16 @@ class Connection(Events):
             self._core.credit(stream)
 
     def on_headers(self, stream: Stream | None, block: bytes, ends: bool) -> None:
-        """See Events."""
+        """Store the trailers that end the response. The initial headers are ignored."""
         if stream is not None and ends:
             self._trailers = read_fields(block)
 
     def on_reset(self, stream: Stream, code: int) -> None:
-        """See Events."""
+        """Fail the current call because the server reset its stream."""
         self._failure = ConnectionError("the server reset the stream")
 
     def on_goaway(self, last: int, text: str) -> None:
-        """See Events."""
+        """Stop reusing the connection, and fail the current call if the server will not process it."""
         self._is_reusable = False
         if last < self._core.last_stream:
             self._failure = Unprocessed(text or "the server is shutting down")

@@ -1,7 +1,7 @@
-"""Makes a TLS server name the CAs that it accepts when it asks for a client certificate, as Go's servers do.
+"""Makes a TLS server list its accepted CAs when it requests a client certificate, as Go servers do.
 
-A client with several certificates chooses by these names. They grant nothing: the server still verifies what it gets.
-Python's ``ssl`` has no method for this, so we call the OpenSSL that it uses.
+A client with several certificates uses the list to choose one. The server still verifies the certificate that it
+receives. Python's ``ssl`` module has no API for this, so this module calls OpenSSL through ctypes.
 """
 
 import _ssl
@@ -14,7 +14,7 @@ from pathlib import Path
 
 
 def announce_client_cas(context: ssl.SSLContext, bundle: Path) -> None:
-    """Name the subjects of a PEM file in each handshake. Does nothing on a Python that hides OpenSSL's functions."""
+    """Advertise the CAs in ``bundle`` during each handshake. Do nothing if OpenSSL's functions are not accessible."""
     openssl = _openssl()
     if openssl is None:
         return
@@ -29,7 +29,7 @@ def announce_client_cas(context: ssl.SSLContext, bundle: Path) -> None:
 
 @cache
 def _openssl() -> ctypes.CDLL | None:
-    """The functions of the OpenSSL that ``ssl`` uses. Another copy must not get its contexts."""
+    """Return a ctypes handle to the same OpenSSL library that ``ssl`` uses, or None if it is not accessible."""
     if sys.implementation.name != "cpython":
         return None
     try:

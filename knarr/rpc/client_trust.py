@@ -1,17 +1,14 @@
-"""Decides for each request whether the client certificate of its connection is still trusted.
+"""Checks on each request that the connection's client certificate is still trusted.
 
-TLS verifies a certificate once, but connections and resumed sessions outlive certificates and their CAs. A verdict
-holds while the CA bundle is unchanged and the time is within the validity of the whole chain, so a request usually
-costs three comparisons. Otherwise the chain is verified again.
+TLS verifies a certificate only once, but connections and resumed sessions can outlive the certificate or its CA. A
+successful verification is cached until the CA bundle changes or a certificate in the chain expires.
 
-| server | checks | a rejected client gets |
-| --- | --- | --- |
-| HTTP/1 (``guard_http``) | each request | status 401 |
-| gRPC | all received data, since one stream can carry many requests | GOAWAY, after which it may repeat its call |
-| the engine's TCP port | all received data | no response |
+- HTTP/1 servers check each request (``guard_http``), and reject it with status 401.
+- gRPC servers check whenever data arrives, since one stream can carry many requests. They reject with GOAWAY, after
+  which the client may retry its call.
+- The Docker engine's TCP port also checks whenever data arrives, and sends no response.
 
-The server then closes the connection, so that a client with a renewed certificate presents that one.
-A running session, such as an exec or a port forward, is authenticated only when it starts, and continues.
+The server then closes the connection, so that the client can reconnect with a renewed certificate.
 """
 
 import ssl
@@ -25,23 +22,23 @@ if TYPE_CHECKING:
 
 
 class ClientChain:
-    """The certificates that a client has presented, and the conditions of their last successful verification. Pure."""
+    """A client's certificate chain, with the cached result of its last successful verification."""
 
     def __init__(self, presented: Sequence[bytes]) -> None:
-        """``presented`` is in DER, and begins with the client's own certificate."""
+        """Store the DER certificates that the client presented, starting with its own."""
         self.presented = presented
         self._bundle: bytes | None = None
         self._start_s = 0.0
         self._end_s = 0.0
 
     def record_verified(self, bundle: bytes, periods: Sequence[tuple[float, float]]) -> None:
-        """Record that a chain leads to the PEM bundle. ``periods`` has the validity of each of its certificates."""
+        """Record a successful verification against ``bundle``. ``periods`` lists each certificate's validity period."""
         self._bundle = bundle
         self._start_s = max(start for start, _ in periods)
         self._end_s = min(end for _, end in periods)
 
     def rejection(self, bundle: bytes, now_s: float) -> str:
-        """The reason why the client is not trusted with these CAs at this time; empty if it is."""
+        """Return the reason why the chain is untrusted at ``now_s``, or an empty string if it is trusted."""
         if self._start_s <= now_s <= self._end_s and bundle == self._bundle:
             return ""
         from knarr.rpc.x509.certificate import read_bundle  # imported here: most servers never get this far
@@ -57,27 +54,33 @@ class ClientChain:
 
 
 class ServerConnection(ssl.SSLObject):
-    """The server's end of a TLS connection. ``ReloadingServerContext`` creates it, and sets the two functions."""
+    """A server-side TLS connection that remembers the client's certificate chain for later checks.
+
+    ``ReloadingServerContext`` creates it and sets its two callbacks.
+    """
 
     find_chain: Callable[[ssl.SSLObject], ClientChain | None]
     current_bundle: Callable[[], bytes]
     chain: ClientChain | None = None
 
     def do_handshake(self) -> None:
-        """See ssl."""
+        """Perform the TLS handshake, and then record the client's certificate chain."""
         super().do_handshake()
         self.chain = self.find_chain(self)
 
 
 def rejection_of(connection: ssl.SSLObject | None) -> str:
-    """The reason why the client's certificate is not trusted now. Empty if it is, or if the client has sent none."""
+    """Return why the client's certificate is no longer trusted, or an empty string if it is trusted or absent."""
     if not isinstance(connection, ServerConnection) or connection.chain is None:
         return ""
     return connection.chain.rejection(connection.current_bundle(), time.time())
 
 
 def guard_http(server: "web.Server", unauthorized: "Callable[[str], web.Response] | None" = None) -> None:
-    """Check each request before its handler runs. ``unauthorized`` formats a reason, by default as plain text."""
+    """Make an aiohttp server reject requests whose client certificate is no longer trusted.
+
+    ``unauthorized`` builds the response from the reason. The default is a plain-text 401.
+    """
     from aiohttp import web
 
     handler = server.request_handler

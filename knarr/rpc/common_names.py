@@ -1,4 +1,4 @@
-"""Common names of any length. Identities such as ``system:node:NAME`` may exceed the 64 characters of X.509."""
+"""Creates X.509 common names beyond the 64-character limit, which ``system:node:NAME`` can exceed."""
 
 import warnings
 
@@ -9,5 +9,5 @@ warnings.filterwarnings("ignore", "Attribute's length must be", UserWarning, r"k
 
 
 def common_name(text: str) -> "x509.NameAttribute[str]":
-    """The attribute of a subject."""
+    """Return a common name attribute for a certificate subject, without checking its length."""
     return x509.NameAttribute(x509.NameOID.COMMON_NAME, text, _validate=False)

@@ -1,8 +1,8 @@
-"""HTTP/2 header blocks for a gRPC client: encodes all headers of requests, decodes the gRPC headers of responses.
+"""A minimal HPACK encoder and decoder for the blocking gRPC client.
 
-The client sets SETTINGS_HEADER_TABLE_SIZE to 0. The server must then spell out every field that is not in HPACK's
-static table, and no gRPC field is in that table. So this module needs no table. It uses :mod:`hpack` only to decompress
-text, because loading hpack takes longer than a call.
+The client sets SETTINGS_HEADER_TABLE_SIZE to 0, so the server must send literally every field that is not in HPACK's
+static table. That includes all gRPC fields, so this module needs no tables. It imports :mod:`hpack` only for Huffman
+decoding, because that import takes longer than a call.
 
 Source: RFC 7541 (HPACK), sections 5 and 6.
 """
@@ -70,7 +70,7 @@ def _read_text(block: bytes, offset: int) -> tuple[str, int]:
 
 
 def _read_number(block: bytes, offset: int, bits: int) -> tuple[int, int]:
-    """Decode an integer that begins in the lower ``bits`` of the first byte; return it and the offset after it."""
+    """Decode an HPACK integer whose prefix is ``bits`` long. Return the value and the offset after it."""
     full = (1 << bits) - 1
     value = block[offset] & full
     offset = offset + 1

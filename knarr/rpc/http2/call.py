@@ -1,6 +1,6 @@
-"""One gRPC call: messages in, messages out, and the part of ``grpc.aio.ServicerContext`` that our handlers use.
+"""The server side of a gRPC call, including the subset of ``grpc.aio.ServicerContext`` that knarr's handlers use.
 
-A call ends exactly once: with a status, by the client's reset, by its deadline, or with the connection.
+A call ends exactly once, when it sends a status, is reset by the client, reaches its deadline or loses its connection.
 """
 
 import asyncio
@@ -29,11 +29,11 @@ _CANCELLED = grpc.StatusCode.CANCELLED.value[0]
 
 
 class Pieces(list[bytes]):
-    """An encoded response in parts, so that a large one need not be joined or copied."""
+    """A serialized response as a list of chunks, so that a large response need not be copied into one buffer."""
 
 
 class Aborted(Exception):
-    """``abort`` was called: the call ends with this status."""
+    """Raised by ``abort`` to end a call with the given status."""
 
     def __init__(self, code: grpc.StatusCode, text: str) -> None:
         super().__init__(text)
@@ -45,11 +45,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def fast_path(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[[F], F]:
-    """Give a unary handler a non-blocking fast path, ``attempt(servicer, request, encoded, call)``.
+    """Decorate a unary handler with a synchronous fast path that avoids creating a task.
 
-    ``encoded`` is the request as it was received. ``attempt`` returns whether it takes over the call, which it or other
-    code then ends with ``reply`` or ``finish``. Otherwise the handler runs, as a task. For 64 clients of the store the
-    tasks would cost a sixth of the reads and a fifth of the writes (docs/internals/raftstore-performance.md).
+    The server first calls ``attempt(servicer, request, encoded, call)``, where ``encoded`` is the raw request. If this
+    returns True, it is responsible for ending the call with ``reply`` or ``finish``, now or later. Otherwise the
+    handler runs as usual. With 64 clients, tasks would cost the store a sixth of its read throughput and a fifth of its
+    write throughput (docs/internals/raftstore-performance.md).
     """
 
     def mark(method: F) -> F:
@@ -60,10 +61,9 @@ def fast_path(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callab
 
 
 def keeps_requests(method: F) -> F:
-    """Mark a bidirectional handler that needs the requests which arrived before the call ended.
+    """Let a bidirectional streaming handler read already received requests after its call has ended.
 
-    They stay readable, and then the requests end. If the client cancels, the handler gets one more turn to pass the
-    iterator to another task before it is canceled.
+    If the client cancels, the handler gets one more event loop iteration to pass the request iterator to another task.
     """
     method.keeps_requests = True  # type: ignore[attr-defined]
     return method
@@ -79,10 +79,10 @@ def authenticated_once(method: F) -> F:
 
 
 class Call(Stream, ABC):
-    """One call, which is one stream of the connection. Subclasses run the handler."""
+    """The base class for a server-side gRPC call, which occupies one HTTP/2 stream. Subclasses run the handler."""
 
     _inbox: Collection[bytes] = ()
-    """Messages that the handler has not read yet. While there are any, the client gets no more credit."""
+    """The messages that the handler has not read yet. The flow-control window is not extended until they are read."""
 
     def __init__(self, connection: ConnectionLike, id: int, head: Head, handler: grpc.RpcMethodHandler) -> None:
         Stream.__init__(self, id, connection.sender.initial_window)
@@ -90,7 +90,7 @@ class Call(Stream, ABC):
         self.head = head
         self.handler = handler
         self.metadata = b""
-        """Fields for the trailers, encoded."""
+        """The encoded metadata to send in the trailers."""
         self.headers_sent = False
         self.done = False
         self._buffer: bytearray | None = None
@@ -148,16 +148,16 @@ class Call(Stream, ABC):
 
     @abstractmethod
     def on_message(self, message: bytes) -> None:
-        """A whole message arrived."""
+        """Handle a complete request message."""
 
     @abstractmethod
     def on_end(self) -> None:
-        """All messages have arrived."""
+        """Handle the end of the request stream."""
 
     # -- ending --------------------------------------------------------------------------------------------------
 
     def finish(self, code: grpc.StatusCode, text: str = "") -> None:
-        """End with a status, unless the call has ended."""
+        """End the call with a status, unless it has already ended."""
         if not self.done:
             number = code.value[0]
             self._stop(number)
@@ -185,7 +185,7 @@ class Call(Stream, ABC):
             self._buffer = None
 
     def cancel_handler(self) -> None:
-        """Stop the handler, if it runs."""
+        """Cancel the handler's task, if there is one."""
         if self._task is not None:
             self._task.cancel()
 
@@ -252,13 +252,13 @@ class UnaryCall(Call):
         self._message: bytes | None = None
 
     def on_message(self, message: bytes) -> None:
-        """See Call."""
+        """Store the request message. A second message fails the call."""
         if self._message is not None:
             self.finish(grpc.StatusCode.INTERNAL, "grpc: more than one message in a unary call")
         self._message = message
 
     def on_end(self) -> None:
-        """See Call."""
+        """Decode the request and run the handler."""
         if self.done:
             return
         message = self._message
@@ -277,7 +277,7 @@ class UnaryCall(Call):
             self.run(self._respond, behavior, request)
 
     def _attempt(self, behavior: MethodType, request: object, encoded: bytes) -> bool:
-        """Try the handler's fast path. See ``fast_path``."""
+        """Try the handler's synchronous fast path, and return True if it took over the call."""
         attempt = getattr(behavior, "attempt", None)
         try:
             return attempt is not None and attempt(behavior.__self__, request, encoded, self)
@@ -289,7 +289,7 @@ class UnaryCall(Call):
         self.reply(await behavior(request, self))
 
     def reply(self, response: Any) -> None:
-        """End with a response, unless the call has ended."""
+        """Send the response and end the call, unless it has already ended."""
         if self.done:
             return
         pieces = type(response) is Pieces
@@ -325,13 +325,13 @@ class StreamCall(Call):
         self.finish(grpc.StatusCode.OK)
 
     def on_message(self, message: bytes) -> None:
-        """See Call."""
+        """Queue a request message for the handler."""
         self._inbox.append(message)
         self.connection.hold(len(message))
         self._notify()
 
     def on_end(self) -> None:
-        """See Call."""
+        """Wake the handler so that it sees the end of the request stream."""
         self._notify()
 
     def _notify(self) -> None:
@@ -342,7 +342,7 @@ class StreamCall(Call):
         return self
 
     async def __anext__(self) -> Any:
-        """The next request."""
+        """Wait for the next request message and decode it."""
         while not self._inbox:
             if self.has_ended or self.done:
                 raise StopAsyncIteration
@@ -367,7 +367,7 @@ class StreamCall(Call):
             self._inbox.clear()
 
     def cancel_handler(self) -> None:
-        """See Call."""
+        """Cancel the handler, after one more loop iteration if it is decorated with ``keeps_requests``."""
         if self._keeps_requests:
             self.connection.loop.call_soon(super().cancel_handler)
         else:

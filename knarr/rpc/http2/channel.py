@@ -1,8 +1,8 @@
-"""A gRPC client for asyncio, with the part of ``grpc.aio.Channel``'s interface that our clients use.
+"""An asyncio gRPC client that implements the subset of ``grpc.aio.Channel`` that knarr uses.
 
-grpcio passes each call between its threads and Python, which takes several times the CPU time of the call itself, and
-its threads wake up even without calls. This client is for programs that call one server on the same host: the API
-server to its store and kubelet, the scheduler and the controllers to the API server, the kubelet to the runtime.
+grpcio hands each call between its threads and Python, which costs several times as much CPU as the call itself. Its
+threads also wake up when idle. This client avoids both costs. It is meant for calls to a single server on the same
+host, such as from the API server to the store, or from the kubelet to the runtime.
 """
 
 import asyncio
@@ -23,31 +23,35 @@ from knarr.rpc.tls import TLS, Reloading
 Metadata = Iterable[tuple[str, str | bytes]]
 
 CONNECT_S = 20.0
-"""The connection timeout, TLS included. If the server is down, the kernel reports that immediately; if it is slow, each
-retry would make it slower."""
+"""The timeout for connecting, including the TLS handshake.
+
+It is generous because a server that is down fails immediately anyway, and retries would only burden a slow server.
+"""
 PING_INTERVAL_S, PING_TIMEOUT_S = 30.0, 10.0
 """The idle time after which a server is pinged, and the timeout for its response, in seconds."""
 RETRY_S = 0.1
 TRIES = 3
 """The maximum number of attempts for a call that the server has definitely not processed."""
 QUIET_S, TURNS = 0.05, 3
-"""After this idle time, a call first yields to the event loop this many times. The connection may have been closed, and
-a write to it would be lost silently."""
+"""If a connection has been idle for ``QUIET_S``, a new call first yields to the event loop ``TURNS`` times.
+
+This lets the loop notice a closed connection, on which the request would be lost.
+"""
 HEADS_MAX = 256
-"""The number of cached header blocks: a program repeats the same few calls."""
+"""The maximum number of encoded request headers to cache. Programs tend to repeat the same few calls."""
 
 
 class Channel:
-    """Calls to one server. It connects when a call needs it, and again after a connection was lost."""
+    """A gRPC channel to one server. It connects on first use, and reconnects if the connection is lost."""
 
     _caller: ClientConnection | None = None
 
     def __init__(
         self, address: str, tls: TLS | None = None, *, buffer_bytes: int = 0, ping_interval_s: float | None = None
     ) -> None:
-        """``address``: ``host:port`` or ``unix:///path``. Raises OSError for certificates that cannot be used.
+        """Create a channel to ``host:port`` or ``unix:///path``. Raises OSError if the TLS files are unusable.
 
-        ``buffer_bytes`` limits how much of a stream is buffered for a caller that does not read; 0 means no limit.
+        ``buffer_bytes`` limits the unread response data that is buffered for each stream. Zero means no limit.
         """
         self._buffer_bytes = buffer_bytes
         self._ping_interval_s = ping_interval_s
@@ -58,7 +62,7 @@ class Channel:
         self._is_closed = False
 
     def __del__(self) -> None:
-        """The event loop refers to the connection, so nothing else reports this leak while the loop runs."""
+        """Warn if the channel was not closed. asyncio would not, because the event loop keeps the connection alive."""
         if self._caller is not None and self._caller.is_open:
             warnings.warn(f"unclosed gRPC channel to {self._target}", ResourceWarning, stacklevel=2, source=self)
 
@@ -69,7 +73,7 @@ class Channel:
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """End all calls, and the connection."""
+        """Close the connection, which aborts all running calls."""
         self._is_closed = True
         if self._connecting is not None:
             self._connecting.cancel()
@@ -85,7 +89,7 @@ class Channel:
         response_deserializer: Callable[[bytes], Any],
         **_: object,
     ) -> Callable[..., Awaitable[Any]]:
-        """A method with one request and one response: ``await method(request, timeout=10)``."""
+        """Return a callable for a unary RPC, used as ``await method(request, timeout=10)``."""
 
         async def call(
             request: object,
@@ -116,7 +120,7 @@ class Channel:
         response_deserializer: Callable[[bytes], Any],
         **_: object,
     ) -> Callable[..., "Stream"]:
-        """A method with one request and a stream of responses: ``async for response in method(request)``."""
+        """Return a callable for a server-streaming RPC, used as ``async for response in method(request)``."""
 
         def call(request: object, **options: Any) -> Stream:
             return Stream(self, method, request_serializer, response_deserializer, request, **options)
@@ -130,7 +134,7 @@ class Channel:
         response_deserializer: Callable[[bytes], Any],
         **_: object,
     ) -> Callable[..., Awaitable[Any]]:
-        """A method with a stream of requests and one response: ``await method(requests)``."""
+        """Return a callable for a client-streaming RPC, used as ``await method(requests)``."""
 
         async def call(requests: AsyncIterator[object], **options: Any) -> Any:
             stream = Stream(self, method, request_serializer, response_deserializer, None, **options)
@@ -155,7 +159,7 @@ class Channel:
         response_deserializer: Callable[[bytes], Any],
         **_: object,
     ) -> Callable[..., "Stream"]:
-        """A method with two streams: ``call = method()``, then ``await call.write(request)`` and ``call.read()``."""
+        """Return a callable that creates a bidirectional stream with ``read`` and ``write`` methods."""
 
         def call(**options: Any) -> Stream:
             return Stream(self, method, request_serializer, response_deserializer, None, **options)
@@ -165,7 +169,7 @@ class Channel:
     # -- for calls -----------------------------------------------------------------------------------------------
 
     def head(self, method: str, timeout_s: float | None, metadata: Metadata | None) -> bytes:
-        """Return the encoded headers of a call. The timeout is rounded up to seconds, so that headers repeat."""
+        """Encode a call's request headers. The timeout is rounded up to whole seconds so that they can be cached."""
         limit_s = 0 if timeout_s is None else max(1, math.ceil(timeout_s))
         key = method, limit_s, *(metadata or ())
         block = self._heads.get(key)
@@ -182,7 +186,10 @@ class Channel:
     async def start(
         self, head: bytes, message: bytes | None, timeout_s: float | None, waits: bool
     ) -> tuple[ClientConnection, Reply]:
-        """Start a call. Raises AioRpcError without a connection; with ``waits``, only after the timeout."""
+        """Start a call, connecting first if needed. Raises AioRpcError if the server is unreachable.
+
+        If ``waits`` is set, connecting is retried until the timeout.
+        """
         caller = self._caller
         if caller is not None and caller.quiet_s > QUIET_S:
             for _ in range(TURNS):
@@ -222,7 +229,7 @@ class Channel:
             task.exception()  # mark it as retrieved, since all calls may have timed out
 
     async def _connect(self) -> ClientConnection:
-        """Connect. Raises ConnectionError."""
+        """Open a new connection to the server. Raises ConnectionError."""
         options = self._ping_interval_s or PING_INTERVAL_S, PING_TIMEOUT_S, False, self._buffer_bytes
         try:
             async with asyncio.timeout(CONNECT_S):
@@ -237,7 +244,7 @@ class Channel:
 
 
 class Stream:
-    """A call with a stream of responses, and one of requests if it has no ``request``. It begins with its first use."""
+    """A streaming gRPC call, which starts on first use. If ``request`` is None, send requests with ``write``."""
 
     def __init__(
         self,
@@ -289,7 +296,7 @@ class Stream:
         return grpc.aio.EOF
 
     async def __aiter__(self) -> AsyncIterator[Any]:
-        """The responses, until the end. Raises like ``read``."""
+        """Yield the responses until the stream ends. Raises AioRpcError if the call fails."""
         while (response := await self.read()) is not grpc.aio.EOF:
             yield response
 

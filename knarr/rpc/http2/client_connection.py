@@ -1,6 +1,6 @@
-"""The client side of a connection that multiplexes many calls: sends requests and receives responses (RFC 9113).
+"""The client side of an HTTP/2 connection that multiplexes many gRPC calls (RFC 9113).
 
-Memory use is bounded only by the size of the server's messages: the client trusts the server.
+The client trusts the server, so it does not limit the size of response messages.
 """
 
 import asyncio
@@ -28,9 +28,9 @@ class ClientConnection(asyncio.Protocol, Events):
     def __init__(
         self, silence_s: float, ping_timeout_s: float, closes_on_goaway: bool = False, buffer_bytes: int = 0
     ) -> None:
-        """With ``closes_on_goaway``, a GOAWAY from the server also ends the running calls.
+        """Set up the connection's state. If ``closes_on_goaway`` is set, a GOAWAY also aborts running calls.
 
-        With ``buffer_bytes``, the server has to wait once that much of a stream is unread: see :meth:`credit`.
+        If ``buffer_bytes`` is nonzero, flow control pauses a stream once that much of it is unread.
         """
         self._has_backpressure = bool(buffer_bytes)
         self._stream_window = buffer_bytes or WINDOW_BYTES
@@ -55,7 +55,7 @@ class ClientConnection(asyncio.Protocol, Events):
         return self._loop.time() - self._last_received_at
 
     def start(self, head: bytes, message: bytes | None, timeout_s: float | None) -> Reply:
-        """Begin a call with an encoded header block. With a ``message``, that is the whole request."""
+        """Start a call with the encoded headers ``head``. If ``message`` is given, it is sent as the only request."""
         writer = self._writer
         reply = Reply(writer.next_id(), writer.initial_window)
         if timeout_s is not None:
@@ -76,7 +76,7 @@ class ClientConnection(asyncio.Protocol, Events):
         return reply
 
     def send(self, reply: Reply, message: bytes | None) -> None:
-        """Send a further message of a call that has begun without one. None: there are no more."""
+        """Send the next message of a streaming request, or end the request if ``message`` is None."""
         if reply.status is not None:
             return
         if message is None:
@@ -89,14 +89,14 @@ class ClientConnection(asyncio.Protocol, Events):
         await self._writer.wait_drained(reply)
 
     def credit(self, reply: Reply) -> None:
-        """Let the server send more of a response, unless its messages are unread. Call it after reading one."""
+        """Extend a stream's flow-control window if needed. Call this after reading a response message."""
         if reply.received > self._stream_window // 4 and not (
             reply.done or (self._has_backpressure and reply.messages)
         ):
             self._writer.credit(reply)
 
     def flush(self) -> None:
-        """Send now what would be sent at the end of this iteration of the event loop."""
+        """Send the buffered frames now, instead of at the end of the event loop iteration."""
         self._writer.flush()
 
     def leave(self, reply: Reply) -> None:
@@ -114,7 +114,7 @@ class ClientConnection(asyncio.Protocol, Events):
         self._close_if_idle()
 
     def close(self) -> None:
-        """End all calls, and the connection."""
+        """Abort the connection and all its calls."""
         self.is_open = False
         if self._transport is not None:
             self._transport.abort()
@@ -122,13 +122,13 @@ class ClientConnection(asyncio.Protocol, Events):
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: Any) -> None:
-        """See asyncio.Protocol."""
+        """Send the HTTP/2 preface and settings, and start the keepalive timer."""
         self._transport = self._writer.transport = transport
         self._writer.begin({frames.SETTINGS_INITIAL_WINDOW_SIZE: self._stream_window}, WINDOW_BYTES)
         self._timer = self._loop.call_later(self._ping_interval_s, self._keepalive)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Fail all running calls with the status UNAVAILABLE."""
         self.is_open = False
         if self._timer is not None:
             self._timer.cancel()
@@ -138,19 +138,19 @@ class ClientConnection(asyncio.Protocol, Events):
         self._writer.wake_writers()
 
     def eof_received(self) -> None:
-        """See asyncio.Protocol: the connection closes."""
+        """Stop accepting new calls, because the server has closed its side."""
         self.is_open = False
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Hold back message data while the transport's buffer is full."""
         self._writer.is_paused = True
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Resume sending queued message data."""
         self._writer.resume()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Process incoming frames, and abort the connection on a protocol error."""
         self._last_received_at = self._loop.time()
         try:
             self._writer.receive(data)
@@ -160,7 +160,7 @@ class ClientConnection(asyncio.Protocol, Events):
     # -- core.Events ---------------------------------------------------------------------------------------------
 
     def on_data(self, stream: Reply, data: bytes, ends: bool) -> None:
-        """See Events."""
+        """Add received data to a call's response, and wake its reader if a message is complete."""
         stream.take(data)
         if ends:
             return self._finish(stream, grpc.StatusCode.INTERNAL, "the server ended the call without a status")
@@ -169,17 +169,17 @@ class ClientConnection(asyncio.Protocol, Events):
             stream.wake()
 
     def on_reset(self, stream: Reply, code: int) -> None:
-        """See Events."""
+        """Fail a call whose stream was reset. A refused stream is marked as safe to retry."""
         stream.unprocessed = code == ErrorCode.REFUSED_STREAM
         stream.end(grpc.StatusCode.UNAVAILABLE, f"the server reset the call (HTTP/2 error {code})")
         self._close_if_idle()
 
     def on_drained(self, stream: Reply) -> None:
-        """See Events."""
+        """Wake the tasks that are waiting to send more messages."""
         self._writer.wake_writers()
 
     def on_goaway(self, last: int, text: str) -> None:
-        """See Events."""
+        """Stop accepting new calls, and fail the calls that the server will not process."""
         self.is_open = False
         last = 0 if self._closes_on_goaway else last
         for stream in [stream for stream in self._replies if stream > last]:
@@ -189,7 +189,7 @@ class ClientConnection(asyncio.Protocol, Events):
         self._close_if_idle()
 
     def on_headers(self, reply: Reply | None, block: bytes, ends: bool) -> None:
-        """See Events."""
+        """Decode a header block, and end the call if the block contains its trailers."""
         if block == headers.TRAILERS_OK:  # the usual trailers from knarr's server; they do not change HPACK's table
             if reply is not None and ends:
                 reply.is_from_server = True
@@ -215,7 +215,7 @@ class ClientConnection(asyncio.Protocol, Events):
             self._transport.close()
 
     def _keepalive(self) -> None:
-        """Send a PING if the server has been silent for an interval in which it had calls."""
+        """Send a PING if calls are running and the server has been silent for the ping interval."""
         silence_s = self._loop.time() - self._last_received_at
         if silence_s < self._ping_interval_s or not self._replies:
             wait_s = self._ping_interval_s - silence_s if silence_s < self._ping_interval_s else self._ping_interval_s
@@ -237,7 +237,7 @@ class ClientConnection(asyncio.Protocol, Events):
 
 
 async def connect(target: str, tls: ssl.SSLContext | None, *options: Any) -> ClientConnection:
-    """Connect to ``host:port`` or ``unix:///path``. ``options`` are those of Caller. Raises OSError."""
+    """Connect to ``host:port`` or ``unix:///path``. ``options`` are passed to ClientConnection. Raises OSError."""
     loop = asyncio.get_running_loop()
     if target.startswith("unix:"):
         path = target.removeprefix("unix:").replace("//", "", 1)

@@ -1,7 +1,7 @@
-"""The server side of an HTTP/2 connection (RFC 9113): its interface to the transport and the server.
+"""Manages the lifecycle of a server-side HTTP/2 connection (RFC 9113).
 
-``receiver.py`` handles the client's frames, and ``sender.py`` sends the responses. Everything runs on the event
-loop, in the callback that receives the bytes. While a client does not read our responses, we do not read its requests.
+``receiver.py`` handles the client's frames, and ``sender.py`` sends the responses. Frames are processed in the event
+loop callback that receives them. If a client stops reading responses, the server stops reading its requests.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 CONNECTION_WINDOW_BYTES = 16 << 20
 HELD_BYTES_MAX = 64 << 20
-"""The limit for all unfinished and unread messages of one connection."""
+"""The maximum total size of the incomplete and unread request messages on one connection."""
 PREFACE_TIMEOUT_S = 20.0
 CLOSE_TIMEOUT_S = 20.0
 CLOSE_POLL_S = 0.1
@@ -46,7 +46,7 @@ class Connection(asyncio.Protocol):
         self.peer = ""
         self.sender = Sender(Receiver(self))
         self.calls: dict[int, Call] = self.sender.streams
-        """The running calls by stream."""
+        """The running calls, keyed by stream ID."""
         self.draining = False
         """Whether new calls are refused."""
         self._transport: Any = None
@@ -60,7 +60,7 @@ class Connection(asyncio.Protocol):
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: Any) -> None:
-        """See asyncio.Protocol."""
+        """Register the connection, record the client's identity, and send the server's settings."""
         self._transport = self.sender.transport = transport
         self.server.connections.add(self)
         self.peer = _peer(transport.get_extra_info("peername"))
@@ -76,7 +76,7 @@ class Connection(asyncio.Protocol):
         self.sender.begin(settings, CONNECTION_WINDOW_BYTES)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Cancel all running calls and unregister the connection."""
         self.sender.is_closed = True
         self.server.connections.discard(self)
         if self._timer is not None:
@@ -89,19 +89,19 @@ class Connection(asyncio.Protocol):
         self.server.note_closed(self)
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol: the client does not read, so we do not read either."""
+        """Stop reading requests while the client is not reading its responses."""
         self.sender.is_paused = True
         if not self.sender.is_closed:
             self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Resume reading requests and sending responses."""
         if not self.sender.is_closed:
             self._transport.resume_reading()
         self.sender.resume()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Check that the client's certificate is still trusted, and process the incoming frames."""
         if self.sender.is_closed:
             return
         self._last_received_at, had_preface = self.loop.time(), self.sender.has_preface
@@ -115,21 +115,20 @@ class Connection(asyncio.Protocol):
             self._close_with_error(err)
 
     def eof_received(self) -> bool:
-        """See asyncio.Protocol: close the connection. A client that has closed its side does not wait for responses."""
+        """Close the connection, because a client that has closed its side is not waiting for responses."""
         return False
 
     # -- for calls -----------------------------------------------------------------------------------------------
 
     def start_task(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Run a handler as a task. It is canceled with its call, and all calls with the connection. Its errors end the
-        call, not the connection."""
+        """Run a call's handler as a task, and keep a reference to the task until it finishes."""
         task = self.loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     def hold(self, size: int) -> None:
-        """Count ``size`` more (or fewer) bytes of messages in memory. Raises H2StreamError above the limit."""
+        """Add ``size``, which may be negative, to the count of buffered bytes. Raises H2StreamError above the limit."""
         self._held += size
         if size > 0 and self._held > HELD_BYTES_MAX:
             raise H2StreamError(ErrorCode.ENHANCE_YOUR_CALM, "too many unfinished messages")
@@ -147,7 +146,7 @@ class Connection(asyncio.Protocol):
     # -- ending --------------------------------------------------------------------------------------------------
 
     def drain(self) -> None:
-        """Accept no new calls; close when the running ones have ended."""
+        """Refuse new calls, and close the connection once the running calls have ended."""
         if not self.draining:
             self.draining = True
             self.sender.when_idle = self._close_soon
@@ -162,7 +161,7 @@ class Connection(asyncio.Protocol):
             call.cancel_handler()
 
     def close(self) -> None:
-        """Close at once."""
+        """Abort the connection immediately."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -191,7 +190,10 @@ class Connection(asyncio.Protocol):
         self._timer = self.loop.call_later(CLOSE_POLL_S, self._abort_when_delivered, sock, deadline)
 
     def _abort_when_delivered(self, sock: "TransportSocket | None", deadline: float) -> None:
-        """TLS waits for the client's close_notify, which an idle grpcio client sends only after seconds."""
+        """Abort the connection once all output is delivered or the deadline has passed.
+
+        A normal TLS shutdown waits for the client's close_notify, which an idle grpcio client takes seconds to send.
+        """
         is_sent = _is_delivered(sock) and not _buffered_bytes(self._transport)
         if is_sent or self.loop.time() >= deadline:
             self._transport.abort()
@@ -248,7 +250,7 @@ def _is_delivered(sock: "TransportSocket | None") -> bool:
 
 
 def _peer(address: object) -> str:
-    """gRPC's form of a client's address."""
+    """Format a client address as gRPC does, such as ``ipv4:10.0.0.1:5000``."""
     if not isinstance(address, tuple):
         return "unix:"
     host, port = address[:2]
@@ -256,7 +258,7 @@ def _peer(address: object) -> str:
 
 
 def _auth_context(ssl_object: ssl.SSLObject) -> dict[str, list[bytes]]:
-    """Return what TLS knows about the client, under grpcio's names."""
+    """Return the client's TLS identity in the format of grpcio's ``auth_context``."""
     context = {"transport_security_type": [b"ssl"]}
     certificate = ssl_object.getpeercert(binary_form=True)
     if certificate:
