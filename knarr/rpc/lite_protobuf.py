@@ -1,11 +1,10 @@
-"""Protocol buffer messages without google.protobuf, which takes longer to load than a short command runs.
+"""A minimal protobuf implementation for short commands, which run faster than google.protobuf can be imported.
 
-:func:`load_protos` creates them from tables, which ``protos/plain.py`` generates from a .proto file with the other
-code. Supported are strings, bytes, booleans, int64, enumerations, messages of the same file, lists of anything but
-numbers, maps and oneofs.
+:func:`load_protos` builds message classes from the tables that ``protos/plain.py`` generates. It supports strings,
+bytes, booleans, int64, enums, messages from the same file, maps, oneofs, and repeated fields that are not numeric.
 
-Messages are used like generated ones, with one difference: the default of an unset field is only for reading. To fill
-an unset list or message, assign it as a whole.
+The classes work like generated ones, except that modifying an unset field's default value has no effect. To fill an
+unset list or message, assign it as a whole.
 
 Source: protobuf.dev, "Language Guide (proto 3)" and "Encoding".
 """
@@ -20,13 +19,13 @@ if TYPE_CHECKING:
     from typing import Any, ClassVar, Self
 
 NUMBER, FIXED_64, SIZED, FIXED_32 = 0, 1, 2, 5
-"""Wire types: how a value is encoded."""
+"""The protobuf wire types: varint, 64-bit, length-delimited and 32-bit."""
 _SIGN = 1 << 63
 _BITS = (1 << 64) - 1
 
 
 class Kind:
-    """A field type: functions that create its default, encode a value as a number or bytes, and decode it."""
+    """A protobuf field type, with the functions that create its default value and encode and decode its values."""
 
     def __init__(
         self, default: Callable[[], Any], write: Callable[[Any], int | bytes], read: Callable[[Any], Any]
@@ -46,8 +45,7 @@ _SCALARS = {
 
 
 class Field:
-    """One field of a message. ``shape`` is ``repeated``, ``map`` (``kind`` is the type of an entry), ``oneof`` or
-    ""."""
+    """A protobuf field. ``shape`` is "repeated", "map", "oneof" or empty. For a map, ``kind`` is the entry type."""
 
     def __init__(self, name: str, kind: str, shape: str) -> None:
         self.name = name
@@ -61,10 +59,10 @@ class Message:
     fields: ClassVar[dict[int, Field]]
     """The fields by number."""
     kinds: ClassVar[dict[str, Kind]]
-    """All types of the .proto file by name; an enumeration is an int64."""
+    """The field types available in the .proto file, by name. Enums are treated as int64."""
 
     def __init__(self, **values: object) -> None:
-        """Fields by name; None leaves one unset. Raises AttributeError when there is no such field."""
+        """Set fields from keyword arguments, skipping None values. Raises AttributeError for an unknown field."""
         for name, value in values.items():
             getattr(self, name)
             if value is not None:
@@ -90,7 +88,7 @@ class Message:
         return bytes(out)
 
     def _values(self, field: Field) -> Iterable[Any]:
-        """Return the values of a field to encode: all of a list; a default only in a oneof, where it has a meaning."""
+        """Return the values to encode for a field. A single default value is omitted unless it is in a oneof."""
         value = self.__dict__.get(field.name)
         if field.shape == "map":
             entry: Any = self.kinds[field.kind].default
@@ -101,7 +99,7 @@ class Message:
 
     @classmethod
     def FromString(cls, data: bytes) -> Self:
-        """Decode a message; unknown fields are skipped. Raises IndexError for a truncated number."""
+        """Decode a message, skipping unknown fields. Raises IndexError for a truncated varint."""
         message = cls()
         for number, value in _read(data):
             if number in cls.fields:
@@ -141,7 +139,7 @@ def _read(data: bytes) -> Iterator[tuple[int, int | bytes]]:
 
 
 def _read_number(data: bytes, offset: int) -> tuple[int, int]:
-    """Decode a number; return it and the offset after it."""
+    """Decode a varint, and return its value and the offset after it."""
     value = shift = 0
     while True:
         value |= (data[offset] & 0x7F) << shift
@@ -152,7 +150,7 @@ def _read_number(data: bytes, offset: int) -> tuple[int, int]:
 
 
 class Method:
-    """One method of a service. ``path`` is ``/package.Service/Method``; ``parse`` decodes a response message."""
+    """An RPC method, with its request path and the function that decodes its responses."""
 
     def __init__(self, path: str, parse: Callable[[bytes], Any], takes_stream: bool) -> None:
         self.path = path
@@ -161,9 +159,9 @@ class Method:
 
 
 def load_protos(tables: Any) -> Any:
-    """Create the messages and methods of a .proto file from ``tables``, its module ``NAME_plain_pb2``.
+    """Build message classes and RPC methods from a generated ``NAME_plain_pb2`` module.
 
-    The result has the message classes as attributes, and in ``services`` the methods of each service, by name.
+    Each message class is an attribute of the result. ``services`` maps each service name to its methods.
     """
     kinds = dict(_SCALARS)
     messages: dict[str, Any] = {}

@@ -1,7 +1,7 @@
-"""Mutual TLS for the blocking client of short commands, without the module ``ssl``.
+"""Mutual TLS for short-lived commands, without the slow import of the ``ssl`` module.
 
-Importing ``ssl`` takes longer than the rest of such a command. It is a layer over Python's OpenSSL binding, ``_ssl``,
-which this module uses directly, for clients that verify the server's certificate and name.
+It uses ``_ssl`` directly, which is the OpenSSL binding underneath ``ssl``. The server's certificate and hostname are
+always verified.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Files:
-    """The PEM files of a client, with the interface of :class:`knarr.rpc.tls.TLS` that clients use."""
+    """The paths of a client's certificate, key and CA. It is a lightweight substitute for ``knarr.rpc.tls.TLS``."""
 
     def __init__(self, cert: str, key: str, ca: str) -> None:
         self.cert = cert
@@ -28,7 +28,7 @@ class Files:
 
 
 class Context:
-    """Wraps the client's connections."""
+    """A minimal substitute for a client's ``ssl.SSLContext``."""
 
     def __init__(self, files: Files) -> None:
         context: Any = _ssl._SSLContext(_ssl.PROTOCOL_TLS_CLIENT)
@@ -46,11 +46,11 @@ class Context:
 
 
 class _Socket(_socket.socket):
-    """The binding needs a socket that can be referred to weakly, as instances of subclasses can."""
+    """A socket subclass that supports weak references, which ``_ssl`` requires."""
 
 
 class Connection:
-    """An encrypted connection, with the methods of a socket that ``knarr.rpc.blocking_connection`` calls."""
+    """A TLS connection that provides only the socket methods that the blocking gRPC client needs."""
 
     def __init__(self, context: Any, plain: _socket.socket, server_name: str) -> None:
         self._socket = _Socket(plain.family, plain.type, plain.proto, fileno=plain.detach())
@@ -70,7 +70,7 @@ class Connection:
             rest = rest[self._tls.write(rest) :]
 
     def recv(self, size: int) -> bytes:
-        """Receive at most ``size`` bytes; empty at the end of the stream. Raises OSError."""
+        """Receive up to ``size`` bytes, or empty bytes at the end of the stream. Raises OSError."""
         try:
             data: bytes = self._tls.read(size)
         except (_ssl.SSLEOFError, _ssl.SSLZeroReturnError):

@@ -23,14 +23,14 @@ CODES = [
 """Go's names for the gRPC status codes, by number."""
 
 Describe = Callable[[Text], Awaitable[None]]
-"""Adds a service's own metrics to the page. The process metrics are added automatically."""
+"""A callback that adds a service's own metrics to the /metrics page. Process metrics are added automatically."""
 
 
 TEXT_FORMAT = {"Content-Type": "text/plain; version=0.0.4"}
 
 
 async def render_page(describe: Describe) -> str:
-    """The page's text."""
+    """Return the /metrics page, with the service's own metrics and the standard process metrics."""
     text = Text()
     await describe(text)
     text.process()
@@ -38,8 +38,11 @@ async def render_page(describe: Describe) -> str:
 
 
 def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | None = None) -> "SharedServer":
-    """Like ``serving.new_server``, with a metrics page. ``deny_reason`` returns the reason why the holder of a DER
-    certificate may not read it; empty if access is allowed."""
+    """Create a gRPC server that also serves /metrics.
+
+    ``deny_reason`` receives the client's DER certificate. It returns an error message to deny access to the metrics, or
+    an empty string to allow it.
+    """
 
     def load() -> "Callable[[], web.Server]":
         from aiohttp import web
@@ -58,7 +61,7 @@ def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | Non
 
 
 def methods_of(*files: "ModuleType") -> dict[str, str]:
-    """The labels of each method in generated modules, by its path."""
+    """Return the Prometheus labels of each RPC method in the generated modules, keyed by request path."""
     return {
         f"/{service.full_name}/{method.name}": _labels(method)
         for file in files

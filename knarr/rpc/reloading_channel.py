@@ -21,15 +21,15 @@ Connect = Callable[[grpc.ChannelCredentials | None], grpc.aio.Channel]
 
 
 class ReloadingChannel:
-    """Starts each call on a channel with the current content of the TLS files. Running calls keep their channel.
+    """A grpcio channel wrapper that switches to a new channel when the TLS files change.
 
-    Without ``backoff``, a call never starts on a channel that has failed to connect.
+    Running calls keep their old channel. If ``backoff`` is False, a channel that failed to connect is also replaced.
     """
 
     _last_method: object = None
 
     def __init__(self, tls: TLS | None, connect: Connect, backoff: bool = True) -> None:
-        """Raises OSError for an unreadable file."""
+        """Create the first channel. Raises OSError if a TLS file cannot be read."""
         self._connect = connect
         self._backoff = backoff
         self._reloading = Reloading(tls, tls.channel_credentials) if tls else None
@@ -57,7 +57,7 @@ class ReloadingChannel:
         await asyncio.gather(*self._closing)
 
     def __getattr__(self, name: str) -> Any:
-        """See grpc.aio.Channel."""
+        """Delegate to the current grpcio channel. RPC methods select the channel anew for each call."""
         return partial(self._bind, name) if name in CALL_KINDS else getattr(self._channel, name)
 
     def _bind(self, kind: str, *method: object, **codecs: object) -> Callable[..., Any]:

@@ -6,5 +6,5 @@ from aiohttp import web
 
 
 def request_key(name: str) -> Any:
-    """A key for ``request[key]``. aiohttp warns about a string since 3.14, and supports nothing else before."""
+    """Return a key for ``request[key]``. This is a RequestKey from aiohttp 3.14 on, and a string in older versions."""
     return web.RequestKey(name, object) if hasattr(web, "RequestKey") else name

@@ -1,4 +1,4 @@
-"""The TLS context of a server, which takes renewed certificates without a restart."""
+"""A server TLS context that picks up renewed certificates without a restart."""
 
 import logging
 import ssl
@@ -14,7 +14,10 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 1.0
 """How long open connections may take to notice that the CA file has changed."""
 CHAINS_MAX = 1024
-"""The number of clients whose chains are kept for resumed sessions, which contain only the client's own certificate."""
+"""The maximum number of cached client certificate chains.
+
+Resumed TLS sessions need them, because a session stores only the leaf certificate.
+"""
 
 
 class ReloadingServerContext(ssl.SSLContext):
@@ -28,7 +31,10 @@ class ReloadingServerContext(ssl.SSLContext):
     def __init__(
         self, configure: Callable[[ssl.SSLContext], None], mtimes: Callable[[], list[int]], client_ca: Path | None
     ) -> None:
-        """``configure`` loads the files into a context; ``mtimes`` returns their modification times. Raises OSError."""
+        """Load the certificates by calling ``configure``. Raises OSError.
+
+        ``mtimes`` returns the files' modification times, and is used to detect changes.
+        """
         self._configure = configure
         self._mtimes = mtimes
         self._written_at = mtimes()
@@ -43,12 +49,12 @@ class ReloadingServerContext(ssl.SSLContext):
         self.sni_callback = _select_context  # also called for clients that send no server name
 
     def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:
-        """See ssl. A context that replaces this one uses the same protocols."""
+        """Set the ALPN protocols, and remember them for reloaded contexts."""
         self._protocols = [*alpn_protocols]
         super().set_alpn_protocols(self._protocols)
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        """See ssl. Pass the result to ``client_trust.rejection_of`` for each request."""
+        """Create a TLS connection whose client certificate can be rechecked with ``client_trust.rejection_of``."""
         connection = super().wrap_bio(*arguments, **options)
         assert isinstance(connection, ServerConnection)
         connection.find_chain = self._find_chain
@@ -56,7 +62,7 @@ class ReloadingServerContext(ssl.SSLContext):
         return connection
 
     def newest(self) -> "ReloadingServerContext":
-        """Return the context for a new connection; reload the files if they have changed."""
+        """Return the context for a new connection, after reloading the certificates if their files have changed."""
         current = self._successor or self
         try:
             if self._mtimes() != current._written_at:
@@ -77,7 +83,7 @@ class ReloadingServerContext(ssl.SSLContext):
         return (self._successor or self)._bundle
 
     def _find_chain(self, connection: Any) -> ClientChain | None:
-        """The client's chain after a handshake; None if it has sent no certificate."""
+        """Return the client's certificate chain after a handshake, or None if the client sent no certificate."""
         leaf = connection.getpeercert(binary_form=True)
         if not leaf:
             return None

@@ -1,8 +1,8 @@
-"""One end of an HTTP/2 connection without I/O: bytes in, events out, and frames to send (RFC 9113 §4 to §6).
+"""The HTTP/2 connection state machine, without any I/O (RFC 9113 §4 to §6).
 
-The gRPC server, both gRPC clients and the ingress use it. It checks frames against the states of their streams, handles
-connection-level frames, and applies flow control. It leaves header blocks encoded. Short-lived commands load it, so it
-avoids slow imports.
+It turns received bytes into events, and collects the frames to send. It validates frames against their streams' states,
+handles connection-level frames, and applies flow control. It does not decode header blocks. The gRPC server, both gRPC
+clients and the ingress use it, and it avoids slow imports so that short commands start quickly.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 CONTINUATIONS_MAX = 16
 RESETS_BURST, RESETS_PER_S = 1_000, 200
-"""Streams that a client may open and reset: more is an attack (CVE-2023-44487)."""
+"""The rate limit for a client's stream resets, which protects against the rapid reset attack (CVE-2023-44487)."""
 TURN_BYTES_MAX = 1 << 20
-"""How much of one stream's queue is sent at once."""
+"""The maximum number of bytes to send from one stream's queue before other work gets a turn."""
 
 IDLE, OPEN, HALF_CLOSED, CLOSED = "idle", "open", "half-closed", "closed"
 """The states of a stream, as far as the peer's frames are concerned. In HALF_CLOSED the peer has ended its side."""
@@ -39,56 +39,62 @@ STATE_ERRORS: dict[tuple[int, str], tuple[type[H2ConnectionError | H2StreamError
     (frames.HEADERS, HALF_CLOSED): (H2ConnectionError, ErrorCode.STREAM_CLOSED),  # its block would not be decoded
     (frames.DATA, HALF_CLOSED): (H2StreamError, ErrorCode.STREAM_CLOSED),
 }
-"""The frames that a state does not allow (§5.1). Those of a CLOSED stream are dropped: they may have been in flight."""
+"""The error to raise for each invalid pair of frame type and stream state (RFC 9113 §5.1).
+
+Closed streams are not listed, because their frames may have been in flight already.
+"""
 
 
 class Stream:
-    """The state of one stream. Its owner keeps it in ``Core.streams`` until it is closed."""
+    """The flow-control state and send queue of one HTTP/2 stream. It stays in ``Core.streams`` until it is closed."""
 
     __slots__ = ("ending", "has_ended", "id", "pending", "pending_bytes", "received", "window")
 
     def __init__(self, id: int, window: int) -> None:
         self.id = id
         self.window = window
-        """Bytes that we may send."""
+        """The number of bytes that flow control currently allows us to send on this stream."""
         self.received = 0
         """Bytes that have arrived since the last WINDOW_UPDATE."""
         self.has_ended = False
-        """Whether the peer sends no more."""
+        """Whether the peer has finished sending on this stream."""
         self.pending: deque[bytes | memoryview] | None = None
-        """Payloads that wait until the windows allow them."""
+        """The data that is waiting for flow control to allow sending it."""
         self.pending_bytes = 0
         self.ending: bytes | None = None
-        """The frames that end our side after ``pending``."""
+        """The final frames of the stream, which are sent after all pending data."""
 
 
 class Events:
-    """The events of a connection. The methods for frames may raise H2StreamError and H2ConnectionError."""
+    """Callbacks for HTTP/2 events. Those that handle frames may raise H2StreamError or H2ConnectionError."""
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:
-        """The client has opened a stream with a header block."""
+        """Called when the client opens a stream. ``block`` contains the encoded request headers."""
 
     def on_headers(self, stream: Any, block: bytes, ends: bool) -> None:
-        """A further header block. ``stream`` is None if it is closed; HPACK's table may still need the block."""
+        """Called for response headers and for trailers.
+
+        ``stream`` is None if the stream is closed. The block may still need decoding to keep the HPACK table in sync.
+        """
 
     def on_data(self, stream: Any, data: bytes, ends: bool) -> None:
-        """A part of a body, which may be empty."""
+        """Called for each chunk of body data, which may be empty."""
 
     def on_reset(self, stream: Any, code: int) -> None:
-        """A stream was reset, and is no longer in ``Core.streams``."""
+        """Called after a stream was reset and removed from ``Core.streams``."""
 
     def on_goaway(self, last: int, text: str) -> None:
-        """The peer opens or accepts no more streams. A server has not processed those above ``last``."""
+        """Called when the peer sends GOAWAY. A server has not processed streams with IDs above ``last``."""
 
     def on_drained(self, stream: Any) -> None:
-        """The queue of a stream is empty again."""
+        """Called when a stream's send queue becomes empty."""
 
     def on_sent(self, stream: Any) -> None:
-        """The last frame of a stream is sent."""
+        """Called when the last frame of a stream has been sent."""
 
 
 class Core:
-    """The state of a connection. ``receive`` takes the peer's bytes, and ``out`` collects those for it."""
+    """The state of an HTTP/2 connection. Pass incoming bytes to ``receive``, and send the bytes in ``out``."""
 
     def __init__(self, events: Events, is_client: bool, clock: Callable[[], float]) -> None:
         self._events = events
@@ -96,33 +102,33 @@ class Core:
         self._clock = clock
         self.streams: dict[int, Any] = {}
         self.last_stream = 0
-        """The newest stream that the client has opened."""
+        """The ID of the newest stream that the client has opened."""
         self.out: list[bytes | memoryview] = []
         self.window = self.initial_window = self.granted_bytes = WINDOW_DEFAULT
-        """The send windows of the connection and of a new stream; the total credit that the peer has granted."""
+        """The connection's send window, a new stream's send window, and the total bytes that the peer has allowed."""
         self.streams_max = WINDOW_MAX
         """The maximum number of concurrent streams that the peer accepts."""
         self.received_bytes = self._credited_bytes = 0
         self.has_preface = is_client
         self.is_configured = False
-        """Whether the client's preface has arrived, and the peer's first SETTINGS."""
+        """Whether the peer's first SETTINGS frame has arrived."""
         self.is_paused = self.is_closed = False
-        """The owner sets these: while the peer does not read, and when no more frames are to be handled."""
+        """The I/O layer sets ``is_paused`` while the peer is not reading, and ``is_closed`` to stop handling frames."""
         self._own_window = self._own_stream_window = WINDOW_DEFAULT
         self._rest = b""
         self._block: tuple[int, int, bytearray, int] | None = None
-        """An incomplete header block: stream, flags, bytes, frames so far."""
+        """The header block that awaits CONTINUATION frames, as a tuple of stream ID, flags, data and frame count."""
         self._resets_left = float(RESETS_BURST)
         self._reset_at = clock()
 
     # -- sending -------------------------------------------------------------------------------------------------
 
     def send(self, data: bytes | memoryview) -> None:
-        """Send frames."""
+        """Append encoded frames to the output."""
         self.out.append(data)
 
     def send_later(self) -> None:
-        """Have ``pump_all`` called soon: a queue has more than is sent at once."""
+        """A hook for subclasses to schedule ``pump_all`` when a stream has more data than is sent in one turn."""
 
     def begin(self, settings: dict[int, int], window: int) -> None:
         """Send our settings, and let the peer send ``window`` bytes on the connection."""
@@ -133,7 +139,7 @@ class Core:
         self.send(frames.settings_frame(settings) + frames.window_update(0, window - WINDOW_DEFAULT))
 
     def next_id(self) -> int:
-        """The id of a client's new stream. Send its headers at once, since streams begin in the order of their ids."""
+        """Allocate the next client stream ID. Send its headers at once, because streams must open in ID order."""
         self.last_stream += 2 if self.last_stream else 1
         return self.last_stream
 
@@ -146,7 +152,7 @@ class Core:
         return True
 
     def write(self, stream: Stream, pieces: Iterable[bytes]) -> None:
-        """Send parts of a body after those that wait, as soon as the windows allow."""
+        """Queue body data on a stream, and send as much as flow control allows."""
         if stream.pending is None:
             from collections import deque  # short-lived commands rarely need it
 
@@ -157,7 +163,7 @@ class Core:
         self.pump(stream)
 
     def end(self, stream: Stream, ending: bytes = b"") -> None:
-        """End our side of a stream after its queue, with these frames or an empty one."""
+        """End our side of a stream once its queue is sent, using the frames in ``ending`` or an empty DATA frame."""
         stream.ending = ending or frames.frame(frames.DATA, frames.END_STREAM, stream.id, b"")
         if not stream.pending:
             self.send(stream.ending)
@@ -196,14 +202,14 @@ class Core:
         self._events.on_drained(stream)
 
     def pump_all(self) -> None:
-        """See ``pump``, for all streams."""
+        """Send the queued data of all streams, as far as flow control allows."""
         for stream in [stream for stream in self.streams.values() if stream.pending]:
             self.pump(stream)
 
     # -- receiving -----------------------------------------------------------------------------------------------
 
     def receive(self, data: bytes) -> None:
-        """Handle the frames that are complete with ``data``. Raises H2ConnectionError."""
+        """Process incoming bytes, and buffer any incomplete frame. Raises H2ConnectionError."""
         if self._rest:
             data = self._rest + data
         offset = 0
@@ -241,7 +247,7 @@ class Core:
         self._rest = data[offset:]
 
     def _stream_for(self, kind: int, id: int) -> Any:
-        """Return the stream of a frame; None if it is closed. Raises an error from ``STATE_ERRORS``."""
+        """Look up a frame's stream, or return None if it is closed. Raise an error if its state forbids the frame."""
         if (stream := self.streams.get(id)) is not None:
             state = HALF_CLOSED if stream.has_ended else OPEN
         else:
@@ -364,4 +370,4 @@ _HANDLERS = [
     *(Core._on_data, Core._on_headers, Core._on_priority, Core._on_reset, Core._on_settings),
     *(Core._on_push, Core._on_ping, Core._on_goaway, Core._on_window_update, Core._on_continuation),
 ]
-"""By the number of the frame's type."""
+"""The frame handlers, indexed by frame type."""

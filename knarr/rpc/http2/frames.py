@@ -22,21 +22,21 @@ SETTINGS_MAX_FRAME_SIZE = 5
 SETTINGS_MAX_HEADER_LIST_SIZE = 6
 
 FRAME_BYTES_MAX = 16_384
-"""The largest frame payload that every endpoint must accept; larger ones are neither sent nor allowed."""
+"""The maximum frame payload that knarr sends or accepts. Every HTTP/2 endpoint must support this size."""
 HEADER_LIST_BYTES_MAX = 64 * 1024
 
 WINDOW_DEFAULT = 65_535
 WINDOW_MAX = 2**31 - 1
 
 HEAD = Struct(">HBBBI")
-"""Length in two parts (the upper 16 bits, the lower 8), type, flags, stream with a reserved bit."""
+"""The frame header: length (split into 16 and 8 bits), type, flags and stream ID."""
 
 _U32 = Struct(">I")
 _SETTING = Struct(">HI")
 
 
 class ErrorCode:
-    """Error codes of streams and connections (RFC 9113 §7). Not an enum: short commands do not load ``enum``."""
+    """The HTTP/2 error codes (RFC 9113 §7). This is a plain class, because importing ``enum`` slows down startup."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -59,7 +59,7 @@ class H2ConnectionError(Exception):
 
 
 class H2StreamError(Exception):
-    """A stream error: the peer violated the protocol on one stream. It ends with RST_STREAM; others continue."""
+    """A protocol error that affects only one stream, which is then reset with RST_STREAM."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -67,13 +67,13 @@ class H2StreamError(Exception):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    """One frame."""
+    """Encode an HTTP/2 frame."""
     size = len(payload)
     return HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream) + payload
 
 
 def header_frames(stream: int, block: bytes, is_end: bool) -> bytes:
-    """A header block in as many frames as it needs."""
+    """Encode a header block as a HEADERS frame, followed by CONTINUATION frames if needed."""
     piece = block[:FRAME_BYTES_MAX]
     rest = block[FRAME_BYTES_MAX:]
     flags = END_STREAM if is_end else 0
@@ -86,7 +86,7 @@ def header_frames(stream: int, block: bytes, is_end: bool) -> bytes:
 
 
 def settings_frame(values: dict[int, int]) -> bytes:
-    """A SETTINGS frame."""
+    """Encode a SETTINGS frame."""
     return frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*item) for item in values.items()))
 
 
@@ -106,7 +106,7 @@ def parse_settings(payload: bytes) -> list[tuple[int, int]]:
 
 
 def window_update(stream: int, credit: int) -> bytes:
-    """A WINDOW_UPDATE frame."""
+    """Encode a WINDOW_UPDATE frame."""
     return frame(WINDOW_UPDATE, 0, stream, _U32.pack(credit))
 
 
@@ -119,12 +119,12 @@ def parse_window_update(payload: bytes) -> int:
 
 
 def reset(stream: int, code: int) -> bytes:
-    """A RST_STREAM frame."""
+    """Encode a RST_STREAM frame."""
     return frame(RST_STREAM, 0, stream, _U32.pack(code))
 
 
 def goaway(last_stream: int, code: int, text: str = "") -> bytes:
-    """A GOAWAY frame: streams above ``last_stream`` were not processed."""
+    """Encode a GOAWAY frame, which tells the peer that streams above ``last_stream`` were not processed."""
     return frame(GOAWAY, 0, 0, _U32.pack(last_stream) + _U32.pack(code) + text.encode())
 
 
@@ -138,7 +138,7 @@ def strip_padding(flags: int, payload: bytes) -> bytes:
 
 
 def header_fragment(flags: int, stream: int, payload: bytes) -> bytes:
-    """The part of the header block in a HEADERS payload (§6.2). Raises H2ConnectionError."""
+    """Strip the padding and priority fields from a HEADERS payload (RFC 9113 §6.2). Raises H2ConnectionError."""
     fragment = strip_padding(flags, payload)
     if not flags & WITH_PRIORITY:
         return fragment

@@ -25,18 +25,18 @@ class Head(NamedTuple):
     """The decoded headers of a request."""
 
     path: str
-    """``/package.Service/Method``."""
+    """The request path, in the form ``/package.Service/Method``."""
     metadata: tuple[tuple[str, str], ...]
     timeout_s: float | None
     http_status: int
-    """200, or the error status to respond with, because this is not a gRPC request."""
+    """The HTTP status to respond with. It is 200 for a gRPC request, and an error status for anything else."""
 
 
 class BlockReader(Generic[Parsed]):
     """Reads the header blocks of one connection, in order."""
 
     def __init__(self, interpret: Callable[[list[tuple[bytes, bytes]]], Parsed]) -> None:
-        """``interpret`` converts the fields of a block to the result of ``read``. It may raise H2StreamError."""
+        """Create a reader that passes each block's decoded fields to ``interpret``, which may raise H2StreamError."""
         self._interpret = interpret
         self._decoder = hpack.Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
         self.known: dict[bytes, Parsed] = {}
@@ -67,7 +67,7 @@ class BlockReader(Generic[Parsed]):
         self._decode(block)
 
     def _table(self) -> tuple[int, object]:
-        """Return the dynamic table's size and newest entry: every change of the table changes one of them."""
+        """Return the dynamic table's length and newest entry, which together reveal any change to the table."""
         entries = self._decoder.header_table.dynamic_entries
         return len(entries), entries[0] if entries else None
 
@@ -88,7 +88,7 @@ class HeadReader(BlockReader[Head]):
 
 
 def _parse_head(fields: list[tuple[bytes, bytes]]) -> Head:
-    """Check and sort the fields of a request (RFC 9113 §8.2, §8.3; gRPC over HTTP2). Raises H2StreamError."""
+    """Validate and parse the header fields of a gRPC request (RFC 9113 §8.2, §8.3). Raises H2StreamError."""
     pseudo: dict[bytes, bytes] = {}
     regular: list[tuple[bytes, bytes]] = []
     for name, value in fields:
@@ -127,7 +127,7 @@ def _http_status(method: bytes, content_type: bytes) -> int:
 
 
 def _timeout_s(text: bytes | None) -> float | None:
-    """A grpc-timeout: up to 8 digits and a unit."""
+    """Convert a ``grpc-timeout`` header, which has up to 8 digits and a unit, to seconds."""
     if text is None:
         return None
     digits = text[:-1]
@@ -142,7 +142,7 @@ def _timeout_s(text: bytes | None) -> float | None:
 _STATUS_200 = b"\x88"  # static table entry 8 (RFC 7541 appendix A)
 _STATUS_NAME = 8
 _SHORT_BYTES = 127
-"""The length of a shorter text is encoded in one byte."""
+"""Strings shorter than this have a one-byte length prefix in HPACK."""
 
 
 def _integer(value: int, bits: int, first: int) -> bytes:
@@ -164,7 +164,7 @@ def _text(value: bytes) -> bytes:
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A field that is not indexed (RFC 7541 §6.2.2)."""
+    """Encode a header field as a literal that is not added to the dynamic table (RFC 7541 §6.2.2)."""
     if len(name) < _SHORT_BYTES and len(value) < _SHORT_BYTES:
         return b"\x00%c%b%c%b" % (len(name), name, len(value), value)
     return b"\x00" + _text(name) + _text(value)
@@ -179,7 +179,7 @@ TRAILERS_OK = literal(b"grpc-status", b"0")
 
 
 def metadata(pairs: Iterable[tuple[str, str | bytes]]) -> bytes:
-    """Encode the metadata of a handler. Values of names that end in ``-bin`` are bytes, and sent in base64."""
+    """Encode gRPC metadata as header fields. Bytes values, whose keys end in ``-bin``, are sent as base64."""
     return b"".join(
         literal(name.encode(), b64encode(bytes(value)).rstrip(b"=") if isinstance(value, bytes) else value.encode())
         for name, value in pairs
@@ -187,7 +187,7 @@ def metadata(pairs: Iterable[tuple[str, str | bytes]]) -> bytes:
 
 
 def trailers(code: int, text: str) -> bytes:
-    """Encode the trailers that end a response (gRPC over HTTP2); ``text`` is sent percent-encoded."""
+    """Encode the trailers that carry a call's gRPC status and message."""
     if not code:
         return TRAILERS_OK
     return literal(b"grpc-status", b"%d" % code) + literal(b"grpc-message", _percent_encode(text))

@@ -1,4 +1,4 @@
-"""The interfaces between the parts of a server connection, and to the server."""
+"""Protocol classes through which the gRPC server, its connections and its calls refer to each other."""
 
 import asyncio
 from collections.abc import Coroutine, Mapping
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class ServerLike(Protocol):
-    """See :class:`client.Server`."""
+    """The parts of :class:`server.Server` that connections and calls use."""
 
     receive_bytes_max: int
     stream_window_bytes: int
@@ -28,11 +28,11 @@ class ServerLike(Protocol):
         """Return the handler of a method, or None."""
 
     def note_closed(self, connection: Any) -> None:
-        """Account for a connection that has closed."""
+        """Update the server's statistics after a connection has closed."""
 
 
 class SenderLike(Protocol):
-    """See :class:`sender.Sender`."""
+    """The parts of :class:`sender.Sender` that are used to respond to calls."""
 
     initial_window: int
 
@@ -43,22 +43,22 @@ class SenderLike(Protocol):
         """End a call with a response message and the status OK."""
 
     def send_pieces(self, call: Any, pieces: list[bytes]) -> None:
-        """End a call with a response message in parts and the status OK."""
+        """Send a response that is given as a list of chunks, and end the call with the status OK."""
 
     def send_nowait(self, call: Any, message: bytes) -> bool:
-        """Send one message of a stream unless it has to wait; return whether it was sent."""
+        """Send a stream message if that is possible without waiting. Return whether it was sent."""
 
     async def send_message(self, call: Any, message: bytes) -> None:
-        """Send one message of a stream; wait while it is queued or the client reads too slowly."""
+        """Send a stream message, waiting if flow control or a slow client delays it."""
 
     def send_status(self, call: Any, code: int, text: str) -> None:
         """End a call with a status."""
 
     def refuse(self, stream: int, code: int, text: str) -> None:
-        """End a stream with a status and nothing else."""
+        """Send a response that consists only of a gRPC status."""
 
     def refuse_http(self, stream: int, status: int) -> None:
-        """End a stream that is not gRPC with an HTTP status."""
+        """Reject a non-gRPC request with an HTTP status."""
 
     def forget(self, call: Any) -> None:
         """Remove a call whose response is complete."""
@@ -68,7 +68,7 @@ class SenderLike(Protocol):
 
 
 class ConnectionLike(Protocol):
-    """See :class:`connection.Connection`."""
+    """The parts of :class:`connection.Connection` that calls and the frame receiver use."""
 
     server: ServerLike
     loop: asyncio.AbstractEventLoop
@@ -85,4 +85,4 @@ class ConnectionLike(Protocol):
         """Run a handler as a task."""
 
     def hold(self, size: int) -> None:
-        """Count ``size`` more (or fewer) bytes of messages in memory. Raises H2StreamError above the limit."""
+        """Add ``size``, which may be negative, to the count of buffered bytes. Raises H2StreamError above the limit."""

@@ -1,4 +1,4 @@
-"""Listening sockets, TCP and unix."""
+"""Creates listening TCP and Unix sockets."""
 
 import contextlib
 import socket
@@ -9,7 +9,7 @@ BACKLOG = 1024
 
 
 class Listener(NamedTuple):
-    """A socket that is bound and listens. ``path`` is its file, for a unix socket."""
+    """A listening socket. For a Unix socket, ``path`` and ``inode`` identify its file."""
 
     socket: socket.socket
     path: Path | None = None
@@ -17,7 +17,7 @@ class Listener(NamedTuple):
 
     @property
     def port(self) -> int:
-        """The TCP port; 1 for a unix socket, as in grpcio."""
+        """The TCP port number. As in grpcio, it is 1 for a Unix socket."""
         return 1 if self.path else int(self.socket.getsockname()[1])
 
     def unlink(self) -> None:
@@ -28,7 +28,7 @@ class Listener(NamedTuple):
 
 
 def listeners(address: str) -> list[Listener]:
-    """Listen on ``host:port``, all addresses of the host, or on ``unix:///path``. Raises OSError, ValueError."""
+    """Listen on ``unix:///path``, or on every address that ``host:port`` resolves to. Raises OSError or ValueError."""
     if address.startswith("unix:"):
         return [_unix(Path(address.removeprefix("unix:").removeprefix("//")))]
     host, _, port = address.rpartition(":")

@@ -34,14 +34,14 @@ async def open_stream(
 
 
 class OutgoingStream:
-    """A running call. A message is sent at once, or queued until the server's flow-control windows allow it."""
+    """A client-streaming gRPC call. Messages are sent immediately, or queued if flow control requires it."""
 
     def __init__(self, caller: ClientConnection, reply: Reply) -> None:
         self._caller = caller
         self._reply = reply
 
     async def wait_for_end(self) -> str:
-        """Wait for the call to end, and return the server's status message. Only one may wait. Raises Broken."""
+        """Wait for the call to end, and return the server's status message. Only one task may wait. Raises Broken."""
         await self._reply.wait_for_end()
         assert self._reply.status is not None
         code, text, _ = self._reply.status
@@ -51,13 +51,13 @@ class OutgoingStream:
 
     @property
     def waiting_bytes(self) -> int:
-        """The number of queued bytes. They wait for the server to read what was sent before."""
+        """The number of bytes that are queued until the server reads earlier messages."""
         return self._reply.pending_bytes
 
     def send(self, message: bytes) -> None:
-        """Send a message, or queue it until the windows allow it. Does nothing after the call has ended.
+        """Send a message, or queue it if flow control requires that. Do nothing if the call has ended.
 
-        It is sent before this returns, because the event loop may then write to the disk.
+        The output is flushed immediately, because the event loop may block on a disk write next.
         """
         self._caller.send(self._reply, message)
         self._caller.flush()

@@ -1,6 +1,6 @@
-"""Handle a client's frames, which start, feed and end calls.
+"""Dispatches a client's HTTP/2 frames to gRPC calls.
 
-The memory that a client can consume is bounded: streams, headers, and bytes of unfinished messages are limited.
+Limits on streams, headers and buffered messages bound the memory that a client can consume.
 """
 
 import grpc
@@ -23,7 +23,7 @@ class Receiver(Events):
         self._heads = HeadReader()
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:
-        """See Events."""
+        """Start a call for a new stream, or reject the request."""
         connection = self._connection
         head = self._heads.known.get(block) or self._heads.read(block)
         if connection.draining or len(connection.calls) >= STREAMS_MAX:
@@ -41,7 +41,7 @@ class Receiver(Events):
             call.end()
 
     def on_headers(self, stream: Call | None, block: bytes, ends: bool) -> None:
-        """See Events: trailers."""
+        """Handle request trailers, which must end the stream."""
         self._heads.skip(block)
         if stream is None:
             raise H2ConnectionError(ErrorCode.STREAM_CLOSED, "HEADERS on a closed stream")
@@ -50,22 +50,22 @@ class Receiver(Events):
         stream.end()
 
     def on_data(self, stream: Call, data: bytes, ends: bool) -> None:
-        """See Events."""
+        """Pass request data to the stream's call."""
         if data and not stream.done:
             stream.receive(data)
         if ends:
             stream.end()
 
     def on_reset(self, stream: Call, code: int) -> None:
-        """See Events."""
+        """Cancel the call whose stream was reset."""
         stream.cancel()
 
     def on_drained(self, stream: Call) -> None:
-        """See Events."""
+        """Wake the handlers that are waiting to send more messages."""
         self._connection.sender.wake_writers()
 
     def on_sent(self, stream: Call) -> None:
-        """See Events."""
+        """Remove the call now that its response is complete."""
         self._connection.sender.forget(stream)
 
 

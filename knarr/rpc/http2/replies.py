@@ -10,14 +10,14 @@ import grpc
 from knarr.rpc.http2.core import Stream
 
 Status = tuple[grpc.StatusCode, str, tuple[tuple[str, str | bytes], ...]]
-"""Code, text, and metadata."""
+"""The result of a gRPC call: its status code, message and trailing metadata."""
 
 _PROTOCOL = {b":status", b"content-type", b"grpc-status", b"grpc-message"}
-"""Response fields that are not server metadata."""
+"""The response headers that belong to the gRPC protocol, and so are not reported as metadata."""
 
 
 class Reply(Stream):
-    """The response of one call so far. ``status`` is set when it ends: code, text, trailing metadata."""
+    """The response messages that a client has received for one call. ``status`` is set when the call ends."""
 
     __slots__ = ("_wakeup", "is_from_server", "messages", "partial", "status", "timer", "unprocessed")
 
@@ -44,12 +44,12 @@ class Reply(Stream):
         return self.status is not None and self.status[0] is grpc.StatusCode.OK
 
     async def wait_for_end(self) -> None:
-        """Wait for the end."""
+        """Wait until the call ends."""
         while self.status is None:
             await self._wait()
 
     async def next(self) -> bytes | None:
-        """Wait for the next message; None at the end."""
+        """Wait for the next message and return it. Return None once the call has ended and all messages are read."""
         while not self.messages:
             if self.status is not None:
                 return None
@@ -74,7 +74,7 @@ class Reply(Stream):
             self.wake()
 
     def take(self, data: bytes) -> None:
-        """Add received bytes of messages, which may arrive in parts."""
+        """Buffer received bytes, and append each complete gRPC message to ``messages``."""
         if not self.partial and len(data) == 5 + int.from_bytes(data[1:5], "big") and not data[0]:
             self.messages.append(data[5:])
             return
@@ -89,7 +89,7 @@ class Reply(Stream):
 
 
 def status_of(fields: list[tuple[bytes, bytes]]) -> Status:
-    """Code, text and metadata in trailers."""
+    """Extract the gRPC status code, message and metadata from a response's trailers."""
     by_name = dict(fields)
     number = by_name.get(b"grpc-status", b"")
     if not number.isdigit():

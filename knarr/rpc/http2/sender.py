@@ -1,4 +1,4 @@
-"""The frames that calls send to the client: responses, statuses and refusals."""
+"""Sends the responses and statuses of gRPC calls as HTTP/2 frames."""
 
 import asyncio
 from collections.abc import Callable
@@ -31,9 +31,9 @@ class Sender(Writer):
     # -- for calls -----------------------------------------------------------------------------------------------
 
     def send_unary(self, call: Call, message: bytes) -> None:
-        """End a call with a response message and the status OK.
+        """Send a response message, and end the call with the status OK.
 
-        A small response is one ``join`` of constants, which saves a fifth of the instructions of a put to the store.
+        A small response is built with a single ``join``, which saves a fifth of the CPU instructions of a store write.
         """
         size = len(message) + 5
         id = call.id
@@ -59,12 +59,12 @@ class Sender(Writer):
         self.forget(call)
 
     def send_pieces(self, call: Call, pieces: list[bytes]) -> None:
-        """End a call with a response message in parts and the status OK."""
+        """Send a response that is given as a list of chunks, and end the call with the status OK."""
         self.queue(call, pieces)
         self._end_with(call, headers.TRAILERS_OK + call.metadata)
 
     async def send_message(self, call: Call, message: bytes) -> None:
-        """Send one message of a stream; wait while it is queued or the client reads too slowly."""
+        """Send a stream message, waiting if flow control or a slow client delays it."""
         if not self.send_nowait(call, message):
             self.queue(call, [message])
             await self.wait_drained(call)
@@ -76,7 +76,7 @@ class Sender(Writer):
             await asyncio.sleep(0)
 
     def send_headers(self, call: Call) -> None:
-        """See Writer."""
+        """Send the response headers, unless they were already sent."""
         if not call.headers_sent:
             call.headers_sent = True
             self.send(_HEADERS_HEAD + _U32.pack(call.id) + headers.RESPONSE)
@@ -95,14 +95,14 @@ class Sender(Writer):
     # -- for frames of the client --------------------------------------------------------------------------------
 
     def refuse(self, stream: int, code: int, text: str, metadata: bytes = b"") -> None:
-        """End a stream with a status and nothing else."""
+        """Send a response that consists only of a gRPC status."""
         block = headers.RESPONSE + headers.trailers(code, text) + metadata
         if code == grpc.StatusCode.UNIMPLEMENTED.value[0]:
             block += headers.ACCEPT_IDENTITY
         self.send(frames.header_frames(stream, block, is_end=True))
 
     def refuse_http(self, stream: int, status: int) -> None:
-        """End a stream that is not gRPC with an HTTP status."""
+        """Reject a non-gRPC request with an HTTP status."""
         self.send(frames.header_frames(stream, headers.http_refusal(status), is_end=True))
 
     def forget(self, call: Call) -> None:

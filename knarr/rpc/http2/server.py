@@ -1,4 +1,4 @@
-"""The server: its sockets, its handlers, and the part of ``grpc.aio.Server``'s interface that our services use."""
+"""A gRPC server that implements the subset of ``grpc.aio.Server`` that knarr's services use."""
 
 import asyncio
 import ssl
@@ -16,7 +16,7 @@ _WINDOW_SLACK_BYTES = 64 * 1024
 
 
 class _Details(NamedTuple):
-    """grpc.HandlerCallDetails."""
+    """An equivalent of ``grpc.HandlerCallDetails``, which is passed to handlers to look up a method."""
 
     method: str
     invocation_metadata: Any
@@ -29,19 +29,19 @@ class Server:
     """The protocols offered to TLS clients (ALPN), best first."""
 
     def __init__(self, receive_bytes_max: int, keepalive_interval_s: float, keepalive_timeout_s: float) -> None:
-        """``receive_bytes_max`` limits a message. A client that is silent for ``keepalive_interval_s`` gets a PING."""
+        """Create a server with a limit on the size of request messages, and with keepalive pings for idle clients."""
         self.receive_bytes_max = receive_bytes_max
         self.stream_window_bytes = min(receive_bytes_max + _WINDOW_SLACK_BYTES, CONNECTION_WINDOW_BYTES)
         self.keepalive_interval_s = keepalive_interval_s
         self.keepalive_timeout_s = keepalive_timeout_s
         self.connections: set[Connection] = set()
         self.handled: defaultdict[str, list[int]] = defaultdict(lambda: [0] * len(grpc.StatusCode))
-        """The number of ended calls, by method and status code. It is the only counter that every call updates."""
+        """The number of completed calls, by method and status code."""
         self.received_bytes = self.sent_bytes = 0
-        """Bytes of messages, counted when the receiver sends a WINDOW_UPDATE for them, or when the connection ends."""
+        """The total message bytes of all connections that have closed."""
         self._generic: list[Any] = []
         self.handlers_by_path: dict[str, Any] = {}
-        """Cache: the handlers found so far, by path."""
+        """A cache of method handlers, keyed by request path."""
         self._bound: list[tuple[Listener, ssl.SSLContext | None]] = []
         self._listening: list[asyncio.Server] = []
         self._all_closed = asyncio.Event()
@@ -49,18 +49,18 @@ class Server:
     # -- grpc.aio.Server -----------------------------------------------------------------------------------------
 
     def add_generic_rpc_handlers(self, handlers: Iterable[Mapping[str, grpc.RpcMethodHandler]]) -> None:
-        """See grpc.aio.Server."""
+        """Register the handlers of gRPC services."""
         self._generic += handlers
 
     def add_registered_method_handlers(self, service: str, handlers: Mapping[str, grpc.RpcMethodHandler]) -> None:
-        """See grpc.aio.Server: the generic handlers serve these too."""
+        """Do nothing. Generated code calls this, but also registers the same methods as generic handlers."""
 
     def add_insecure_port(self, address: str) -> int:
-        """Listen in plaintext from ``start`` on. Raises RuntimeError when the address cannot be bound."""
+        """Bind an address for plaintext connections, and return the port. Raises RuntimeError if that fails."""
         return self._bind(address, None)
 
     def add_secure_port(self, address: str, credentials: ssl.SSLContext) -> int:
-        """Likewise with TLS."""
+        """Bind an address for TLS connections, and return the port. Raises RuntimeError if that fails."""
         return self._bind(address, credentials)
 
     async def start(self) -> None:
@@ -71,7 +71,7 @@ class Server:
             self._listening.append(await create(self.new_protocol, sock=bound.socket, ssl=context, backlog=BACKLOG))
 
     async def stop(self, grace: float | None) -> None:
-        """Accept no new calls, let running ones finish for ``grace`` seconds, end the rest, then close."""
+        """Shut down the server. Running calls get ``grace`` seconds to finish before they are canceled."""
         for listening in self._listening:
             listening.close()
         for bound, _ in self._bound:
@@ -101,7 +101,7 @@ class Server:
         return handler
 
     def note_closed(self, connection: Connection) -> None:
-        """Account for a connection that has closed."""
+        """Add a closed connection's traffic to the totals, and wake ``stop`` if it was the last connection."""
         received, sent = connection.traffic()
         self.received_bytes += received
         self.sent_bytes += sent

@@ -11,7 +11,7 @@ from knarr.rpc.http2.core import Core, Events, Stream
 from knarr.rpc.http2.frames import FRAME_BYTES_MAX
 
 DATA_HEAD = Struct(">HBBBIBI")
-"""A frame's head, then a message's prefix."""
+"""An HTTP/2 frame header, followed by the five-byte prefix of a gRPC message."""
 
 
 class Writer(Core):
@@ -37,7 +37,7 @@ class Writer(Core):
             self.transport.write(b"".join(out))
 
     def send_later(self) -> None:
-        """See Core: in the next iteration of the event loop."""
+        """Schedule more of the queued data to be sent in the next iteration of the event loop."""
         if not self._is_pumping:
             self._is_pumping = True
             self._loop.call_soon(self._resume_pump)
@@ -47,7 +47,7 @@ class Writer(Core):
         self.pump_all()
 
     def resume(self) -> None:
-        """Send bodies again, after ``is_paused``."""
+        """Resume sending queued data after the transport was paused."""
         self.is_paused = False
         self.pump_all()
         self.wake_writers()
@@ -55,7 +55,7 @@ class Writer(Core):
     # -- gRPC's messages -----------------------------------------------------------------------------------------
 
     def send_nowait(self, stream: Stream, message: bytes) -> bool:
-        """Send one message of a stream unless it, or one before it, has to wait; return whether it was sent."""
+        """Send a gRPC message if it fits into one frame and nothing delays it. Return whether it was sent."""
         size = len(message) + 5
         if not self.fits(stream, size):
             return False
@@ -65,17 +65,17 @@ class Writer(Core):
         return True
 
     def queue(self, stream: Stream, pieces: list[bytes]) -> None:
-        """Send a message in parts after those that wait, and as soon as the windows allow."""
+        """Queue a gRPC message that is given as a list of chunks, and send as much as flow control allows."""
         self.send_headers(stream)
         size = sum(map(len, pieces))
         pieces = [b"\0" + size.to_bytes(4), *pieces]
         self.write(stream, [b"".join(pieces)] if size < FRAME_BYTES_MAX else pieces)
 
     def send_headers(self, stream: Any) -> None:
-        """Send what comes before the first message, unless it is sent."""
+        """A hook that lets the server send its response headers before the first message."""
 
     async def wait_drained(self, call: Any) -> None:
-        """Wait while messages are queued or the other end reads too slowly, but not longer than the call."""
+        """Wait until the call's queue is empty and the transport is writable, or until the call ends."""
         while (call.pending or self.is_paused) and not call.done:
             drained = self._loop.create_future()
             self._drained.append(drained)
