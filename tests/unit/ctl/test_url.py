@@ -186,7 +186,7 @@ def test_a_server_that_resets_at_a_half_close_is_reachable(monkeypatch: pytest.M
 
 def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
-    listeners = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)]
+    listeners = [Server("0.0.0.0", 80, 1, 0), Server("0.0.0.0", 30080, 2, 0)]
     redirects = {}
     monkeypatch.setattr("knarr.ctl.local.host.ports.servers", lambda protocol: listeners)
     monkeypatch.setattr(reach, "find_node_port_conflict", lambda port: "")
@@ -195,7 +195,7 @@ def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.M
     assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"
     redirects["127.98.0.1", 80] = 64080
     assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
-    listeners[0] = Server("127.98.0.1", 80, 1)
+    listeners[0] = Server("127.98.0.1", 80, 1, 0)
     redirects.clear()
     assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
 

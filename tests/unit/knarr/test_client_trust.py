@@ -207,7 +207,7 @@ async def test_only_sessions_outlast_the_certificate_over_grpc(site):
     chain = expiring("leaf")
     site.install(chain, chain.bundle)
     server = shared_server(lambda: lambda: web.Server(respond))
-    server.add_registered_method_handlers("test", {"Exec": echo(authenticated_once), "Watch": echo(lambda same: same)})
+    server.handlers_by_path |= {"/test/Exec": echo(authenticated_once), "/test/Watch": echo(lambda same: same)}
     async with running(server, [site.address], site.server), open_channel(site.address, site.client) as channel:
         session, watch = (channel.stream_stream(f"/test/{name}")(timeout=60) for name in ("Exec", "Watch"))
         await exchange(session)
