@@ -113,4 +113,5 @@ def _read_sockets(container: Container) -> list[tuple[str, int]] | None:
     except OSError:
         return None
     listening = servers(socket.IPPROTO_TCP, str(pid))
-    return [(address, port) for address, port, _ in listening if address != "127.0.0.11"]  # not Docker's DNS server
+    # 127.0.0.11 is the address of Docker's DNS server.
+    return [(server.address, server.port) for server in listening if server.address != "127.0.0.11"]

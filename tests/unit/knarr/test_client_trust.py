@@ -198,7 +198,7 @@ async def test_only_sessions_outlast_the_certificate_over_grpc(site):
             async for request in requests:
                 yield request
 
-        return grpc.stream_stream_rpc_method_handler(decorate(handle))
+        return grpc.stream_stream_rpc_method_handler(decorate(handle), bytes, bytes)
 
     async def exchange(call):
         await call.write(b"line")
