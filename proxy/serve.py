@@ -84,13 +84,14 @@ async def serve(
         listen: address of the gRPC server. Its health is SERVING once every known service has its listeners.
         node: this node's name, for the ``Local`` traffic policies.
         networks: the CIDRs of service addresses, made local to the node.
-        server: the apiserver to watch, or, without one, ``services``: a file of manifests.
+        server: the address of the API server to watch.
+        services: a manifest file to serve instead of watching an API server.
         tls: the proxy's identity for the apiserver; None for plaintext.
-        kubeconfig: names the apiserver of any Kubernetes cluster. It overrides ``server`` and ``tls``.
+        kubeconfig: a kubeconfig file for any Kubernetes cluster. It overrides ``server`` and ``tls``.
         drain_s: how long connections may continue after cancellation, seconds.
         lan: the CIDR of service addresses on the hosts' LAN; one host announces each.
         near: if given, masquerade what this host's pods send to networks other than these.
-        key: with it, traffic to the pods on other hosts is encrypted.
+        key: the WireGuard key for encrypting traffic to the pods on other hosts.
         more_servers: a file with the addresses of additional apiservers.
         dns: the cluster DNS to serve; None if another program serves it. Needs ``server``.
         kernel_path: let the kernel balance the connections of this host's pods.
@@ -101,9 +102,9 @@ async def serve(
         local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
         dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
         node_networks: the published ports, if every node has its own network.
-        borrowed_ports: ports of 127.0.0.1, each with the port to which it leads while nothing else needs it.
+        borrowed_ports: maps ports of 127.0.0.1 to the ports to redirect them to, while no program binds them.
     Raises:
-        RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
+        RouteError, AddressInUse, manifests.ManifestError: if the proxy cannot start. Nothing is left behind.
     """
     try:
         selected = Client.from_config(kubeconfig) if kubeconfig else None

@@ -7,8 +7,8 @@ if "$python" -c 'import ensurepip' 2>/dev/null; then
     exec "$python" -m venv "$venv"
 fi
 
-# Debian and Ubuntu ship ensurepip in a package of its own. Without it, pip comes from the package that ensurepip would
-# use. With its own package lists, apt downloads that for any user.
+# Debian and Ubuntu ship ensurepip in a separate package. If it is missing, install pip from python3-pip-whl instead.
+# apt can download that package without root if it is given a private directory for its package lists.
 fail() {
     echo "$python cannot install pip: install python3-venv (Debian, Ubuntu) or the full python3 package, and run make again" >&2
     exit 1

@@ -1,4 +1,4 @@
-"""The nftables table with which the kernel executes listeners. Pure.
+"""Builds the nftables rules with which the kernel load balances connections to Services.
 
 The kernel translates the destination of these connections: they bypass the proxy, and the backend pod sees the client's
 address. The clients are the pods of this host, and external clients for ``externalTrafficPolicy: Local``. The proxy
@@ -41,6 +41,8 @@ listens on the same addresses and handles what the kernel does not. In nft synta
         chain served      { update @counts { LISTENER . POD counter }
                             snat to ip saddr }                                   # pods see each other's own addresses
     }
+
+A "turn" is a position in the round-robin order of a listener's backends.
 
 LISTENER stands for the original destination: address, protocol and port before the translation. The rules for pods that
 do not respond apply only to local clients, because the clients on other hosts never reach this proxy.
