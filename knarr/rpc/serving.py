@@ -57,17 +57,22 @@ CHANNEL_OPTIONS: list[tuple[str, Any]] = [
 ]
 
 UNIX_PING_INTERVAL_S = 310
-"""Just above the five minutes that gRPC servers in Go require between pings."""
+"""The keepalive interval for Unix sockets. Go's gRPC servers require at least five minutes between pings."""
 UNIX_SOCKET_OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.default_authority", "localhost"),
     ("grpc.keepalive_time_ms", UNIX_PING_INTERVAL_S * 1000),
 )
-"""Options of a channel to a Unix socket. Servers in Go, such as containerd and CSI drivers, end the calls of a client
-that pings more often than every five minutes. Pings are not needed there: the kernel reports when the server exits."""
+"""The gRPC channel options for Unix sockets.
+
+Go servers such as containerd disconnect clients that ping more than once in five minutes. Frequent pings are not needed
+anyway, because the kernel reports when the server exits.
+"""
 
 CONNECT_TIMEOUT_MS, LOCAL_CONNECT_TIMEOUT_MS = 3_000, 20_000
-"""The timeout of one connection attempt, TLS included. A local server gets longer: if it is down, the kernel reports
-that immediately, and if it is slow, each retry would make it slower."""
+"""The timeouts for one connection attempt to a remote or a local server, including the TLS handshake.
+
+A local server gets more time, because the attempt fails at once if it is down, and retries would only slow it further.
+"""
 
 ONE_OF_SEVERAL: tuple[tuple[str, Any], ...] = (
     ("grpc.keepalive_time_ms", 1_000),
@@ -77,7 +82,7 @@ ONE_OF_SEVERAL: tuple[tuple[str, Any], ...] = (
     ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),  # also for local servers
     ("grpc.max_reconnect_backoff_ms", 500),
 )
-"""Options of a channel to one of several servers: an unresponsive one is dropped after 2.5 s in favor of another."""
+"""The gRPC channel options for fast failover between servers. An unresponsive server is dropped after 2.5 s."""
 
 REFLECTION = "grpc.reflection.v1alpha.ServerReflection"
 
@@ -92,7 +97,7 @@ KEEPALIVE_TIMEOUT_S = 20.0
 
 
 def merge_options(*options: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
-    """Merge options; the last value of a name counts. gRPC itself would use the first."""
+    """Merge lists of gRPC options so that the last value of each option wins. gRPC itself would use the first."""
     return [*{name: value for group in options for name, value in group}.items()]
 
 
@@ -104,11 +109,13 @@ def open_channel(
     *,
     backoff: bool = True,
 ) -> grpc.aio.Channel:
-    """A channel to ``address``, mutual TLS when ``tls`` is given. ``server_name`` overrides the name checked in the
-    server's certificate. New calls use renewed files. The caller closes it.
+    """Open a grpcio channel to ``address``, which the caller must close.
 
-    With ``backoff``, calls fail at once for up to two seconds after a failed connection attempt. Without it, each call
-    makes its own attempt, so it reaches a server that has just restarted.
+    If ``tls`` is given, the channel uses mutual TLS and picks up renewed certificates. ``server_name`` overrides the
+    name that is expected in the server's certificate.
+
+    If ``backoff`` is set, calls fail immediately for up to two seconds after a failed connection attempt. Otherwise
+    each call tries to connect, so it reaches a server that has just restarted.
     """
     target = target_of(address)
     is_local = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
@@ -133,28 +140,31 @@ def open_channel(
 
 
 def new_server() -> "Server":
-    """A gRPC server with the limits every service needs."""
+    """Create a gRPC server with knarr's standard message size limit and keepalive settings."""
     from knarr.rpc.http2 import Server  # imported here: clients do not need it and should start fast
 
     return Server(RECEIVE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
 
 
 def shared_server(load: "Load") -> "SharedServer":
-    """Like :func:`new_server`, with HTTP/1 on the same port; ``load`` creates the HTTP/1 server."""
+    """Create a gRPC server that also serves HTTP/1 on the same port.
+
+    ``load`` sets up the HTTP/1 server on first use.
+    """
     from knarr.rpc.shared_port import SharedServer
 
     return SharedServer(load, RECEIVE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
 
 
 class Reflection(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpc has no type information
-    """Server reflection, loaded on the first request: it is rarely used, and would occupy memory in every process."""
+    """A gRPC server reflection handler. It is rarely used, so it loads on the first request to save memory."""
 
     def __init__(self, services: Sequence[str]) -> None:
         self._services = services
         self._handlers: dict[str, grpc.RpcMethodHandler] = {}
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler | None:
-        """See grpc: the handler of a method, None when it is not reflection's."""
+        """Return the handler for a reflection method, or None for any other method."""
         if not details.method.startswith(f"/{REFLECTION}/"):
             return None
         if not self._handlers:
@@ -173,7 +183,7 @@ class Reflection(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpc has no t
 
 
 class AddressInUse(OSError):
-    """The listen address cannot be bound; the message names it and suggests a remedy."""
+    """The server cannot bind its listen address."""
 
 
 @asynccontextmanager
@@ -184,10 +194,10 @@ async def running(
     services: Sequence[str] = (),
     insecure: Iterable[str] = (),
 ) -> AsyncIterator["health.aio.HealthServicer"]:
-    """Run ``server``, knarr's or grpcio's, on the ``listen`` addresses for the duration of the block, then drain it.
+    """Run a gRPC server for the duration of the block, and then shut it down gracefully. Raises AddressInUse.
 
-    Health reports SERVING for "" and every name in ``services``; reflection lists them. ``tls`` applies to ``listen``
-    but never to ``unix:`` addresses; ``insecure`` addresses are plaintext. Raises AddressInUse.
+    This adds health checking and reflection for ``services``. ``tls`` applies to the ``listen`` addresses, except for
+    Unix sockets. The ``insecure`` addresses always use plaintext.
     """
     # Imported here: clients do not need them and should start fast.
     from grpc_health.v1 import health, health_pb2, health_pb2_grpc
@@ -227,7 +237,7 @@ S = TypeVar("S")
 
 
 def unimplemented(servicer: type[S]) -> type[S]:
-    """Decorate a generated servicer's subclass: RPCs that it does not define return UNIMPLEMENTED with a message."""
+    """Decorate a gRPC servicer class so that the RPCs it omits return UNIMPLEMENTED with a helpful message."""
     base = servicer.__mro__[1]
     for name in vars(base):
         if not name.startswith("_") and name not in vars(servicer):

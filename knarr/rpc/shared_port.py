@@ -1,6 +1,6 @@
-"""Serve gRPC and HTTP/1 on the same port. The first bytes of a connection decide between them.
+"""Serves gRPC and HTTP/1 on the same port, by inspecting the first bytes of each connection.
 
-The modules for HTTP/1 are loaded when its first client connects: most servers run long without one.
+The HTTP/1 modules are loaded when the first such client connects, because most servers rarely have one.
 """
 
 import asyncio
@@ -21,29 +21,29 @@ _FIRST_BYTES_TIMEOUT_S = 20.0
 _STOP_TIMEOUT_S = 1.0
 
 Load = Callable[[], "Callable[[], web.Server]"]
-"""Imports what HTTP/1 needs, in a thread, and returns a function that creates the server on the event loop."""
+"""A callback that imports the HTTP/1 modules in a thread, and returns a factory to call on the event loop."""
 
 
 class SharedServer(http2.Server):
-    """A gRPC server with HTTP/1 on the same ports.
+    """A gRPC server that also serves HTTP/1 on the same ports.
 
-    Where TLS makes client certificates optional, gRPC clients still need one.
+    If the TLS context makes client certificates optional, that applies only to HTTP/1. gRPC clients still need one.
     """
 
     application_protocols = ("http/1.1", "h2")  # gRPC clients offer h2 only; others offer both and get HTTP/1
 
     def __init__(self, load: Load, *limits: Any) -> None:
-        """``limits`` are passed to http2.Server."""
+        """Create the server. ``limits`` are the arguments of ``http2.Server``."""
         super().__init__(*limits)
         self._load = load
         self._http: web.Server | None = None
 
     def new_protocol(self) -> asyncio.Protocol:
-        """See http2.Server."""
+        """Create a protocol that detects whether a new connection uses gRPC or HTTP/1."""
         return _ProtocolDetector(super().new_protocol, self._load_http)
 
     async def stop(self, grace: float | None) -> None:
-        """See grpc.aio.Server."""
+        """Stop the gRPC server, and then the HTTP/1 server if it was started."""
         await super().stop(grace)
         if self._http is not None:
             await self._http.shutdown(_STOP_TIMEOUT_S)
@@ -69,16 +69,13 @@ class _ProtocolDetector(asyncio.Protocol):
         self._loading: asyncio.Task[asyncio.Protocol] | None = None
 
     def connection_made(self, transport: Any) -> None:
-        """See asyncio.Protocol."""
         self._transport = transport
         self._timer = self._loop.call_later(_FIRST_BYTES_TIMEOUT_S, transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
         self._timer.cancel()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
         self._data += data
         if self._loading is not None:
             return
@@ -107,7 +104,7 @@ class _ProtocolDetector(asyncio.Protocol):
 
 
 def _lacks_certificate(ssl_object: ssl.SSLObject | None) -> bool:
-    """True if the client could have sent a certificate, and has sent none."""
+    """Return whether the server asked for an optional client certificate and did not get one."""
     return (
         ssl_object is not None
         and ssl_object.context.verify_mode is ssl.CERT_OPTIONAL

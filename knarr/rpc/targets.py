@@ -5,7 +5,7 @@ NOT_CONNECTED = "failed to connect to all addresses"
 
 
 def target_of(address: str) -> str:
-    """Convert ``host:port``, ``http(s)://host:port`` or ``unix:///path`` to gRPC's form: only ``unix:`` stays."""
+    """Convert an address to a gRPC target by removing any ``http://`` or ``https://`` prefix."""
     for scheme in ("http://", "https://"):
         if address.startswith(scheme):
             return address.removeprefix(scheme).rstrip("/")

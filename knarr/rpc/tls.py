@@ -1,6 +1,6 @@
-"""TLS configuration: our certificate, the CA that we trust, and the reloading of renewed certificates.
+"""Creates TLS contexts from certificate files, and reloads them when the files are renewed.
 
-Only the functions import ``ssl``, because short commands need nothing but the names of the files (``lite_tls.py``).
+``ssl`` is imported lazily, because short commands need only the file paths (see ``lite_tls.py``).
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ class TLS:
     mutual: bool = True
     """Whether a server requires client certificates signed by ``ca``. If not, it asks for none."""
     tokens: bool = False
-    """With ``mutual``: whether clients may also come without a certificate, since they can send a token."""
+    """Whether a mutual TLS server also accepts clients without a certificate, which can use a token instead."""
     go_rules: bool = False
-    """Whether to verify peers as Go does, since users may bring their certificates. OpenSSL's rules load faster."""
+    """Whether to verify peers by Go's rules, which user-supplied certificates need. OpenSSL's verifier loads faster."""
 
     def server_credentials(self) -> ssl.SSLContext:
-        """Return a server's TLS context. New connections use changed files. Raises OSError for an unusable file."""
+        """Return a server TLS context that reloads the files when they change. Raises OSError for an unusable file."""
         from knarr.rpc.server_context import ReloadingServerContext
 
         return ReloadingServerContext(self._configure_server, self.written_at, self.ca if self.mutual else None)
@@ -81,16 +81,16 @@ class TLS:
         return context
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
-        """Return the same for grpcio."""
+        """Return client credentials for a grpcio channel."""
         import grpc  # imported here: clients without grpcio should start fast
 
         return grpc.ssl_channel_credentials(self.ca.read_bytes(), self.key.read_bytes(), self.cert.read_bytes())
 
 
 def default_context(cafile: str | Path | None = None, cadata: str | None = None) -> ssl.SSLContext:
-    """Return a client's context that verifies servers as Go does, with these CAs or else the system's.
+    """Return a client TLS context that verifies servers as Go does.
 
-    Raises OSError if the file or text has no certificate.
+    It trusts the given CAs, or the system's CAs if none are given. Raises OSError if the input contains no certificate.
     """
     context = _empty_context()
     if cafile or cadata:
@@ -110,14 +110,14 @@ class Reloading(Generic[T]):
     """A client's context or channel, built from TLS files and rebuilt when they change."""
 
     def __init__(self, tls: TLS, build: Callable[[], T]) -> None:
-        """Raises OSError for an unusable file."""
+        """Build the initial value. Raises OSError if a TLS file is unusable."""
         self._tls = tls
         self._build = build
         self._written_at = tls.written_at()
         self._value = build()
 
     def current(self) -> T:
-        """Return the value for a new connection. While the files are unusable, that is the previous one."""
+        """Return the value, rebuilt if the TLS files have changed. If they are unusable, return the previous value."""
         with suppress(OSError):  # a renewal has written only some of the files; the next call tries again
             if (mtimes := self._tls.written_at()) != self._written_at:
                 self._value = self._build()

@@ -1,1 +1,1 @@
-"""Reads and writes files: durably, within limits, and across versions."""
+"""File helpers for durable writes, size-limited reads, versioned records and reserved disk space."""

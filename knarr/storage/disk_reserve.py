@@ -1,7 +1,8 @@
-"""Disk space and inodes that are set aside, because deleting something first needs a little of both.
+"""Reserves disk space and inodes, so that cleanup still works when the disk is full.
 
-To remove an image, the runtime has to start and to replace its catalog. The reserve is released in portions, so that
-it still helps if a container's writes use up the first one. All of this is best effort: no function raises OSError.
+For example, to remove an image, the runtime must first start and rewrite its catalog. The reserve is released in
+portions, so that some is left if a container's writes consume the first one. This is best effort, and the public
+functions never raise OSError.
 """
 
 import errno
@@ -16,11 +17,11 @@ PORTIONS = 8
 PORTION_BYTES = 1 << 20
 PORTION_FILES = 40
 MARGIN = 4
-"""A portion is only set aside while this many would fit."""
+"""The free space that is required before another portion is reserved, as a multiple of the portion size."""
 
 
 def fill_reserve(directory: Path) -> None:
-    """Create the missing portions in ``directory``, if its disk has room."""
+    """Reserve emergency disk space in ``directory`` by creating filler files, if the disk has room."""
     with suppress(OSError):
         for number in range(PORTIONS):
             portion = directory / NAME / str(number)
@@ -34,7 +35,7 @@ def fill_reserve(directory: Path) -> None:
 
 
 def make_room(directory: Path) -> None:
-    """If the disk is full, release as much of the reserve in ``directory`` as a removal needs."""
+    """If the disk is full, delete enough of the filler files in ``directory`` to let a cleanup proceed."""
     with suppress(OSError):
         for portion in sorted((directory / NAME).iterdir()):
             if _has_room(directory, 0.75):
@@ -43,7 +44,10 @@ def make_room(directory: Path) -> None:
 
 
 def _has_room(directory: Path, portions: float) -> bool:
-    """Bytes are tried rather than looked up, since quotas and the blocks that only root may use count too."""
+    """Return whether the disk has room for this many portions of the reserve.
+
+    It tries a real allocation, in order to account for quotas and for blocks that only root may use.
+    """
     usage = os.statvfs(directory)
     if usage.f_files and usage.f_favail < portions * PORTION_FILES:  # btrfs reports no inodes
         return False

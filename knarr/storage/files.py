@@ -39,7 +39,7 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bo
 def replace_file(
     path: Path, content: str | bytes, mode: int = 0o666, *, durable: bool = True, shared: bool = False
 ) -> None:
-    """Replace ``path`` by ``content``; text becomes UTF-8. See ``replacing``. Raises OSError."""
+    """Atomically replace a file's content, encoding text as UTF-8. See ``replacing`` for options. Raises OSError."""
     with replacing(path, mode, durable=durable, shared=shared) as file:
         file.write(content.encode() if isinstance(content, str) else content)
 
@@ -66,7 +66,7 @@ def make_directory(path: Path, mode: int = 0o777) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make new, renamed and removed names in a directory durable. Raises OSError."""
+    """Flush a directory to disk, so that changes to its entries survive a power failure. Raises OSError."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     except PermissionError:  # a write-only directory cannot be opened

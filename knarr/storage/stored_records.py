@@ -12,9 +12,9 @@ class NewerFormat(Exception):
 
 
 def check_version(row: object, supported: int, source: object) -> None:
-    """Check the field ``version`` of a record from ``source``. Without it, a record has version 1.
+    """Raise NewerFormat if a stored record's ``version`` field is above ``supported``. The default version is 1.
 
-    Raises NewerFormat, and TypeError if ``row`` is not a record.
+    ``source`` identifies the record in the message. Raises TypeError if ``row`` is not a mapping.
     """
     if not isinstance(row, Mapping):
         raise TypeError("not a JSON object")
@@ -26,7 +26,7 @@ def check_version(row: object, supported: int, source: object) -> None:
 
 
 def from_stored(cls: type[T], row: Mapping[str, Any]) -> T:
-    """Create a dataclass instance. Fields that only a later version has are ignored, so that users can downgrade.
+    """Create a dataclass instance from a stored record. Unknown fields are ignored, so that users can downgrade.
 
     Raises TypeError if a field is missing or ``row`` is not a mapping.
     """

@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 # The fast paths of ctl use this module, and do not import pathlib.
 
 BYTES_MAX = 64 << 20
-"""The default limit. docs/reference/settings.md states it."""
+"""The default maximum size of a file that the user supplies. It is documented in docs/reference/settings.md."""
 
 _drained_pipes: dict[tuple[int, int, int], bytes] = {}
 
 
 class FileTooLarge(OSError):
-    """A file exceeds the limit of its reader."""
+    """A file is larger than the size limit for reading it."""
 
     def __str__(self) -> str:
         """Return the message without the errno."""
@@ -30,7 +30,7 @@ class FileTooLarge(OSError):
 
 
 def read_stream(file: IO[bytes], name: str, size_max: int = BYTES_MAX) -> bytes:
-    """Read the rest of a buffered stream. Raises OSError; FileTooLarge has ``name`` as its file name."""
+    """Read the rest of a stream. Raises OSError, or FileTooLarge for ``name`` if it exceeds ``size_max``."""
     data = file.read(size_max + 1)
     if len(data) > size_max:
         from errno import EFBIG

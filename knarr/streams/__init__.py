@@ -1,1 +1,1 @@
-"""Protocols that carry the streams of a container over HTTP."""
+"""The WebSocket and SPDY protocols that Kubernetes uses for exec, attach and port-forward."""

@@ -10,7 +10,10 @@ PREFIX = "base64url.bearer.authorization.k8s.io."
 
 
 def split(header: str) -> tuple[list[str], str | None]:
-    """Return the protocols of a ``Sec-WebSocket-Protocol`` header, and the token: None if absent, "" if invalid."""
+    """Split a ``Sec-WebSocket-Protocol`` header into its real protocols and the bearer token.
+
+    The token is None if it is absent, and an empty string if it cannot be decoded.
+    """
     names = [name.strip() for name in header.split(",") if name.strip()]
     tokens = [name.removeprefix(PREFIX) for name in names if name.startswith(PREFIX)]
     return [name for name in names if not name.startswith(PREFIX)], _decode(tokens[0]) if tokens else None

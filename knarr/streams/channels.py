@@ -1,10 +1,11 @@
-"""Kubernetes' channels over a WebSocket: each message is a channel number and that channel's bytes.
+"""Kubernetes' channel protocols, which multiplex streams over a WebSocket.
 
-An exec or attach has the channels below, a port-forward two per port (``forwarding.py``).
+Each message consists of a channel number and data. Exec and attach use five fixed channels, and port-forward uses two
+per port (``forwarding.py``).
 
-Protocols: v5 and v4, which end with a Status object, and the first version, which sends text on failure. Only v5 can
-close stdin alone. All have a binary form. v4 and the first version also have a base64 form: text messages in which the
-channel number is an ASCII digit.
+Versions 4 and 5 end with a Status object, while version 1 sends plain text on failure. Only version 5 can close stdin
+separately. All versions have a binary form. Versions 1 and 4 also have a base64 form, in which the channel number is an
+ASCII digit.
 """
 
 import base64
@@ -17,19 +18,22 @@ from knarr.streams import status
 
 STDIN, STDOUT, STDERR, ERROR, RESIZE = range(5)
 CLOSE = 255
-"""The message ``255, channel`` closes the client's side of that channel. Only v5 defines it; we accept it from all."""
+"""The first byte of a message that closes the channel given in its second byte.
+
+Only protocol v5 defines this, but knarr accepts it in every version.
+"""
 V5 = "v5.channel.k8s.io"
 V4 = "v4.channel.k8s.io"
 V1 = "channel.k8s.io"
 MESSAGE_DATA_BYTES = 32 << 10
-"""The most data in a message of a server, as in Kubernetes. Some libraries reject a message of more than 64 KiB."""
+"""The maximum payload of a message from the server, as in Kubernetes. Some clients reject messages over 64 KiB."""
 
 
 class Messages(Protocol):
-    """The messages of an open WebSocket: those of ``websocket/`` or of another implementation."""
+    """The interface that a server-side WebSocket implementation must provide."""
 
     async def receive(self) -> bytes | None:
-        """The next message; None once the peer has disconnected."""
+        """Return the next message, or None once the peer has disconnected."""
 
     async def send(self, message: bytes, text: bool = False) -> None:
         """Send a message, waiting while the peer is slow. Raises ConnectionError."""
@@ -39,7 +43,7 @@ class Messages(Protocol):
 
 
 class Input(NamedTuple):
-    """Data that the client sent on a channel. ``end``: the client has closed the channel."""
+    """Data that the client sent on a channel. ``end`` is True if the client closed the channel."""
 
     channel: int
     data: bytes
@@ -48,7 +52,7 @@ class Input(NamedTuple):
 
 @dataclass(frozen=True)
 class ChannelProtocol:
-    """A protocol's version and its form: binary, or base64 if ``text``."""
+    """A version of Kubernetes' channel protocol. Messages are base64 text if ``text`` is set, and otherwise binary."""
 
     version: int
     text: bool = False
@@ -58,7 +62,7 @@ class ChannelProtocol:
         return b"%d" % channel + base64.b64encode(data) if self.text else bytes([channel]) + data
 
     def decode(self, message: bytes) -> tuple[int, bytes] | None:
-        """The (channel, data) of a message; None if it is malformed."""
+        """Split a message into its channel number and data, or return None if it is malformed."""
         if not message:
             return None
         if not self.text:
@@ -79,7 +83,7 @@ PROTOCOLS = {
 
 
 def split_data(data: bytes) -> list[bytes]:
-    """The parts of ``data`` that fit in a message each. Empty data is one part."""
+    """Split data into chunks that each fit in one message. Empty data yields one empty chunk."""
     return [data[at : at + MESSAGE_DATA_BYTES] for at in range(0, len(data) or 1, MESSAGE_DATA_BYTES)]
 
 
@@ -89,7 +93,7 @@ def choose(offered: Sequence[str], known: Sequence[str]) -> str | None:
 
 
 class WebSocketChannels:
-    """The server's side of the channels."""
+    """The server side of the exec and attach streams that are multiplexed over one WebSocket."""
 
     def __init__(self, websocket: Messages, protocol: ChannelProtocol) -> None:
         self._websocket = websocket
@@ -100,7 +104,7 @@ class WebSocketChannels:
         await self.send(STDOUT, b"")
 
     async def receive(self) -> Input | None:
-        """The client's next input; None if it has disconnected."""
+        """Return the client's next input, or None if it has disconnected."""
         while (message := await self._websocket.receive()) is not None:
             decoded = self._protocol.decode(message)
             if decoded is None:

@@ -13,20 +13,20 @@ from knarr.streams import status
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 
 PROTOCOLS = (V5, V4)
-"""What a client offers. Only v5 can close the input alone; in v4 the peer sees its end when the connection closes."""
+"""The subprotocols that clients offer, best first. Only v5 can close stdin without closing the connection."""
 _DATA = 0
-"""The channel for the data of a port-forward's first port. The next one has its errors."""
+"""The data channel of the first forwarded port. Its errors arrive on channel 1."""
 
 
 class ClientSocket(Protocol):
-    """An open WebSocket: that of ``websocket/`` or of another implementation."""
+    """The interface that a client-side WebSocket implementation must provide."""
 
     @property
     def protocol(self) -> str:
         """The subprotocol that the server selected."""
 
     async def receive(self) -> bytes | None:
-        """The next message; None once the peer has disconnected."""
+        """Return the next message, or None once the peer has disconnected."""
 
     async def send(self, message: bytes) -> None:
         """Send a message, waiting while the peer is slow. Raises ConnectionError."""
@@ -37,7 +37,7 @@ class ForwardFailed(Exception):
 
 
 def unverified_tls() -> ssl.SSLContext:
-    """TLS settings for a runtime's streaming URL. The runtime itself provides the URL, and CRI specifies no CA."""
+    """Return a TLS context that skips verification, for CRI streaming URLs. CRI specifies no CA for them."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -45,7 +45,7 @@ def unverified_tls() -> ssl.SSLContext:
 
 
 class CommandClient:
-    """The streams of one process. The methods that send raise ConnectionError."""
+    """A client for an exec or attach session. Its sending methods raise ConnectionError if the connection is lost."""
 
     def __init__(self, socket: ClientSocket) -> None:
         self._socket = socket
@@ -64,15 +64,15 @@ class CommandClient:
                 return
 
     def exit_code(self) -> int:
-        """The exit code, once the output is complete. Raises ValueError if the process failed to run or was lost."""
+        """Return the exit code after all output is read. Raises ValueError if the process or its connection failed."""
         return status.exit_code_of(self.status)
 
     async def write(self, data: bytes) -> None:
-        """Send input, waiting while the process does not read."""
+        """Write to the process's stdin, waiting if the process reads slowly."""
         await self._send(bytes([STDIN]) + data)
 
     async def close_input(self) -> None:
-        """Close stdin, if the protocol can."""
+        """Close the process's stdin. This does nothing before protocol v5."""
         if self._socket.protocol == V5:
             await self._send(bytes([CLOSE, STDIN]))
 
@@ -85,7 +85,7 @@ class CommandClient:
 
 
 class PortForwardClient:
-    """One connection to one port of a pod. The methods that send raise ConnectionError."""
+    """A client for one forwarded connection to a pod's port. Its sending methods may raise ConnectionError."""
 
     def __init__(self, socket: ClientSocket) -> None:
         self._socket = socket
@@ -107,10 +107,10 @@ class PortForwardClient:
                 raise ForwardFailed(data.decode(errors="replace"))
 
     async def write(self, data: bytes) -> None:
-        """Send data, waiting while the pod does not read."""
+        """Send data to the pod, waiting if the pod reads slowly."""
         await self._socket.send(bytes([_DATA]) + data)
 
     async def close_input(self) -> None:
-        """Half-close the connection, if the protocol can. The pod's response may still follow."""
+        """Half-close the connection, so that the pod can still respond. This does nothing before protocol v5."""
         if self._socket.protocol == V5:
             await self._socket.send(bytes([CLOSE, _DATA]))

@@ -17,12 +17,12 @@ from knarr.streams.channels import CLOSE, ChannelProtocol, Messages, WebSocketCh
 log = logging.getLogger(__name__)
 
 Receive = Callable[[], Awaitable[bytes]]
-"""Returns the client's next bytes; empty when the client has closed its half of the connection."""
+"""A function that returns the client's next bytes, or empty bytes once the client has stopped sending."""
 Send = Callable[[bytes], Awaitable[None]]
 ForwardConnection = Callable[[int, Receive, Send], Awaitable[None]]
-"""Forwards one connection to a port inside the pod, in both directions, until the pod closes it.
+"""A function that relays one connection to a port inside the pod, until the pod closes it.
 
-Raises OSError, whose text the client sees.
+If it raises OSError, the message is reported to the client.
 """
 
 INBOX_CHUNKS = 8
@@ -80,7 +80,7 @@ class ChannelForwarder:
                 log.debug("port-forward client is gone", extra={"port": port})
 
     async def _receive(self) -> None:
-        """Pass the client's data on. The client can also half-close a port's connection."""
+        """Queue the client's data and half-close messages for the ports that they belong to."""
         ended: set[int] = set()
         while (message := await self._websocket.receive()) is not None:
             decoded = self._protocol.decode(message)

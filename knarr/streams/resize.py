@@ -1,4 +1,4 @@
-"""The resize channel of an exec or attach: the sizes of the client's terminal. Pure."""
+"""Parses the terminal resize messages of an exec or attach session. This module is pure (it does no I/O)."""
 
 import json
 
@@ -7,14 +7,14 @@ RESIZE_BYTES = 1024
 
 
 class SizeReader:
-    """Parses terminal sizes from the resize channel: a sequence of JSON objects, which messages may split anywhere."""
+    """An incremental parser for terminal sizes, which arrive as JSON objects that may be split across messages."""
 
     def __init__(self) -> None:
         self._text = ""
         self._decoder = json.JSONDecoder()
 
     def feed(self, data: bytes) -> list[tuple[int, int]]:
-        """The (width, height) pairs that ``data`` completes. Skips other values."""
+        """Add received data, and return the complete ``(width, height)`` pairs. Other JSON values are skipped."""
         self._text = (self._text + data.decode("utf-8", "replace")).lstrip()
         sizes = []
         while self._text:

@@ -1,8 +1,8 @@
-"""Verifies X.509 certificates by the rules of Go's crypto/x509, for which users' certificates are made.
+"""Verifies X.509 certificates as Go's crypto/x509 does, so that certificates made for Kubernetes work unchanged.
 
-No library's verifier has these rules. OpenSSL's rejects a certificate that has the name of its CA, tries only one of
-several CAs with the same name, and accepts SHA-1. That of ``cryptography`` implements the stricter profile of the web,
-and its parser refuses encodings that Go reads. So ``cryptography`` verifies only the signatures.
+No library's verifier has the same rules. OpenSSL rejects a certificate with the same name as its CA, tries only one of
+several CAs with the same name, and accepts SHA-1. ``cryptography`` enforces the stricter web PKI profile and rejects
+encodings that Go accepts, so it is used only to check signatures.
 
-``chains`` has the rules. ``client_context`` and ``client_certificates`` apply them to the two ends of a connection.
+``chains`` implements the rules. ``client_context`` applies them in clients, and ``client_certificates`` in servers.
 """

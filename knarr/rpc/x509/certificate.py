@@ -11,13 +11,13 @@ from knarr.rpc.x509 import der, syntax
 PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 EMAIL, DNS, URI, IP = (der.IMPLICIT + number for number in (1, 2, 6, 7))
 NAME_TYPES = (EMAIL, DNS, URI, IP)
-"""The types of alternative names that Go knows."""
+"""The types of subject alternative name that Go supports."""
 KEY_USAGE, ALTERNATIVE_NAMES, BASIC_CONSTRAINTS, NAME_CONSTRAINTS = (f"2.5.29.{n}" for n in (15, 17, 19, 30))
 POLICIES, POLICY_MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY_POLICY = (f"2.5.29.{n}" for n in (32, 33, 36, 54))
 EXTENDED_KEY_USAGE = "2.5.29.37"
 CRL_DISTRIBUTION_POINTS = "2.5.29.31"
 NEVER_CRITICAL = ("2.5.29.14", "2.5.29.35", "1.3.6.1.5.5.7.1.1")
-"""The two key identifiers, and the authority's information access."""
+"""The extensions that must not be marked critical: subject key ID, authority key ID and authority info access."""
 KEY_CERT_SIGN = 0x04
 RSA = "1.2.840.113549.1.1.1"
 EC = "1.2.840.10045.2.1"
@@ -29,11 +29,11 @@ P521 = "1.3.132.0.35"
 RSA_BITS = range(1024, 16385)
 
 Name = tuple[int, bytes]
-"""One of ``NAME_TYPES``, and a name of that type."""
+"""A subject alternative name, as a pair of its type (such as DNS or IP) and its value."""
 
 
 class Certificate:
-    """A parsed certificate. The defaults of the attributes apply if it lacks their extension."""
+    """A parsed X.509 certificate. Attributes keep their class defaults if the corresponding extension is absent."""
 
     is_ca: bool | None = None
     intermediates_max: int | None = None
@@ -49,10 +49,10 @@ class Certificate:
     inhibit_policy_mapping: int | None = None
     inhibit_any_policy: int | None = None
     unhandled_extension = ""
-    """The identifier of a critical extension that is not understood."""
+    """The OID of an unsupported critical extension, or an empty string if there is none."""
 
     def __init__(self, raw: bytes) -> None:
-        """Parse DER. Raises ValueError."""
+        """Parse a DER-encoded certificate. Raises ValueError."""
         signed, algorithm, signature = der.read(raw).children()
         self.raw = raw
         self.signed = signed.raw
@@ -116,7 +116,7 @@ class Certificate:
                 self.unhandled_extension = oid
 
     def _read_extension(self, oid: str, value: bytes) -> bool:
-        """Set the attributes of one extension. Returns whether all of it is understood."""
+        """Parse one extension into this object's attributes. Return whether it is fully supported."""
         if oid == KEY_USAGE:
             bits = der.read(value).bits()
             self.has_signing_usage = not any(bits) or bool(bits[0] & KEY_CERT_SIGN)
@@ -164,7 +164,7 @@ class Certificate:
 
 
 def read_bundle(pem: bytes) -> Iterator[Certificate]:
-    """The certificates in PEM text. Like Go, this skips all else, such as comments, keys and malformed certificates."""
+    """Yield the certificates in a PEM bundle. As in Go, comments, keys and malformed certificates are skipped."""
     for text in dict.fromkeys(PEM.findall(pem)):
         with suppress(ValueError):
             yield Certificate(a2b_base64(text))

@@ -1,7 +1,8 @@
-"""Decides whether a peer's certificates lead to a trusted one. Pure.
+"""Builds and validates a chain from a peer's certificate to a trusted root.
 
-A peer is accepted if any chain is valid. So the search tries every certificate that has the issuer's name, whatever its
-key identifier. Any certificate may be a root: it need not be self-signed, and may be the peer's own.
+A peer is accepted if any chain is valid, so the search tries every certificate with the issuer's name, regardless of
+its key identifier. A trusted root need not be self-signed, and may even be the peer's own certificate. This module is
+pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -15,22 +16,22 @@ SERVER_AUTH = "1.3.6.1.5.5.7.3.1"
 CLIENT_AUTH = "1.3.6.1.5.5.7.3.2"
 ANY_PURPOSE = "2.5.29.37.0"
 CANDIDATES_MAX = 100
-"""Bounds the work that a peer can cause."""
+"""The maximum number of issuer certificates to try, which limits the work that a peer can cause."""
 
 Chain = tuple[Certificate, ...]
-"""From the peer's certificate to a root."""
+"""A certificate chain, ordered from the peer's certificate to the root."""
 
 
 class UntrustedError(ValueError):
-    """The peer is rejected. The message gives the reason."""
+    """The peer's certificate is not trusted. The message explains why."""
 
 
 def verify(
     presented: Sequence[bytes], roots: Iterable[Certificate], now: datetime, purpose: str, host: str | None = None
 ) -> Chain:
-    """Return a chain that is valid for this purpose and, if one is given, for this host. Raises UntrustedError.
+    """Return a certificate chain that is valid for ``purpose`` and, if given, ``host``. Raises UntrustedError.
 
-    ``presented`` has the peer's own certificate first, and then any others, in DER.
+    ``presented`` lists the peer's DER certificates, starting with its own.
     """
     if not presented:
         raise UntrustedError("the peer sent no certificate")
@@ -99,7 +100,7 @@ class _Search:
 
 
 def _is_same(one: Certificate, other: Certificate) -> bool:
-    """Whether both certify the same entity, as cross-signed certificates do."""
+    """Return whether two certificates have the same subject, key and names, as cross-signed certificates do."""
     return (one.subject, one.key, one.names) == (other.subject, other.key, other.names)
 
 
@@ -115,7 +116,7 @@ def _check_certificate(certificate: Certificate, now: datetime) -> None:
 
 
 def _check_issuer(issuer: Certificate, chain: Chain, now: datetime) -> None:
-    """Raises ValueError unless ``issuer`` can continue the chain."""
+    """Raise ValueError unless ``issuer`` is a valid CA that signed the last certificate in ``chain``."""
     from knarr.rpc.x509.signatures import verify_signature  # imported here: cryptography is slow to load
 
     if (issuer.version == 3 and not issuer.is_ca) or not issuer.has_signing_usage:
@@ -127,7 +128,7 @@ def _check_issuer(issuer: Certificate, chain: Chain, now: datetime) -> None:
 
 
 def _check_chain(chain: Chain, purpose: str) -> None:
-    """Raises ValueError if a CA's constraints forbid a certificate below it."""
+    """Raise ValueError if the chain violates a key usage, name constraint or certificate policy."""
     for depth, certificate in enumerate(chain):
         if certificate.purposes and not certificate.purposes & {purpose, ANY_PURPOSE}:
             raise ValueError("certificate specifies an incompatible key usage")

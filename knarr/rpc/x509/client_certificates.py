@@ -1,15 +1,14 @@
 """Makes a server's TLS context verify client certificates by Go's rules.
 
-A server cannot ask for a certificate without OpenSSL's verifier. But Python's message callback sees the client's chain
-just before that verifier does, and can replace the connection's context, which holds the trusted certificates:
+A server cannot request a certificate without running OpenSSL's verifier. However, Python's message callback sees the
+client's chain just before the verifier does, and can swap the connection's context:
 
-| Go's rules | the new context trusts | so OpenSSL |
-| --- | --- | --- |
-| accept the chain | the client's own certificate | accepts it, once the client has proved that it has the key |
-| reject it | nothing | rejects it |
+- If Go's rules accept the chain, the new context trusts the client's own certificate. OpenSSL then accepts the client
+  once it has proved that it holds the key.
+- If they reject the chain, the new context trusts nothing, so OpenSSL rejects the client too.
 
-OpenSSL still rejects RSA keys of less than 2048 bits, and usages that do not explicitly allow a client's signature.
-The new context has no callback, so the rest of the connection is not slower.
+OpenSSL still rejects RSA keys under 2048 bits, and key usages that do not explicitly allow a client signature. The new
+context has no callback, so the rest of the connection runs at full speed.
 """
 
 import ssl
@@ -25,7 +24,7 @@ OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 34
 
 
 def verify_clients(context: ssl.SSLContext, bundle: bytes) -> None:
-    """Accept those client certificates that lead to a certificate of the PEM bundle."""
+    """Make ``context`` accept client certificates that chain to a CA in the PEM ``bundle``, using Go's rules."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if ssl.OPENSSL_VERSION_INFO >= (3, 2):  # a compressed chain would be a different message
         context.options |= OP_NO_RX_CERTIFICATE_COMPRESSION
@@ -56,7 +55,7 @@ def _context_trusting(certificate: bytes, mode: ssl.VerifyMode) -> ssl.SSLContex
 
 
 def _read_chain(message: bytes, version: int) -> list[bytes]:
-    """The certificates of a Certificate message (RFC 8446, section 4.4.2). OpenSSL rejects a malformed one later."""
+    """Extract the certificates from a TLS Certificate message (RFC 8446 §4.4.2). OpenSSL checks its format later."""
     is_tls13 = version == ssl.TLSVersion.TLSv1_3
     body = message[4:]
     if is_tls13:

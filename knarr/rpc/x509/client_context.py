@@ -15,7 +15,10 @@ from knarr.rpc.x509.system_cas import read_system_cas
 
 
 class _Verifying:
-    """What connections on sockets and on memory buffers share. OpenSSL would do the handshake implicitly for I/O."""
+    """A mixin for SSLSocket and SSLObject that verifies the server's certificate before any read or write.
+
+    Without it, OpenSSL would perform the handshake implicitly and skip that verification.
+    """
 
     _is_verified = False
 
@@ -49,7 +52,7 @@ class _Socket(_Verifying, ssl.SSLSocket):
 
 
 class ClientContext(ssl.SSLContext):
-    """Works like ``ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)``, and trusts no CA at first."""
+    """A client ``SSLContext`` that verifies servers by Go's rules. It trusts no CA until some are loaded."""
 
     sslobject_class = _Object
     sslsocket_class = _Socket

@@ -1,22 +1,25 @@
-"""Reads the subset of DER (X.690) that certificates use. Pure. All functions raise ValueError for malformed input."""
+"""Parses the subset of DER (X.690) that certificates use.
+
+All functions raise ValueError for malformed input. This module is pure (it does no I/O).
+"""
 
 from typing import NamedTuple
 
 BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, OID = 1, 2, 3, 4, 6
 UTC_TIME, GENERALIZED_TIME, SEQUENCE = 0x17, 0x18, 0x30
 IMPLICIT, EXPLICIT = 0x80, 0xA0
-"""Add the number of a context-specific tag."""
+"""The base values of context-specific tags. For example, an explicit tag [3] is ``EXPLICIT + 3``."""
 
 
 class Element(NamedTuple):
-    """A value. ``raw`` is its whole encoding, with tag and length."""
+    """A DER element. ``raw`` is its complete encoding, including the tag and length."""
 
     tag: int
     content: bytes
     raw: bytes
 
     def expect(self, tag: int) -> bytes:
-        """The content, if the element has this tag."""
+        """Return the element's content, or raise ValueError if it does not have this tag."""
         if self.tag != tag:
             raise ValueError(f"expected tag {tag:#x}, got {self.tag:#x}")
         return self.content
@@ -66,13 +69,13 @@ class Element(NamedTuple):
 
 
 def read(data: bytes) -> Element:
-    """The only element of ``data``."""
+    """Parse data that must contain exactly one DER element."""
     (element,) = read_all(data)
     return element
 
 
 def read_all(data: bytes) -> list[Element]:
-    """The consecutive elements of ``data``."""
+    """Parse a series of consecutive DER elements."""
     elements = []
     start = 0
     while start < len(data):
@@ -83,7 +86,7 @@ def read_all(data: bytes) -> list[Element]:
 
 
 def _locate_content(data: bytes, start: int) -> tuple[int, int]:
-    """The range of the content of the element at ``start``."""
+    """Parse the element header at ``start``, and return the start and end offsets of its content."""
     if start + 2 > len(data) or data[start] & 0x1F == 0x1F:
         raise ValueError("malformed tag")
     size = data[start + 1]

@@ -49,7 +49,7 @@ def check_constraints(certificate: Certificate, ca: Certificate) -> None:
 
 
 def _overlaps(type_: int, name: bytes, subtree: bytes) -> bool:
-    """Whether the subtree contains the name, or a name that it matches as a wildcard."""
+    """Return whether a name falls under a name constraint, or is a wildcard that could match the constraint."""
     if type_ in (DNS, URI) or (type_ == EMAIL and b"@" not in subtree):
         label, _, parent = _domain_of(type_, name).lower().partition(".")
         if label.startswith("*") and parent and subtree.decode().lower().partition(".")[2] == parent:
@@ -75,7 +75,7 @@ def _is_within(type_: int, name: bytes, subtree: bytes) -> bool:
 
 
 def _domain_of(type_: int, name: bytes) -> str:
-    """The part of a name that constraints apply to. Raises ValueError if the name is malformed or lacks that part."""
+    """Extract the domain from a DNS name, email address or URI. Raises ValueError if it is missing or malformed."""
     text = name.decode()
     if type_ == EMAIL:
         return syntax.parse_mailbox(text)[1]
@@ -90,7 +90,7 @@ def _domain_of(type_: int, name: bytes) -> str:
 
 
 def _pack_address(host: str) -> bytes:
-    """The bytes of an IP address; empty for a name."""
+    """Return ``host`` as a packed IP address, or empty bytes if it is not an IP address."""
     try:
         return ip_address(host.removeprefix("[").removesuffix("]")).packed
     except ValueError:

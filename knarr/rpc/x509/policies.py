@@ -1,7 +1,7 @@
-"""Certificate policies (RFC 5280, section 6.1), for a verifier that accepts any policy. Pure.
+"""Checks certificate policy constraints (RFC 5280 §6.1), for a verifier that accepts any policy.
 
-They matter only if a CA requires an explicit policy. The last level of the RFC's tree of policies decides that, so only
-this level is kept.
+Policies matter only if a CA requires an explicit one. The result depends only on the last level of the RFC's policy
+tree, so the earlier levels are not stored. This module is pure (it does no I/O).
 """
 
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ ANY = "2.5.29.32.0"
 
 
 def are_policies_valid(chain: Sequence[Certificate]) -> bool:
-    """Whether a chain, from the leaf to the root, meets its own policy constraints. Those of the root do not count."""
+    """Return whether a leaf-to-root chain satisfies its policy constraints, ignoring the root's."""
     if len(chain) == 1:
         return True
     leaf, *intermediates = chain[:-1]

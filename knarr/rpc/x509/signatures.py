@@ -16,7 +16,7 @@ CURVES = {P224: ec.SECP224R1(), P256: ec.SECP256R1(), P384: ec.SECP384R1(), P521
 
 
 def verify_signature(certificate: Certificate, issuer: Certificate) -> None:
-    """Raises ValueError unless the issuer's key, which must be a supported one, has signed the certificate."""
+    """Raise ValueError unless ``issuer`` signed the certificate. The issuer's key type must be supported."""
     identifier, *parameters = certificate.algorithm.children()
     algorithm = identifier.oid()
     signed = certificate.signature, certificate.signed
@@ -45,7 +45,10 @@ def _rsa_key(issuer: Certificate) -> rsa.RSAPublicKey:
 
 
 def _read_pss_hash(parameters: list[der.Element]) -> hashes.HashAlgorithm:
-    """The hash of RSASSA-PSS. The mask must use it too, and the salt must have its size, or the signature fails."""
+    """Return the hash algorithm from RSASSA-PSS parameters.
+
+    The mask and salt parameters are not read. If they do not match this hash, the signature check fails.
+    """
     (fields,) = parameters
     hash_field, *_ = fields.children()
     identifier, *_ = der.read(hash_field.expect(der.EXPLICIT)).children()

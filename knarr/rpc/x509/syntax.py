@@ -1,4 +1,7 @@
-"""The syntax of the names in a certificate, as Go 1.26 accepts them. Pure. Each function raises ValueError."""
+"""Validates the syntax of names in certificates as Go 1.26 does.
+
+The functions raise ValueError for an invalid name. This module is pure (it does no I/O).
+"""
 
 import re
 from ipaddress import IPv6Address, ip_address
@@ -15,7 +18,10 @@ STRING_TYPES = {
     0x16: ("ascii", r".*"),
     0x1E: ("utf-16-be", r"[\x00-\ufdcf\ufdf0-\ufffd]*"),
 }
-"""The encoding and characters of UTF8String, NumericString, PrintableString, T61String, IA5String and BMPString."""
+"""The text encoding and allowed characters for each ASN.1 string type, keyed by tag.
+
+The types are UTF8String, NumericString, PrintableString, T61String, IA5String and BMPString.
+"""
 
 # The patterns are compiled on first use, since most certificates need none of them.
 URI = r"(?:([A-Za-z][A-Za-z0-9+.-]*):)?(?://([^/?]*))?([^?]*).*"
@@ -25,7 +31,7 @@ MAILBOX = r"""(?:"((?:[^\0\t\n\r"\\]|\\[^\0\n\r])*)"|((?:[\w!#$%&'*+/=?^`{|}~.-]
 
 
 def check_distinguished_name(content: bytes) -> None:
-    """Check the content of a subject or an issuer."""
+    """Check that a DER-encoded subject or issuer name is well-formed."""
     for part in der.read_all(content):
         for attribute in der.read_all(part.expect(SET)):
             type_, value, *_ = attribute.children()
@@ -37,7 +43,7 @@ def check_distinguished_name(content: bytes) -> None:
 
 
 def check_domain(text: str) -> None:
-    """A domain may be empty, but none of its labels may."""
+    """Check that each label of a domain is non-empty printable ASCII. An empty domain is allowed."""
     for label in text.split(".") if text else ():
         if not re.fullmatch(r"[!-~]+", label):
             raise ValueError(f"malformed domain {text!r}")
@@ -54,7 +60,7 @@ def parse_mailbox(text: str) -> tuple[str, str]:
 
 
 def parse_uri_host(text: str) -> str:
-    """Return the host of a URI reference (RFC 3986), without the port; empty if it has none."""
+    """Return the host of a URI (RFC 3986) without its port, or an empty string if there is no host."""
     reference, _, fragment = text.partition("#")
     scheme, authority, path = _match(URI, reference).groups("")
     is_opaque = bool(scheme) and not path.startswith("/")
@@ -79,7 +85,7 @@ def parse_uri_host(text: str) -> str:
 
 
 def check_uri_domain(text: str) -> None:
-    """Name constraints apply only to the domains of URIs, and not to IP addresses."""
+    """Check that a URI's host is a valid domain and not an IP address, as name constraints require."""
     check_domain(text)
     try:
         ip_address(text)
@@ -89,7 +95,7 @@ def check_uri_domain(text: str) -> None:
 
 
 def check_network(address_and_mask: bytes) -> None:
-    """The mask must be a prefix."""
+    """Check that the mask in an IP name constraint is a contiguous prefix."""
     mask = address_and_mask[len(address_and_mask) // 2 :]
     if "01" in "".join(f"{byte:08b}" for byte in mask):
         raise ValueError(f"malformed network mask {mask.hex()}")

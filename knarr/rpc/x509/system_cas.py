@@ -23,7 +23,10 @@ DIRECTORIES = ("/etc/ssl/certs", "/etc/pki/tls/certs")
 
 
 def system_ca_paths() -> list[Path]:
-    """A bundle and some directories, which need not exist. ``SSL_CERT_FILE`` and ``SSL_CERT_DIR`` replace one each."""
+    """Return the path of the system's CA bundle, followed by its CA directories. The paths may not exist.
+
+    ``SSL_CERT_FILE`` overrides the bundle, and ``SSL_CERT_DIR`` overrides the directories.
+    """
     bundle = next(filter(os.path.isfile, BUNDLES), None) if sys.platform == "linux" else None
     directories = os.pathsep.join(DIRECTORIES)
     if bundle is None:
@@ -36,7 +39,7 @@ def system_ca_paths() -> list[Path]:
 
 
 def read_system_cas() -> Iterator[bytes]:
-    """The content of the bundle, and of each readable file in the directories."""
+    """Yield the contents of the system's CA bundle and of each readable file in its CA directories."""
     bundle, *directories = system_ca_paths()
     files = [bundle]
     for directory in directories:
