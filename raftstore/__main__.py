@@ -1,4 +1,4 @@
-"""``python -m knarr.raftstore``: one member of the store, with etcd's flags."""
+"""The ``python -m knarr.raftstore`` command, which runs one store member and accepts etcd's flags."""
 
 import argparse
 import gc
@@ -15,7 +15,7 @@ from knarr.rpc.serving import TLS, add_flags, configure_logging, run
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Create the command-line parser."""
     flags = argparse.ArgumentParser(
         prog="python -m knarr.raftstore",
         description="An etcd-compatible store: serves the etcd v3 API from a fsynced log and LMDB.",
@@ -223,7 +223,7 @@ def _bool(text: str) -> bool:
 
 
 def _switch(default: bool = False) -> dict[str, Any]:
-    """Options of a boolean flag that may be given with or without a value, as in Go."""
+    """Return the argparse options for a Go-style boolean flag, whose value is optional."""
     return {"type": _bool, "nargs": "?", "const": True, "default": default, "metavar": "BOOL"}
 
 

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class Applier:
-    """Applies the entries of one member's log."""
+    """Applies committed Raft entries to this member's state, and notifies watchers and waiting clients."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class Applier:
         self._election_timeout_s = election_timeout_s
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply a batch. Watchers get the events of the whole batch before the proposers get their responses."""
+        """Apply a batch of entries. Watch events are published before the writers receive their responses."""
         events: list[Event] = []
         results: list[tuple[Waiter, Any]] = []
         for entry in entries:

@@ -5,12 +5,12 @@ from typing import Any
 
 
 def success() -> dict[str, Any]:
-    """The command exited with 0, or the attached container exited."""
+    """Return the Status for a command that exited with 0, or for an attached container that exited."""
     return {"metadata": {}, "status": "Success"}
 
 
 def exited(code: int) -> dict[str, Any]:
-    """The command exited with ``code``."""
+    """Return the Status for a command that exited with ``code``."""
     if code == 0:
         return success()
     return {
@@ -23,13 +23,15 @@ def exited(code: int) -> dict[str, Any]:
 
 
 def failed(message: str) -> dict[str, Any]:
-    """The command could not be run or attached to."""
+    """Return the Status for an exec or attach that could not be carried out."""
     return {"metadata": {}, "status": "Failure", "message": message, "reason": "InternalError", "code": 500}
 
 
 def exit_code_of(message: bytes | None) -> int:
-    """The exit code in the error channel's message; None stands for a stream without one. Raises ValueError, with the
-    server's explanation, for any other outcome."""
+    """Extract the exit code from the final Status message of an exec session.
+
+    Raises ValueError if the server reported another error, or if the stream ended early and ``message`` is None.
+    """
     if message is None:
         raise ValueError("the stream ended before the command did")
     try:
@@ -48,7 +50,7 @@ def exit_code_of(message: bytes | None) -> int:
 
 
 def encode(status: dict[str, Any], protocol_version: int) -> bytes:
-    """Encode the status for the error channel: JSON since v4; before, text on failure and nothing on success."""
+    """Encode a Status for the error channel. From v4 on this is JSON, and older versions send only the error text."""
     if protocol_version >= 4:
         return json.dumps(status).encode()
     return str(status.get("message", "")).encode()

@@ -1,7 +1,7 @@
-"""Connections that lose no input when the peer disconnects, and a byte stream over one for the SPDY link.
+"""asyncio stream helpers that keep unread input when the peer disconnects.
 
-A client of exec may send its input and close at once. asyncio would drop the part that was not read yet: when the
-connection is reset, when a write fails, and with TLS also when it ends while reading is paused.
+An exec client may send its input and close immediately. asyncio would discard the unread part if the connection is
+reset, if a write fails, or if a TLS connection ends while reading is paused.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 READ_BYTES = 64 << 10
 FLUSH_POLL_S = 0.01, 0.5
-"""The first and the longest interval at which :func:`flush` checks."""
+"""The initial and maximum polling intervals while waiting for a socket's send buffer to empty."""
 _background: set[asyncio.Task[Any]] = set()
 
 
@@ -43,7 +43,7 @@ def _on_task_done(task: asyncio.Task[Any]) -> None:
 
 
 class LosslessProtocol(asyncio.StreamReaderProtocol):
-    """Gives its reader all bytes that have arrived and then EOF, however the connection ends."""
+    """A stream protocol that delivers all received bytes before EOF, even if the connection is reset."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class LosslessProtocol(asyncio.StreamReaderProtocol):
         self._plain_socket: TransportSocket | None = None
 
     def connection_made(self, transport: Any) -> None:
-        """See asyncio.Protocol."""
+        """Set up the transport so that unread input can be recovered after a disconnect."""
         if transport.get_extra_info("sslcontext") is None:
             self._plain_socket = transport.get_extra_info("socket")
         else:  # TLS then does not read on to the end of the connection while it holds undelivered records
@@ -63,7 +63,7 @@ class LosslessProtocol(asyncio.StreamReaderProtocol):
         super().connection_made(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Pass any bytes that remain in the socket to the reader, and then signal a normal EOF."""
         # The reader must not pause or resume a closed transport.
         self._input._transport, self._input._paused = None, False  # type: ignore[attr-defined]
         if self._plain_socket is not None:
@@ -88,7 +88,7 @@ def _has_peer_closed(sock: "TransportSocket | None") -> bool:
 
 
 def is_writable(writer: asyncio.StreamWriter) -> bool:
-    """Whether the peer is still there. A write to a TLS peer that has closed would discard its unread input."""
+    """Return whether it is safe to write. Writing to a closed TLS connection would discard its unread input."""
     if writer.is_closing():
         return False
     return writer.get_extra_info("sslcontext") is None or not _has_peer_closed(writer.get_extra_info("socket"))
@@ -103,8 +103,10 @@ async def send(writer: asyncio.StreamWriter, data: bytes) -> None:
 
 
 async def flush(sock: "TransportSocket | None") -> None:
-    """Wait until the peer's host has received all that was written to a transport's TCP socket, or the peer has closed.
-    If the socket is closed earlier, the next byte from the peer makes the kernel discard the rest."""
+    """Wait until the peer has acknowledged all data written to a TCP socket, or has closed it.
+
+    If the socket were closed earlier, the next byte from the peer would make the kernel discard the unsent data.
+    """
     delay, longest = FLUSH_POLL_S
     while sock and not _has_peer_closed(sock) and portable.unsent_bytes(sock):
         await asyncio.sleep(delay)
@@ -112,7 +114,7 @@ async def flush(sock: "TransportSocket | None") -> None:
 
 
 class SocketStream:
-    """The bytes of a connection. Calls ``touch()`` after each transfer."""
+    """A byte stream over an asyncio reader and writer. It calls ``touch()`` after each transfer to report activity."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, touch: Callable[[], None] = lambda: None
@@ -122,7 +124,7 @@ class SocketStream:
         self._touch = touch
 
     async def read(self) -> bytes:
-        """The next bytes; empty at the end."""
+        """Return the next bytes, or empty bytes at the end of the stream."""
         data = await self._reader.read(READ_BYTES)
         self._touch()
         return data
@@ -133,5 +135,5 @@ class SocketStream:
         self._touch()
 
     async def flush(self) -> None:
-        """See :func:`flush`."""
+        """Wait until the peer has acknowledged all written data, or has closed the connection."""
         await flush(self._writer.get_extra_info("socket"))

@@ -14,10 +14,10 @@ Handler = Callable[[Any, Write], Any]
 
 
 class AuthCommands:
-    """Handlers that each apply one kind of request and return the response without its header."""
+    """The handlers that apply authentication commands from the log. Each returns a response without a header."""
 
     def __init__(self, auth: AuthStore, tokens: Tokens, index: Callable[[], int]) -> None:
-        """``index`` returns the index of the entry being applied."""
+        """Create the handlers. ``index`` must return the index of the log entry that is being applied."""
         self._auth = auth
         self._tokens = tokens
         self._index = index

@@ -1,4 +1,4 @@
-"""Check whether an identity has the permissions that a request needs. Raises the errors of AuthStore's checks.
+"""Checks that a caller has the permissions that a request needs, and raises an etcd error if not.
 
 Everything is allowed while authentication is off, and the cluster's own requests are always allowed.
 """
@@ -37,30 +37,30 @@ class Guard:
         }
 
     def check_command(self, caller: Identity, kind: Kind, request: Message) -> None:
-        """Check a command that is about to be applied. Changes of users and roles need root."""
+        """Check that the caller may run a command. Changing users and roles requires the root role."""
         if self._auth.enabled and caller != CLUSTER:
             self._by_kind.get(kind, self._check_admin)(caller, request)
 
     def check_range(self, caller: Identity, request: pb.RangeRequest) -> None:
-        """Check reading a range."""
+        """Check that the caller may read the requested keys."""
         if self._auth.enabled:
             self._auth.check_read(caller, request.key, request.range_end)
 
     def check_put(self, caller: Identity, request: pb.PutRequest) -> None:
-        """Check writing a key. With a lease this includes the lease's other keys, which its end would delete too."""
+        """Check that the caller may write the key, and also every other key on the request's lease."""
         self._auth.check_write(caller, request.key)
         self.check_lease_write(caller, request.lease)
         if request.prev_kv:
             self._auth.check_read(caller, request.key)
 
     def check_delete(self, caller: Identity, request: pb.DeleteRangeRequest) -> None:
-        """Check deleting a range."""
+        """Check that the caller may delete the requested keys."""
         self._auth.check_write(caller, request.key, request.range_end)
         if request.prev_kv:
             self._auth.check_read(caller, request.key, request.range_end)
 
     def check_txn(self, caller: Identity, request: pb.TxnRequest) -> None:
-        """Check every compare and every operation of both branches, whichever will run."""
+        """Check the caller's permissions for a transaction's comparisons and for both of its branches."""
         for compare in request.compare:
             self._auth.check_read(caller, compare.key, compare.range_end)
         for ops in (request.success, request.failure):
@@ -79,15 +79,15 @@ class Guard:
                 self.check_txn(caller, op.request_txn)
 
     def check_lease_write(self, caller: Identity, id: int) -> None:
-        """Check renewing, revoking or using a lease, which needs write permission for all its keys."""
+        """Check that the caller may write all of a lease's keys, as required to renew, revoke or use the lease."""
         self._check_lease_keys(caller, self._lessor.leases.get(id), self._auth.check_write)
 
     def check_lease_read(self, caller: Identity, id: int) -> None:
-        """Check listing a lease's keys, which needs read permission for all of them."""
+        """Check that the caller may read all of a lease's keys, as required to list them."""
         self._check_lease_keys(caller, self._lessor.leases.get(id), self._auth.check_read)
 
     def check_leases_read(self, caller: Identity) -> None:
-        """Check listing all leases, which needs read permission for all their keys."""
+        """Check that the caller may read the keys of every lease, as required to list the leases."""
         self._auth.check_known(caller)
         if self._auth.enabled and not self._is_admin(caller):
             for lease in self._lessor.leases.values():

@@ -25,24 +25,24 @@ class JWTTokens:
     """Issues and verifies signed tokens, which are valid until they expire."""
 
     def __init__(self, signer: Signer, clock: Callable[[], float], ttl_s: float = TTL_S) -> None:
-        """``clock`` returns the time in seconds since 1970."""
+        """Create the token provider. ``clock`` must return Unix time in seconds."""
         self._signer = signer
         self._clock = clock
         self._ttl_s = ttl_s
 
     def issue(self, user: str, auth_revision: int) -> str | None:
-        """See Tokens. Raises CannotSign with a public key only."""
+        """Return a signed token for the user. Raises CannotSign if no private key is configured."""
         if self._signer.private is None:
             raise CannotSign("auth: token signing attempted with verify-only key")
         claims = {"username": user, "revision": auth_revision, "exp": int(self._clock() + self._ttl_s)}
         return jwt.encode(claims, self._signer)
 
     def register(self, user: str, random_part: str, index: int) -> str:
-        """Never needed, since ``issue`` returns the finished token."""
+        """Do nothing, because JWTs need not be stored or replicated."""
         return ""
 
     def authenticate_token(self, token: str, auth_revision: int) -> Identity | None:
-        """See Tokens. The identity has the token's auth revision, which may be outdated."""
+        """Return the user and auth revision in a token, or None if it is invalid. The revision may be outdated."""
         claims = jwt.decode(token, self._signer, self._clock())
         try:
             return Identity(str(claims["username"]), int(claims["revision"])) if claims else None
@@ -50,16 +50,16 @@ class JWTTokens:
             return None
 
     def forget_user(self, user: str) -> None:
-        """Nothing to do: a changed user raises the auth revision, which invalidates older tokens."""
+        """Do nothing. Changing a user increases the auth revision, after which older tokens cannot access keys."""
 
     def clear(self) -> None:
-        """Nothing to do, as in ``forget_user``."""
+        """Do nothing, because JWTs are not stored."""
 
 
 def read_signer(method: str, public_file: Path | None, private_file: Path | None) -> Signer:
-    """Create a signer from key files: PEM, or any secret for the HS methods.
+    """Load a JWT signer from PEM key files, or from a file with a raw secret for the HMAC methods.
 
-    Raises ValueError if they are unsuitable.
+    Raises ValueError if the keys are unusable.
     """
     if method not in METHODS:
         raise ValueError(f"sign-method={method}: use one of {', '.join(METHODS)}")

@@ -1,4 +1,7 @@
-"""Password hashes of the form ``scrypt$log2(n)$r$p$salt$hash``. Hashing is slow on purpose: call it in a thread."""
+"""Hashes and verifies passwords with scrypt. This is deliberately slow, so call it in a thread.
+
+Hashes have the form ``scrypt$log2(n)$r$p$salt$hash``.
+"""
 
 import base64
 import hashlib

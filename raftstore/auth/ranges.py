@@ -4,11 +4,11 @@ from bisect import bisect_right
 from collections.abc import Iterable
 
 Interval = tuple[bytes, bytes | None]
-"""Keys ``[start, end)``; end None means no end."""
+"""A half-open key range ``[start, end)``. If ``end`` is None, there is no upper bound."""
 
 
 def interval(key: bytes, range_end: bytes) -> Interval:
-    """The interval of a request's ``key`` and ``range_end``, by etcd's conventions for a single key and for no end."""
+    """Convert an etcd key range to an interval. An empty end means a single key, and a NUL byte means no bound."""
     if not range_end:
         return key, key + b"\0"
     return key, None if range_end == b"\0" else range_end

@@ -1,7 +1,8 @@
-"""Users, roles and whether authentication is on: replicated state, changed only by applied log entries.
+"""Stores users, roles and the flag that enables authentication. Only applied log entries change this state.
 
-The rules are etcd's. The auth revision begins at 1 and grows with every change of a user, a role or a permission. A
-user with the role ``root`` may do everything. The user ``root`` must have that role while authentication is on.
+The rules are the same as in etcd. The auth revision starts at 1 and increases with every change to a user, role or
+permission. A user with the role ``root`` may do anything. The user ``root`` must have that role while authentication is
+on.
 """
 
 import hashlib
@@ -42,7 +43,7 @@ _EVERYTHING = Permission(permType=Permission.READWRITE, key=b"", range_end=b"\0"
 
 
 class AuthStore:
-    """Users and roles by name. A method that raises an error has changed nothing."""
+    """The store's users and roles. If a method raises an error, the state is unchanged."""
 
     def __init__(self, backend: Backend) -> None:
         """Load the state of the last checkpoint."""
@@ -84,7 +85,7 @@ class AuthStore:
     # -- users ---------------------------------------------------------------------------------------------------
 
     def add_user(self, name: str, password: bytes, no_password: bool) -> None:
-        """Add a user with a password hash, or one that can log in by certificate only. Raises UserEmpty, UserExists."""
+        """Add a user with a password hash, or a certificate-only user. Raises UserEmpty or UserExists."""
         if not name:
             raise UserEmpty("a user needs a name")
         if name in self.users:
@@ -156,7 +157,7 @@ class AuthStore:
         self._save_role(Role(name=name.encode()))
 
     def delete_role(self, name: str) -> None:
-        """Delete a role, also from the users that have it. Raises InvalidAuthManagement, RoleNotFound."""
+        """Delete a role and revoke it from all users. Raises InvalidAuthManagement or RoleNotFound."""
         if self.enabled and name == ROOT:
             raise InvalidAuthManagement("the role root cannot be deleted while authentication is on")
         self.role(name)
@@ -201,7 +202,7 @@ class AuthStore:
         return self.roles[name]
 
     def permissions(self, name: str) -> list[Permission]:
-        """The permissions of a role. The role root has all of them. Raises RoleNotFound."""
+        """Return a role's permissions. The root role may read and write all keys. Raises RoleNotFound."""
         return [_EVERYTHING] if self.role(name).name == ROOT.encode() else list(self.role(name).keyPermission)
 
     def _copy_of_role(self, name: str) -> Role:
@@ -238,7 +239,7 @@ class AuthStore:
         self._check(caller, interval(key, range_end), 0)
 
     def check_write(self, caller: Identity, key: bytes, range_end: bytes = b"") -> None:
-        """As ``check_read``, for writing."""
+        """Raise UserEmpty, OldAuthRevision or PermissionDenied unless ``caller`` may write the range."""
         self._check(caller, interval(key, range_end), 1)
 
     def has_role(self, user: str, role: str) -> bool:

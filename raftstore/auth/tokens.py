@@ -15,16 +15,16 @@ _RANDOM_LETTERS = 16
 
 
 class Tokens(Protocol):
-    """A kind of token."""
+    """The interface of a login token provider, which uses either simple tokens or JWTs."""
 
     def issue(self, user: str, auth_revision: int) -> str | None:
-        """Create a token. Returns None if it must go through the log, so that all members know it."""
+        """Create a token, or return None if the login must be replicated through the Raft log first."""
 
     def register(self, user: str, random_part: str, index: int) -> str:
-        """Create and store the token of the login in the log entry ``index``."""
+        """Create and store the token for a login that was committed at log position ``index``."""
 
     def authenticate_token(self, token: str, auth_revision: int) -> Identity | None:
-        """The identity of a token; None if the token is unknown or has expired."""
+        """Return the identity for a token, or None if the token is unknown or has expired."""
 
     def forget_user(self, user: str) -> None:
         """Invalidate all tokens of a user."""
@@ -39,24 +39,25 @@ def random_part() -> str:
 
 
 class SimpleTokens:
-    """Tokens of the form ``<16 letters>.<log index>``, which every member keeps in memory only.
+    """Manages tokens of the form ``<16 letters>.<log index>``, which each member keeps only in memory.
 
-    After a restart a member knows only those whose logins it replays from the log; other clients must log in again.
+    After a restart, a member recovers only the tokens whose logins it replays from the log. Other clients must log in
+    again.
     """
 
     def __init__(self, clock: Callable[[], float], ttl_s: float = SIMPLE_TTL_S) -> None:
-        """``clock`` returns monotonic time in seconds."""
+        """Create an empty token table. ``clock`` must return monotonic time in seconds."""
         self._clock = clock
         self._ttl_s = ttl_s
         self._users: dict[str, str] = {}
         self._ends: dict[str, float] = {}
 
     def issue(self, user: str, auth_revision: int) -> str | None:
-        """See Tokens."""
+        """Return None, because a simple token must be replicated through the Raft log."""
         return None
 
     def register(self, user: str, random_part: str, index: int) -> str:
-        """See Tokens."""
+        """Create and store the token for a login that was committed at log position ``index``."""
         self._drop_expired()
         token = f"{random_part}.{index}"
         self._users[token] = user
@@ -64,7 +65,7 @@ class SimpleTokens:
         return token
 
     def authenticate_token(self, token: str, auth_revision: int) -> Identity | None:
-        """See Tokens. Extends the token's life. The identity always gets the latest auth revision."""
+        """Renew a token and return its user at the current auth revision. Return None if it is unknown or expired."""
         user = self._users.get(token)
         if user is None or self._ends[token] <= self._clock():
             return None
@@ -73,12 +74,12 @@ class SimpleTokens:
         return Identity(user, auth_revision)
 
     def forget_user(self, user: str) -> None:
-        """See Tokens."""
+        """Invalidate all of a user's tokens."""
         for token in [token for token, owner in self._users.items() if owner == user]:
             del self._users[token], self._ends[token]
 
     def clear(self) -> None:
-        """See Tokens."""
+        """Invalidate all tokens."""
         self._users.clear()
         self._ends.clear()
 

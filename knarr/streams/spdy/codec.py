@@ -19,9 +19,9 @@ FLAG_FIN = 0x01
 REFUSED_STREAM, CANCEL = 3, 5
 
 FRAME_BYTES = 1 << 20
-"""The longest frame accepted; clients send 32 KiB."""
+"""The maximum size of a received frame. Clients normally send 32 KiB."""
 HEADER_BLOCK_BYTES = 64 << 10
-"""The longest header block, decompressed."""
+"""The maximum size of a header block after decompression."""
 
 
 class SpdyError(ConnectionError):
@@ -30,7 +30,7 @@ class SpdyError(ConnectionError):
 
 @dataclass(frozen=True)
 class Opened:
-    """The peer opened a stream; ``fin``: it will send nothing on it."""
+    """The peer opened a stream. If ``fin`` is set, it will send no data on that stream."""
 
     stream: int
     headers: Mapping[str, str]
@@ -48,7 +48,7 @@ class Replied:
 
 @dataclass(frozen=True)
 class Data:
-    """Bytes on a stream; ``fin``: no more follow."""
+    """The peer sent data on a stream. If ``fin`` is set, no more data follows."""
 
     stream: int
     data: bytes
@@ -65,7 +65,7 @@ class Reset:
 
 @dataclass(frozen=True)
 class Pinged:
-    """A ping, to be sent back as it is."""
+    """The peer sent a ping, which must be echoed back."""
 
     number: int
 
@@ -79,7 +79,7 @@ Event = Opened | Replied | Data | Reset | Pinged | GoAway
 
 
 class Spdy:
-    """One end of a connection: :meth:`feed` decodes what arrives, the other methods encode what to send."""
+    """The SPDY codec for one connection. :meth:`feed` decodes incoming bytes, and the other methods encode frames."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -140,22 +140,22 @@ class Spdy:
         return {name: value.split("\0")[0] for name, value in zip(words, words, strict=True)}
 
     def open(self, stream: int, headers: Mapping[str, str], fin: bool = False) -> bytes:
-        """Open a stream; ``stream`` is odd for a client."""
+        """Encode a frame that opens a stream. Clients must use odd stream IDs."""
         body = struct.pack("!IIH", stream, 0, 0) + self._encode_headers(headers)
         return _control(SYN_STREAM, body, FLAG_FIN if fin else 0)
 
     def reply(self, stream: int, headers: Mapping[str, str] | None = None) -> bytes:
-        """Accept a stream."""
+        """Encode a frame that accepts a stream."""
         return _control(SYN_REPLY, struct.pack("!I", stream) + self._encode_headers(headers or {}))
 
     @staticmethod
     def data(stream: int, data: bytes, fin: bool = False) -> bytes:
-        """Bytes on a stream, and with ``fin`` its end."""
+        """Encode a data frame. If ``fin`` is set, it also ends the stream."""
         return struct.pack("!II", stream, (FLAG_FIN if fin else 0) << 24 | len(data)) + data
 
     @staticmethod
     def reset(stream: int, status: int = CANCEL) -> bytes:
-        """Reset a stream."""
+        """Encode a frame that resets a stream."""
         return _control(RST_STREAM, struct.pack("!II", stream, status))
 
     @staticmethod

@@ -1,7 +1,7 @@
-"""The preset dictionary of SPDY/3's header compression: words that were common in headers in 2011.
+"""The preset zlib dictionary for SPDY/3 header compression.
 
-Source: draft-mbelshe-httpbis-spdy-00, section 2.6.10.1. Every zlib stream names the Adler-32 checksum of its
-dictionary, so with a typo here decompression would fail.
+Each zlib stream includes its dictionary's checksum, so any typo here would make decompression fail. Source:
+draft-mbelshe-httpbis-spdy-00, section 2.6.10.1.
 """
 
 import struct
@@ -31,4 +31,4 @@ DICTIONARY = (
     )
     + _TAIL.encode()
 )
-"""The words with their lengths, then text that stands alone."""
+"""The zlib dictionary for SPDY headers. It consists of length-prefixed words, followed by plain text."""

@@ -16,14 +16,14 @@ log = logging.getLogger(__name__)
 
 PORT_FORWARD = "portforward.k8s.io"
 TUNNEL = "SPDY/3.1+portforward.k8s.io"
-"""The WebSocket protocol whose messages carry a SPDY connection's bytes."""
+"""The WebSocket subprotocol for tunneling SPDY port forwarding."""
 PAIRS_MAX = 256
 """How many connections one client may have open at a time."""
 
 
 @dataclass
 class Pair:
-    """One forwarded connection of a SPDY client."""
+    """A forwarded connection, which consists of a SPDY data stream and an error stream."""
 
     port: int
     streams: dict[str, int] = field(default_factory=dict)  # "data" and "error" to stream number

@@ -1,4 +1,4 @@
-"""The client handshake of a SPDY connection: requests the upgrade from an HTTP server."""
+"""Opens a client SPDY connection by sending an HTTP upgrade request."""
 
 import asyncio
 import ssl
@@ -15,7 +15,7 @@ ERROR_BODY_TIMEOUT_S = 5.0
 
 
 class UpgradeRefused(Exception):
-    """The server refused the upgrade. ``code`` is the HTTP status, ``str()`` the server's text."""
+    """The server refused the SPDY upgrade. ``code`` is the HTTP status, and the message comes from the server."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -59,7 +59,6 @@ async def _expect_upgrade(reader: asyncio.StreamReader) -> None:
 
 
 async def _read_error_body(reader: asyncio.StreamReader, head: str) -> str:
-    """Read the body of an error response."""
     fields = {name.strip().lower(): value.strip() for name, _, value in (x.partition(":") for x in head.split("\r\n"))}
     length = fields.get("content-length", "")
     if not length.isdecimal():

@@ -12,26 +12,26 @@ CLOSE_TIMEOUT_S = 5.0
 
 
 class ByteStream(Protocol):
-    """Bytes in, bytes out, with backpressure both ways."""
+    """A bidirectional byte stream with backpressure."""
 
     async def read(self) -> bytes:
-        """Return the next bytes; empty at the end."""
+        """Return the next bytes, or empty bytes at the end of the stream."""
 
     async def write(self, data: bytes) -> None:
         """Send ``data`` in one piece, waiting while the peer is slow. Raises ConnectionError."""
 
     async def flush(self) -> None:
-        """Wait until closing the connection cannot lose what was sent."""
+        """Wait until the connection can be closed without losing sent data."""
 
 
 class MessageStream:
-    """A byte stream in the messages of a WebSocket. Message boundaries have no meaning."""
+    """Adapts a WebSocket to a byte stream, ignoring message boundaries."""
 
     def __init__(self, websocket: Messages) -> None:
         self._websocket = websocket
 
     async def read(self) -> bytes:
-        """Return the next bytes; empty at the end."""
+        """Return the next bytes, or empty bytes at the end of the stream."""
         while (message := await self._websocket.receive()) is not None:
             if message:
                 return message
@@ -42,11 +42,11 @@ class MessageStream:
         await self._websocket.send(data)
 
     async def flush(self) -> None:
-        """Do nothing: a WebSocket is closed with a handshake."""
+        """Do nothing, because a WebSocket's closing handshake already waits for delivery."""
 
 
 class SpdyLink:
-    """Connects the codec to a byte stream. One task reads events; any number of tasks may send."""
+    """A SPDY connection over a byte stream. Only one task may read events, but any number of tasks may send."""
 
     def __init__(self, stream: ByteStream) -> None:
         self.codec = Spdy()
@@ -55,7 +55,10 @@ class SpdyLink:
         self._events: deque[Event] = deque()
 
     async def next_event(self) -> Event | None:
-        """Return the peer's next event; None when it has closed. Replies to pings. Raises ConnectionError."""
+        """Return the next event, or None if the peer has closed.
+
+        Pings are answered automatically. Raises ConnectionError.
+        """
         while True:
             while not self._events:
                 data = await self._stream.read()
@@ -74,11 +77,11 @@ class SpdyLink:
         await self._stream.write(frames)
 
     async def flush(self) -> None:
-        """Wait until closing the connection cannot lose what was sent."""
+        """Wait until the connection can be closed without losing sent data."""
         await self._stream.flush()
 
     async def finish(self) -> None:
-        """Send GOAWAY, and wait a little for the peer to close: closing first could discard data in transit."""
+        """Send GOAWAY and wait briefly for the peer to close, because closing first could discard data in transit."""
         await self.send(self.codec.go_away())
         try:
             async with asyncio.timeout(CLOSE_TIMEOUT_S):

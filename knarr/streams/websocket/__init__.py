@@ -1,1 +1,1 @@
-"""WebSocket (RFC 6455), both ends, without extensions."""
+"""A WebSocket client and server (RFC 6455), without support for extensions."""

@@ -24,8 +24,7 @@ from knarr.streams.websocket.frames import (
 )
 
 MESSAGE_BYTES = 1 << 20
-"""The longest message that a server accepts by default; most clients send 32 KiB. A client accepts any: it has chosen
-its server."""
+"""The default maximum message size for servers. Clients have no limit, because they trust their server."""
 CLOSE_TIMEOUT_S = 5.0
 
 NORMAL, PROTOCOL_ERROR, TOO_BIG = 1000, 1002, 1009
@@ -36,7 +35,7 @@ class ConnectionBroken(ConnectionError):
 
 
 class ProtocolViolation(Exception):
-    """The peer violated the protocol; ``code`` is for the close frame."""
+    """The peer violated the WebSocket protocol. ``code`` is the status to send in the close frame."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -44,9 +43,9 @@ class ProtocolViolation(Exception):
 
 
 class WebSocket:
-    """One end of a connection, by default a server's. One task may receive, any number may send.
+    """A server or client WebSocket connection. Only one task may receive, but any number of tasks may send.
 
-    ``protocol`` is the negotiated subprotocol. ``touch()`` is called after each transfer.
+    ``protocol`` is the negotiated subprotocol. ``touch()`` is called after each transfer to report activity.
     """
 
     def __init__(
@@ -67,10 +66,10 @@ class WebSocket:
         self._header, self._parts = b"", bytearray()  # kept here, so that a canceled receive loses nothing
 
     async def receive(self) -> bytes | None:
-        """The next message; None once the peer has closed or the connection is lost.
+        """Return the next message, or None once the connection is closed or lost.
 
-        A lost connection looks like a closed one: the caller must know whether something is missing. A violation of the
-        protocol closes the connection with its code.
+        The two cases look the same, so the caller must detect truncated data itself. A protocol violation sends a close
+        frame and also returns None.
         """
         try:
             return await self._next_message()
@@ -81,17 +80,16 @@ class WebSocket:
             return None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """Receive messages until the end."""
+        """Yield messages until the connection closes."""
         while (message := await self.receive()) is not None:
             yield message
 
     async def send(self, message: bytes, text: bool = False) -> None:
-        """Send one message, waiting while the peer is slow. Raises Broken."""
+        """Send one message, waiting if the peer reads slowly. Raises ConnectionBroken."""
         await self._send_frame(TEXT if text else BINARY, message)
 
     async def close(self) -> None:
-        """Send a close frame and wait up to CLOSE_TIMEOUT_S for the peer's. Closing at once could lose data in
-        transit."""
+        """Send a close frame and wait briefly for the peer's, because closing at once could lose data in transit."""
         self.send_close()
         try:
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
@@ -101,7 +99,7 @@ class WebSocket:
             pass
 
     def send_close(self, code: int = NORMAL) -> None:
-        """Send a close frame, unless one was sent before. Does not wait: the peer may read no more."""
+        """Send a close frame, unless one was already sent. This does not wait, since the peer may not be reading."""
         if not self._closing:
             self._closing = True
             self._send_control(CLOSE, code.to_bytes(2))
@@ -139,7 +137,7 @@ class WebSocket:
                     return message
 
     async def _frame(self, received: int) -> tuple[int, bool, bytes]:
-        """The next frame: opcode, whether it ends its message, and payload. ``received``: the message's size so far."""
+        """Read a frame, and return its opcode, FIN flag and payload. ``received`` is the message's size so far."""
         self._header = self._header or await self._reader.readexactly(2)
         first, second = self._header[:2]
         if first & RESERVED or bool(second & MASKED) == self._is_client:

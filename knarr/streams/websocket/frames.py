@@ -1,7 +1,4 @@
-"""WebSocket frames. Pure, except for the random mask of a client's frames.
-
-Source: RFC 6455, section 5.
-"""
+"""Encodes and masks WebSocket frames (RFC 6455, section 5)."""
 
 import os
 
@@ -17,7 +14,7 @@ def mask(data: bytes, key: bytes) -> bytes:
 
 
 def encode_frame(opcode: int, payload: bytes, masked: bool = False) -> bytes:
-    """One unfragmented frame. A client's frames are masked, a server's are not."""
+    """Encode an unfragmented frame. Clients must mask their frames, and servers must not."""
     size = len(payload)
     flag = MASKED if masked else 0
     if size < 126:

@@ -1,7 +1,6 @@
-"""The opening handshake of a WebSocket, for clients and servers.
+"""The WebSocket opening handshake for clients and servers (RFC 6455, section 4).
 
-The client replaces aiohttp's in short commands, which take less time than aiohttp takes to load. Source: RFC 6455,
-section 4.
+Short commands use this client instead of aiohttp's, because importing aiohttp would take longer than the command.
 """
 
 import asyncio
@@ -17,7 +16,7 @@ _ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 class UpgradeRefused(Exception):
-    """The server refused to open a WebSocket; ``str()`` is its status and reason."""
+    """The server refused to open a WebSocket. The message contains its HTTP status or the reason."""
 
 
 def accept_headers(key: str, protocol: str | None) -> list[tuple[str, str]]:
@@ -63,9 +62,9 @@ async def connect(
 async def _handshake(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, path: str, protocols: Sequence[str]
 ) -> str:
-    """Do the opening handshake; returns the subprotocol that the server selected.
+    """Perform the opening handshake, and return the subprotocol that the server selected.
 
-    Raises UpgradeRefused, ConnectionBroken.
+    Raises UpgradeRefused or ConnectionBroken.
     """
     import base64
 
@@ -88,7 +87,7 @@ async def _handshake(
 
 
 def _accept(key: str) -> str:
-    """The value that proves that the server has read the client's key."""
+    """Compute the ``Sec-WebSocket-Accept`` header for a client's key."""
     import base64
     import hashlib
 
