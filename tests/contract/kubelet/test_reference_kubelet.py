@@ -81,5 +81,6 @@ async def test_many_pods(comparison):
         cases = generator.generate(os.environ.get("KNARR_TEST_SEED", "2"), 1000)
     cases = cases[: int(selection)] if selection.isdigit() else [c for c in cases if c.name in selection.split(",")]
     found = await comparison.run(cases, at_once=25, attempts=4)
-    print(f"{len(cases) - len(found)} of {len(cases)} pods have the same outcome.\n{describe(found)}")
+    print(f"Kubernetes' own result varies for: {comparison.excused}")
+    print(f"{len(found)} of {len(cases)} pods differ.\n{describe(found)}")
     assert len(found) <= len(cases) // 100

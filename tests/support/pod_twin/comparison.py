@@ -7,7 +7,8 @@ Neither kubelet says when it is done with a pod, so each step ends in one of two
 - It fails when they differ, and neither has changed for ``DIFFERENT_S``. So being faster is no difference, but being
   much slower is one. Kubernetes gets ``LATE_S`` to react at all, because its retries have long delays.
 
-Load can add events and change who wins a race. So a case that fails is repeated, and differs if it always fails.
+Load can add events and change who wins a race. So a case that differs is repeated, and the results of each side are
+compared with one another. The case is excused only if Kubernetes' own result varies in the values that differed.
 """
 
 import asyncio
@@ -54,6 +55,8 @@ class Comparison:
         self._restart = restart
         self._directory = directory
         self._rounds = 0
+        self._steps = defaultdict(list)
+        self.excused = []
         self._pods = {}
         self._events = {}
         self._polled = asyncio.Condition()
@@ -64,17 +67,26 @@ class Comparison:
         for number, first in enumerate(range(0, len(cases), at_once)):
             batch = cases[first : first + at_once]
             restarts = number % 2 == 0
+            history = defaultdict(list)
+            unexplained = {}
             for attempt in range(1, attempts + 1):
                 failed = await self._batch(batch, restarts)
-                batch = [case for case in batch if case.name in failed]
+                print(f"Differences in attempt {attempt}:\n{describe(failed)}", flush=True)
+                unexplained |= failed
+                for name in list(unexplained):
+                    history[name].append(self._steps[name])
+                    if outcome.is_excused(history[name]):
+                        self.excused.append(name)
+                        del unexplained[name]
+                batch = [case for case in batch if case.name in unexplained]
                 if not batch:
                     break
-                print(f"Differences in attempt {attempt}:\n{describe(failed)}", flush=True)
-            found |= failed
+            found |= unexplained
         return found
 
     async def _batch(self, cases, restarts):
         self._rounds += 1
+        self._steps = defaultdict(list)
         self._namespace = f"twin{self._rounds}"
         await self._call("POST", "namespaces", {"metadata": {"name": self._namespace}})
         ca = f"namespaces/{self._namespace}/configmaps/kube-root-ca.crt"
@@ -95,6 +107,9 @@ class Comparison:
         """``found`` with the differences that ``compare`` finds in the cases that have none yet."""
         equal = [case for case in cases if case.name not in found]
         results = await asyncio.gather(*map(compare, equal), return_exceptions=True)
+        for case, result in zip(equal, results, strict=True):
+            if isinstance(result, Exception):  # recorded as a difference that Kubernetes cannot excuse
+                self._steps[case.name].append(({"error": repr(result)}, {}))
         results = [[repr(result)] if isinstance(result, Exception) else result for result in results]
         return found | {case.name: lines for case, lines in zip(equal, results, strict=True) if lines}
 
@@ -161,9 +176,10 @@ class Comparison:
                 has_reacted = reference["phase"] in ("Succeeded", "Failed")
             is_busy = outcome.is_busy(reference) or ((is_deleted or needs_effect) and not has_reacted)
             lines = outcome.differences(ours, reference)
-            if not lines and not is_busy and now - changed >= (QUIET_S if has_reacted else NO_EFFECT_S):
-                return []
-            if now - changed >= (DIFFERENT_S if has_reacted and not is_busy else LATE_S) or now - began >= STEP_S:
+            has_passed = not lines and not is_busy and now - changed >= (QUIET_S if has_reacted else NO_EFFECT_S)
+            has_settled = now - changed >= (DIFFERENT_S if has_reacted and not is_busy else LATE_S)
+            if has_passed or has_settled or now - began >= STEP_S:
+                self._steps[case.name].append(current)
                 return [f"after {name}: {line}" for line in lines and [*lines, *self._failures(case)]]
 
     def _failures(self, case):

@@ -132,17 +132,41 @@ def is_busy(found):
 def differences(ours, reference):
     """A line for each difference between two outcomes."""
     lines = []
-    for key in sorted(ours.keys() | reference.keys()):
+    for key in sorted(_differing_keys(ours, reference)):
         own = ours.get(key)
         expected = reference.get(key)
-        if own == expected or _is_unknown(key, reference):
-            continue
         if key.endswith("log") and own is not None and expected is not None:
             lines += [f"{key}: only knarr: {line}" for line in own if line not in expected][:LINES_MAX]
             lines += [f"{key}: only Kubernetes: {line}" for line in expected if line not in own][:LINES_MAX]
         else:
             lines.append(f"{key}: knarr {own!s:.200}, Kubernetes {expected!s:.200}")
     return lines
+
+
+def is_excused(attempts):
+    """Whether Kubernetes' own result varies wherever a pod differed. A result that varies only on knarr is no excuse.
+
+    Each attempt lists the outcomes ``(knarr, Kubernetes)`` of its steps, and ends with the first step that differs.
+    """
+    for steps in attempts:
+        ours, reference = steps[-1]
+        keys = _differing_keys(ours, reference)
+        others = [other[len(steps) - 1][1] for other in attempts if len(other) >= len(steps)]
+        # The logs of an attempt are missing if its statuses differed, which is no variation.
+        varying = {
+            key
+            for other in others
+            for key in _differing_keys(reference, other)
+            if key in other or not key.endswith("log")
+        }
+        if not keys <= varying:
+            return False
+    return True
+
+
+def _differing_keys(ours, reference):
+    keys = ours.keys() | reference.keys()
+    return {key for key in keys if ours.get(key) != reference.get(key) and not _is_unknown(key, reference)}
 
 
 def _is_unknown(key, reference):
