@@ -74,7 +74,7 @@ class Client(Objects, Subresources, Insight):
         self._field_manager = field_manager
         self._metadata = ActAs(*act_as or ()).headers()
         if trace_id:
-            self._metadata += (("traceparent", f"00-{trace_id}-{trace_id[:15]}1-01"),)
+            self.set_trace_id(trace_id)
         self._service = service
         self._connection: Any = None
         self._previous_connection: Any = None
@@ -119,6 +119,11 @@ class Client(Objects, Subresources, Insight):
             await self._connection.aclose()
         if self._previous_connection is not None:
             await self._previous_connection.aclose()
+
+    def set_trace_id(self, trace_id: str) -> None:
+        """Send this trace id with all later requests. ``ctl undo`` treats the writes of one trace as one change."""
+        others = [header for header in self._metadata if header[0] != "traceparent"]
+        self._metadata = (*others, ("traceparent", f"00-{trace_id}-{trace_id[:15]}1-01"))
 
     def go_over_http(self, login: "Login") -> None:
         """Use the cluster's HTTP API from now on. Active calls continue."""

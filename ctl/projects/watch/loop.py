@@ -100,6 +100,8 @@ class Loop:
         """Why the project cannot be loaded or deployed."""
         self.on_prune: Callable[[], object] = lambda: None
         """Called when unused images should be removed."""
+        self.on_edit: Callable[[], object] = lambda: None
+        """Called before the loop acts on saved files."""
         self.on_change: Callable[[], object] = lambda: None
         """Called when a build, ``error`` or the target's state may have changed."""
         self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
@@ -177,6 +179,7 @@ class Loop:
                 if changes := self._wait_for_changes():
                     report_progress(f"Changed: {_summarize([*dict.fromkeys(relpath(item.path) for item in changes)])}")
                     self.error = ""
+                    self.on_edit()
                     self._handle(changes)
                 self._run_calls()
         except KeyboardInterrupt:
