@@ -222,6 +222,8 @@ class ImageConfig:
     """The digests of the uncompressed layers, lowest first."""
     history: tuple[HistoryEntry, ...] = ()
     extra: Mapping[str, Any] = field(default_factory=dict, hash=False)
+    args_escaped: bool = False
+    """BuildKit sets this flag with every CMD. It has an effect only on Windows."""
 
     @property
     def environment(self) -> dict[str, str]:
@@ -261,6 +263,7 @@ class ImageConfig:
             "Shell": _to_list(self.shell),
             "Healthcheck": dict(self.healthcheck) if self.healthcheck else None,
             "OnBuild": list(self.on_build),
+            "ArgsEscaped": self.args_escaped,
         }
         keep_empty = {
             "Entrypoint",
@@ -395,6 +398,7 @@ def parse_config(data: bytes) -> ImageConfig:
         shell=_string_list(run, "Shell"),
         healthcheck=run.get("Healthcheck") if isinstance(run.get("Healthcheck"), dict) else None,
         on_build=_string_list(run, "OnBuild") or (),
+        args_escaped=run.get("ArgsEscaped") is True,
         diff_ids=diff_ids,
         history=tuple(_history_entry(e) for e in list_in(body, "history") if isinstance(e, dict)),
         extra={k: v for k, v in body.items() if k not in _KNOWN},
