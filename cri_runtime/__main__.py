@@ -96,6 +96,12 @@ def parser() -> argparse.ArgumentParser:
         help="with --host-netns: the port of --node-ip that is forwarded to the bridge's address (%(default)s)",
     )
     flags.add_argument(
+        "--node-api-server",
+        default="",
+        metavar="IP:PORT",
+        help="with --host-netns: forward port 6443 of --node-ip to this address of the host",
+    )
+    flags.add_argument(
         "--stream-listen",
         default="127.0.0.1:0",
         metavar="ADDR",

@@ -87,6 +87,7 @@ class Config:
     node_ip: str = ""
     node_name: str = ""
     kubelet_port: int = 10250
+    node_api_server: str = ""
     stream_listen: str = "127.0.0.1:0"
     nri_socket: Path | None = None
     cdi_spec_dirs: str = DIRECTORIES
@@ -104,7 +105,8 @@ class Config:
         """The node's own host network namespace, if it does not use the host's."""
         if self.host_netns is None:
             return None
-        return HostNetwork(self.host_netns.absolute(), self.node_ip, self.node_name[:HOSTNAME_MAX], self.kubelet_port)
+        hostname = self.node_name[:HOSTNAME_MAX]
+        return HostNetwork(self.host_netns.absolute(), self.node_ip, hostname, self.kubelet_port, self.node_api_server)
 
     def describe(self) -> dict[str, Any]:
         """The settings as text, for Status."""

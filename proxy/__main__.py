@@ -180,6 +180,12 @@ def parser() -> argparse.ArgumentParser:
         "--cluster-domain", metavar="DOMAIN", default="cluster.local", help="domain of the cluster DNS (%(default)s)"
     )
     p.add_argument(
+        "--named-cluster",
+        metavar="DIR",
+        type=Path,
+        help="the state directory of a cluster of 'ctl kind', whose pods also resolve names in the Docker network kind",
+    )
+    p.add_argument(
         "--resolv-conf",
         metavar="FILE",
         type=Path,
@@ -209,7 +215,11 @@ def main() -> None:
     if not all(0 < port < 1 << 16 for port in options.dev_port):
         p.error("--dev-port must be between 1 and 65535")
     zone = options.cluster_domain.strip(".").lower()
-    dns = ClusterDNS(options.cluster_dns, zone, options.resolv_conf) if options.cluster_dns else None
+    dns = (
+        ClusterDNS(options.cluster_dns, zone, options.resolv_conf, options.named_cluster)
+        if options.cluster_dns
+        else None
+    )
     require_root("knarr.proxy")
     configure_logging("proxy", options.log_format, options.log_level)
     try:

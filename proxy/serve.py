@@ -12,6 +12,7 @@ from grpc_health.v1 import health_pb2
 from knarr.control.client import Client
 from knarr.dns.upstream import Upstream
 from knarr.protos.knarr import proxy_pb2_grpc
+from knarr.proxy.dns.kind_names import KindUpstream
 from knarr.proxy.dns.server import Resolver
 from knarr.proxy.dns.server import serve as serve_dns
 from knarr.proxy.executors import Executors
@@ -49,6 +50,14 @@ class ClusterDNS:
     address: str
     zone: str = "cluster.local"
     resolv_conf: Path = Path("/etc/resolv.conf")
+    named_cluster: Path | None = None
+    """The cluster's state directory, if it was created by ``ctl kind``."""
+
+    def upstream(self) -> Upstream:
+        """Return the resolver for the names outside the cluster."""
+        if self.named_cluster is None:
+            return Upstream(self.resolv_conf, exclude=[self.address])
+        return KindUpstream(self.resolv_conf, [self.address], self.named_cluster)
 
 
 Plans = dict[str, list[Listener]]
@@ -205,7 +214,7 @@ async def _watch_apiserver(
             tasks.create_task(watch.follow_forwarder(forwarded_ports), name="forwarded ports")
         if dns is not None:
             await ready.wait()  # before the Services are loaded, every lookup would fail
-            resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, exclude=[dns.address]))
+            resolver = Resolver(dns.zone, watch, dns.upstream())
             resolver.on_extra_name = watch.report_name
             await watch.dns_handover.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 

@@ -50,6 +50,7 @@ this chain in place of ``shield``::
                            oifname B iifname != B drop
                            ct state established,related accept
                            ct status dnat accept                             # published ports
+                           oifname B iifname "knarr*" ip saddr != C accept   # only in the network "kind"
                            oifname B iifname != B drop                       # without ICC: oifname B drop
                            iifname B oifname != B ip daddr C drop }
 
@@ -58,6 +59,7 @@ host, so it has this chain in place of ``hostports``. Its link gets the same mar
 
         chain node_address { ip daddr N dnat ip to ... map @hostports_at, @hostports
                            ip daddr G dnat ip to ... map @hostports_at, @hostports
+                           ip daddr N tcp dport 6443 dnat ip to API_SERVER   # only in a named cluster
                            ip daddr N th dport { KUBELET, 30000-32767 } dnat ip to G }  # the kubelet and the proxy
 
 Inside the namespace of that host network, a table with the same maps and ``guard`` does the same for local clients::
@@ -73,6 +75,7 @@ Inside the namespace of that host network, a table with the same maps and ``guar
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
+from knarr.containers.kind import API_PORT
 from knarr.cri_runtime.network.types import HostNetwork, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import marks
@@ -131,6 +134,7 @@ def replace_table(
             *_postrouting(table, bridge, pods, cluster, user),
             *(_isolate(table, bridge, cluster, user) if user else _shield(table, bridge, cluster)),
             *_marks(table, [bridge, link_of(bridge)] if host else [bridge]),
+            *_admit_api_clients(table, host),
             *entries,
         ]
     )
@@ -227,10 +231,26 @@ def _to_host(match: list[bytes], host: HostNetwork, gateway: IPv4Address) -> lis
     kubelet = (host.kubelet_port, host.kubelet_port)
     node_ports = (NODE_PORTS[0], NODE_PORTS[-1])
     translate = [nft.load(gateway.packed, nft.R0), nft.load_port(nft.R1), nft.dnat(nft.R0, nft.R1)]
-    return [
+    rules = [
         [*match, *nft.match_protocol(protocol), *nft.match_ports(*ports), *translate]
         for protocol, ports in ((TCP, kubelet), (TCP, node_ports), (UDP, node_ports))
     ]
+    if host.api_server:
+        address, _, port = host.api_server.partition(":")
+        target = [nft.load(nft.ipv4(address), nft.R0), nft.load(nft.port(int(port)), nft.R1)]
+        to_api = [*nft.match_protocol(TCP), *nft.match_ports(API_PORT, API_PORT)]
+        rules.append([*match, *to_api, *target, nft.dnat(nft.R0, nft.R1)])
+    return rules
+
+
+def _admit_api_clients(table: str, host: HostNetwork | None) -> list[Request]:
+    """Mark the connections that were redirected to the API server, so that the host's firewall lets them in."""
+    if host is None or not host.api_server:
+        return []
+    address, _, port = host.api_server.partition(":")
+    to_address = [*nft.match_ipv4(), *_network("destination", IPv4Network(address))]
+    to_port = [*nft.match_protocol(TCP), *nft.match_ports(int(port), int(port))]
+    return [nft.add_rule(table, "entered", *to_address, *to_port, *nft.match_dnatted(), *marks.set_mark())]
 
 
 def _translation(table: str, chain: str, rules: Iterable[list[bytes]]) -> list[Request]:
@@ -295,10 +315,14 @@ def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: User
     from_bridge = nft.match_device("in", bridge)
     entering = [*to_bridge, *nft.match_device("in", bridge, equal=False)]
     leaving = [*from_bridge, *nft.match_device("out", bridge, equal=False)]
+    from_other_cluster = [*nft.match_device("in", CLUSTER_DEVICES), *nft.match_ipv4()]
+    for net in cluster:
+        from_other_cluster += _network("source", net, equal=False)
     rules = [
         *([[*leaving, drop], [*entering, drop]] if user.is_internal else []),
         [*nft.match_established(), accept],
         [*nft.match_dnatted(), accept],
+        *([[*to_bridge, *from_other_cluster, accept]] if user.admits_clusters and user.has_icc else []),
         [*(entering if user.has_icc else to_bridge), drop],
         # Frames within the bridge pass: the pods of a nested cluster may have addresses in the same ranges.
         *([*leaving, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),

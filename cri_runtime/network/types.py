@@ -74,6 +74,8 @@ class UserNetwork:
     has_icc: bool = True
     """Its members reach each other."""
     masquerades: bool = True
+    admits_clusters: bool = False
+    """Whether the nodes and pods of this host's other clusters may connect to its members."""
 
 
 @dataclass(frozen=True)
@@ -87,6 +89,8 @@ class HostNetwork:
     hostname: str
     kubelet_port: int
     """The port on which the kubelet listens at the bridge's address."""
+    api_server: str = ""
+    """The ``IP:PORT`` of the host to which port 6443 of the node's address leads, or "" if there is none."""
 
 
 class Network(Protocol):

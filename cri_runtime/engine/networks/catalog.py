@@ -14,6 +14,8 @@ from dataclasses import asdict, replace
 from ipaddress import ip_network
 from pathlib import Path
 
+from knarr.containers.kind import NETWORK as KIND_NETWORK
+from knarr.containers.kind.network import ClusterRecord, follow_pointers
 from knarr.cri_runtime.engine import stored
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
 from knarr.cri_runtime.engine.events import Events
@@ -100,6 +102,10 @@ class Catalog:
         if not matches or (network := self.get(matches[0])) is None:
             raise NotFound(f"network {name} not found")
         return network
+
+    def clusters_in(self, network: Network) -> list[ClusterRecord]:
+        """Return the running clusters of ``ctl kind`` whose nodes count as members of a network."""
+        return follow_pointers(self._directory) if network.name == KIND_NETWORK else []
 
     async def create(self, request: NetworkCreate) -> Network:
         """Create a network with its bridge."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any, TypedDict, cast
 
+from knarr.containers.kind import NETWORK as KIND_NETWORK
 from knarr.cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
 from knarr.cri_runtime.engine.model.request_types import NetworkCreate
 from knarr.cri_runtime.linux.links import Prefix
@@ -100,7 +101,9 @@ class Network:
             for pool in self.pools
         )
         has_icc, masquerades = (BOOLEANS[self.options.get(name, "1").lower()] for name in (ICC, MASQUERADE))
-        return UserNetwork(tuple(subnets), self.is_internal, has_icc, masquerades)
+        return UserNetwork(
+            tuple(subnets), self.is_internal, has_icc, masquerades, admits_clusters=self.name == KIND_NETWORK
+        )
 
 
 def predefined(name: str) -> Network:

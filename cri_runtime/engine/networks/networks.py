@@ -331,6 +331,9 @@ class Networks:
             for member in self.members(network):
                 known = endpoints.dns_names(member.container, member.container.endpoints[network.name])
                 yield dns.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
+            for cluster in self.catalog.clusters_in(network):
+                if cluster.is_routed:
+                    yield from (dns.Host([node], [address]) for node, address in cluster.addresses.items())
 
         named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
@@ -351,7 +354,9 @@ class Networks:
         ]
 
     def is_dangling(self, network: Network) -> bool:
-        """Whether it is an existing user-defined network that no container is in, joining or leaving."""
+        """Whether it is an existing user-defined network that no container or node is in, joining or leaving."""
+        if self.catalog.clusters_in(network):
+            return False
         is_used = any(network in member.networks for member in self._members.values())
         return not (network.is_predefined or is_used) and self.catalog.get(network.name) is network
 
@@ -359,7 +364,9 @@ class Networks:
         """Remove a network that has no running container."""
         network = self.catalog.find(name)
         if not (network.is_predefined or self.is_dangling(network)):
-            users = ", ".join(f'name:"{member.container.name}"' for member in self.members(network))
+            names = [member.container.name for member in self.members(network)]
+            names += [node for cluster in self.catalog.clusters_in(network) for node in cluster.addresses]
+            users = ", ".join(f'name:"{user}"' for user in names)
             text = f"network {network.name} id {network.id} has active endpoints ({users})"
             raise Forbidden(f"error while removing network: {text}")
         await self.catalog.remove(network)

@@ -1,41 +1,45 @@
 """Finds a registry that runs in a Docker container by the container's name, as the nodes of kind do."""
 
-import asyncio
-import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
 
-log = logging.getLogger(__name__)
+from knarr.containers.kind.network import Container, address_in_network, find_member, list_containers
 
-NETWORK = "kind"
 TIMEOUT_S = 30.0
-"""The daemon may have to start first."""
+"""How long to wait for the daemon, which may have to start first."""
+DOTTED_TIMEOUT_S = 5.0
+"""The timeout for a name with a dot. Most such names are public, and a daemon that hangs must not block their pulls."""
 
 
 async def find_container(docker_socket: Path, name: str, port: int) -> str:
-    """The address at which this host reaches a port of the container; empty if the daemon has none with this name."""
-    import aiohttp
-
-    try:
-        async with (
-            asyncio.timeout(TIMEOUT_S),
-            aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(docker_socket))) as docker,
-            docker.get("http://docker/containers/json", raise_for_status=True) as response,
-        ):
-            return address_of(await response.json(), name, port)
-    except (aiohttp.ClientError, OSError, ValueError) as err:
-        log.info("cannot list Docker's containers", extra={"socket": str(docker_socket), "cause": str(err)})
+    """Return the address at which this host reaches a container's port, or "" if no container has this name."""
+    if name == "localhost" or _is_ip(name):
         return ""
+    containers = await list_containers(docker_socket, DOTTED_TIMEOUT_S if "." in name else TIMEOUT_S)
+    return address_of(containers, name, port)
 
 
-def address_of(containers: Sequence[Mapping[str, Any]], name: str, port: int) -> str:
-    """A published port is preferred, because the host cannot reach the networks of a rootless daemon. Pure."""
-    container = next((entry for entry in containers if f"/{name}" in entry["Names"]), {})
+def _is_ip(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True
+
+
+def address_of(containers: Sequence[Container], name: str, port: int) -> str:
+    """Choose the address for :func:`find_container`. Pure.
+
+    A published port is preferred, because the host cannot reach the networks of a rootless daemon. A name with a dot
+    may also be that of a public registry, so it matches only the containers in the network ``kind``.
+    """
+    container = find_member(containers, name) or {}
+    if not container and "." not in name:
+        container = next((entry for entry in containers if f"/{name}" in entry["Names"]), {})
     for mapping in container.get("Ports") or ():
         address = mapping.get("IP", "")
         if (mapping["PrivatePort"], mapping["Type"]) == (port, "tcp") and "." in address:
             return f"{'127.0.0.1' if address == '0.0.0.0' else address}:{mapping['PublicPort']}"
-    networks = container.get("NetworkSettings", {}).get("Networks") or {}
-    address = networks.get(NETWORK, {}).get("IPAddress")
+    address = address_in_network(container)
     return f"{address}:{port}" if address else ""

@@ -54,7 +54,7 @@ class Token(NamedTuple):
 class Session:
     """HTTP connections, shared by all registries. Close it, or use it as a context manager.
 
-    With ``docker_socket``, a host name without a dot may be that of a container of this daemon.
+    With ``docker_socket``, a host name may be that of a container of this daemon.
     """
 
     def __init__(self, docker_socket: Path | None = None, borrowed: BorrowedPort | None = None) -> None:
@@ -204,7 +204,7 @@ class Session:
 
     async def _find_container(self, url: SplitResult) -> str:
         name = url.hostname or ""
-        if self._docker_socket is None or name == "localhost" or "." in name or ":" in name:
+        if self._docker_socket is None:
             return ""
         default_port = 443 if url.scheme == "https" else 80
         return await find_container(self._docker_socket, name, url.port or default_port)

@@ -5,9 +5,9 @@ import re
 import subprocess
 from collections.abc import Callable
 
+from knarr.containers.kind import REAL_KIND
 from knarr.ctl.admin.kind.translate import Plan, to_switches
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.upstream.binaries import NEWEST, OLDEST, Binaries, Version
 from knarr.installation.release import KUBERNETES_MINOR
 

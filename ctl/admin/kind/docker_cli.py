@@ -8,10 +8,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from subprocess import DEVNULL, PIPE
 
+from knarr.containers.kind import NETWORK
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
-
-NETWORK = "kind"
 
 
 def run(*words: str) -> str:

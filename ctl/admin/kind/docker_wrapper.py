@@ -11,11 +11,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NoReturn
 
+from knarr.containers.kind import NETWORK, REAL_KIND
 from knarr.ctl.admin.kind import node_containers, node_programs
-from knarr.ctl.admin.kind.docker_cli import NETWORK
 from knarr.ctl.admin.kind.node_shell import find_node, run_on_node
 from knarr.ctl.lib.errors import CtlError, report
-from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node

@@ -14,6 +14,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any
 
+from knarr.containers.kind import REAL_KIND
 from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.ctl.admin.down import down
@@ -26,7 +27,6 @@ from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.context import RUNTIME_CHOICES, Context, environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.lib.parsing.parser import UsageError, read
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS

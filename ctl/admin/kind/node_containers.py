@@ -5,8 +5,8 @@ from argparse import ArgumentParser
 from collections.abc import Sequence
 from typing import Any
 
+from knarr.containers.kind import NETWORK
 from knarr.control.api.cluster.nodes import CONTROL_PLANE
-from knarr.ctl.admin.kind.docker_cli import NETWORK
 from knarr.ctl.admin.kind.node_shell import find_node
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -43,7 +43,7 @@ def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
 
 def inspect(arguments: Sequence[str]) -> int:
     """``docker inspect``. Raises CtlError."""
-    from knarr.ctl.lib.printing.go_template import render
+    from knarr.ctl.lib.printing.docker_structs import render_document
 
     parser = ArgumentParser("docker inspect")
     parser.add_argument("-f", "--format", default="")
@@ -60,7 +60,7 @@ def inspect(arguments: Sequence[str]) -> int:
         cli.echo(json.dumps(documents, indent=4))
         return 0
     for document in documents:
-        cli.echo(render(options.format, document), raw=True)
+        cli.echo(render_document(options.format, document, "Container"), raw=True)
     return 0
 
 

@@ -8,11 +8,11 @@ from argparse import ArgumentParser
 from collections.abc import Sequence
 from pathlib import PurePosixPath
 
+from knarr.containers.kind import REAL_KIND
 from knarr.containers.node_files import REGISTRY_HOSTS, RUNTIME_CONFIG
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node, own_files
 from knarr.storage.files import replace_file

@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import Any
 
 from knarr.containers.component_records import IMAGE_PREFIX, NAMESPACE
+from knarr.containers.kind import REAL_KIND
 from knarr.control.api import errors, meta
 from knarr.control.api.cluster.nodes import CONTROL_PLANE
 from knarr.control.api.networking import ingress
 from knarr.control.client import Client
-from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path, PurePosixPath
 
+from knarr.containers.kind import REAL_KIND
 from knarr.containers.node_files import KUBELET, NodeFiles, NodeMount
 from knarr.control.api.cluster.nodes import CONTROL_PLANE as CONTROL_PLANE_ROLE
 from knarr.control.kubelet.config import settings as kubelet_settings
@@ -19,7 +20,6 @@ from knarr.ctl.admin.kind import kubeadm_patches as kubeadm
 from knarr.ctl.admin.kind.config import CONTROL_PLANE, Config, Node, PortMapping, listen_address, protocol_of
 from knarr.ctl.admin.kind.containerd_patches import Registries
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.lib.parsing.cluster_hints import REAL_KIND
 from knarr.ctl.local.state import options, ranges
 from knarr.ctl.local.state.kubeadm_files import original_keys
 from knarr.ctl.local.state.layout import Layout

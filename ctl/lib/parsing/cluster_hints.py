@@ -5,14 +5,12 @@ Only messages need it, so most commands import it only after their command line 
 
 from __future__ import annotations
 
+from knarr.containers.kind import REAL_KIND
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-REAL_KIND = (
-    'To run the real kind on knarr\'s engine, use this line in a new shell: ctl up && eval "$(ctl env --docker)"'
-)
-"""The remedy for everything that needs one of kind's own nodes."""
 _START = "'ctl up' starts the cluster"
 _DELETE = "'ctl down' stops the cluster, and 'ctl down --purge' also deletes its data"
 _LIST = "'ctl clusters' lists this host's clusters, and 'ctl config get-contexts' all that kubectl knows"

@@ -13,6 +13,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.component_pods import write_component_records
 from knarr.ctl.local.state.components import Component, audit_policy_file, components
 from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
+from knarr.ctl.local.state.kind_network import publish_nodes
 from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.mirror import write_registries
@@ -53,6 +54,7 @@ def prepare(cluster: LocalCluster) -> None:
             write_kubeconfigs(cluster)
         if settings.cluster_name:
             write_component_records(cluster)
+            publish_nodes(cluster)
         if settings.audit:
             from knarr.control.api.security import (
                 auditpolicy,  # imported late: commands that only start the runtime load no API types

@@ -356,6 +356,8 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
             f"--node-name={node.name}",
             f"--kubelet-port={settings.port('kubelet')}",
         ]
+    if settings.cluster_name and node.number == 1:
+        argv.append(f"--node-api-server={settings.at(settings.ip_for_pods, 'rest')}")
     listens = [settings.docker_tcp] if settings.docker_tcp and not node.mark else []
     return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC, listens)
 
@@ -378,6 +380,8 @@ def proxy(cluster: LocalCluster) -> Component:
     published = [(node, port) for node in nodes(settings) for port in settings.spec_of(node.number).ports]
     if settings.node_networks:
         argv += ["--node-networks", *(f"--publish={node.ip}={port}" for node, port in published)]
+    if settings.cluster_name:
+        argv.append(f"--named-cluster={cluster.layout.state_dir}")
     if settings.borrowed_port:
         argv.append(f"--borrow-port={settings.borrowed_port}={settings.port('registry')}")
     if settings.lan:

@@ -62,7 +62,9 @@ def identities(settings: Settings) -> list[Identity]:
     """The identities that the cluster's CA signs: those of the admin and of all components but the store."""
     loopback = ("localhost", "127.0.0.1")
     names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
-    extra = filter(None, settings.api_names.split(","))
+    extra = list(filter(None, settings.api_names.split(",")))
+    if settings.cluster_name:  # as on kind, clients also connect to the control plane node
+        extra += [settings.node_name, nodes(settings)[0].ip]
     api = tuple(dict.fromkeys((*loopback, *names, settings.kubernetes, settings.node_ip, *extra)))
     return [
         Identity("admin", "kubernetes-admin", "system:masters"),

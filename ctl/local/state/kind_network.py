@@ -1,0 +1,48 @@
+"""Makes the nodes of a named cluster known in the Docker network ``kind`` (``knarr/containers/kind/network.py``)."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.containers.kind.network import POINTER_SUFFIX, RECORD, ClusterRecord
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
+from knarr.ctl.local.state.nodes import nodes
+from knarr.storage.files import make_directory, replace_file
+
+
+def engine_of(cluster: LocalCluster) -> Layout | None:
+    """Return the state directory of the cluster's Docker daemon, if that daemon is this user's knarr engine."""
+    socket = Path(cluster.settings.docker_socket).resolve()
+    for layout in (Layout(DEFAULT_STATE_DIR), Layout(socket.parent.parent)):
+        with suppress(OSError):
+            if layout.engine_socket.resolve() == socket and layout.settings.stat().st_uid == os.geteuid():
+                return layout
+    return None
+
+
+def publish_nodes(cluster: LocalCluster) -> None:
+    """Write the cluster's record, and the pointer with which the engine finds it. Raises OSError."""
+    settings = cluster.settings
+    addresses = {node.name: node.ip for node in nodes(settings)}
+    record = ClusterRecord(addresses, is_routed=not rootless_user(), docker_socket=settings.docker_socket)
+    path = cluster.layout.state_dir.absolute() / RECORD
+    replace_file(path, record.render(), 0o644, durable=False)
+    if pointer := _pointer(cluster):
+        make_directory(pointer.parent, 0o700)
+        # An engine that starts removes temporary files here, so this file is written in place.
+        pointer.write_bytes(os.fsencode(path))
+
+
+def withdraw_nodes(cluster: LocalCluster) -> None:
+    """Remove the pointer of a cluster that has been deleted. Raises OSError."""
+    if pointer := _pointer(cluster):
+        pointer.unlink(missing_ok=True)
+
+
+def _pointer(cluster: LocalCluster) -> Path | None:
+    engine = engine_of(cluster)
+    if engine is None:
+        return None
+    return engine.state_dir / "networks" / f"{cluster.layout.state_dir.name}{POINTER_SUFFIX}"
