@@ -28,7 +28,7 @@ class DiskFullRetrier:
 
     @property
     def disk_full_message(self) -> str:
-        """A message for clients while an operation waits for space; otherwise empty."""
+        """The error to report to clients while an operation waits for disk space, or an empty string."""
         return f"{DISK_FULL}: writes wait for space in {self._directory}" if self._waiting else ""
 
     async def retry_until_written(
@@ -61,12 +61,12 @@ class DiskFullRetrier:
 
 
 class Checkpoints:
-    """Writes the checkpoints of one member. ``README.md`` explains why they are needed."""
+    """Periodically saves a member's applied changes to its database, so that its Raft log can be trimmed."""
 
     def __init__(
         self, state_machine: StateMachine, log_writer: LogWriter, thread: Executor, disk_full_retrier: DiskFullRetrier
     ) -> None:
-        """``thread`` is an executor with one thread, on which the database is written."""
+        """Create the checkpoint writer. ``thread`` must be a single-thread executor for database writes."""
         self._state_machine = state_machine
         self._log = log_writer
         self._thread = thread
@@ -74,20 +74,20 @@ class Checkpoints:
         self.lock = asyncio.Lock()
         """Held while the database is written, copied or replaced."""
         self.latest: Snapshot | None = None
-        """Metadata of the last checkpoint, of which a copy can be sent to another member."""
+        """The Raft metadata of the last checkpoint, which can be sent to other members as a snapshot."""
         self._dirty = asyncio.Event()
         self._full = asyncio.Event()
         self._waiters: list[asyncio.Future[None]] = []
         self.note_stored()
 
     def note_applied(self) -> None:
-        """Changes were applied: schedule a checkpoint."""
+        """Schedule a checkpoint after changes were applied."""
         self._dirty.set()
         if self._state_machine.backend.pending_bytes >= limits.CHECKPOINT_BYTES:
             self._full.set()
 
     def note_stored(self) -> None:
-        """The database contains exactly the current state."""
+        """Record the current state as the latest checkpoint. Call this only when the database is fully up to date."""
         conf_state = self._state_machine.membership.conf_state
         if conf_state is not None:
             self.latest = Snapshot(self._state_machine.applied_index, self._state_machine.applied_term, conf_state)
@@ -101,7 +101,7 @@ class Checkpoints:
         await stored
 
     async def finish_compaction(self) -> None:
-        """Finish a compaction in steps, between which other tasks run."""
+        """Finish any pending compaction, yielding to other tasks between steps."""
         while self._state_machine.store.compact_some():  # noqa: ASYNC110 (this works and does not poll)
             await asyncio.sleep(0)
 

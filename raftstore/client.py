@@ -42,17 +42,19 @@ RETRY_DELAY_S = 0.1
 """Pause in seconds before a retry."""
 
 PROGRESS_ID = -1
-"""The watch id of the response to a progress request."""
+"""The watch ID that the server uses in its response to a progress request."""
 
 SILENCE_S = 0.3
-"""How long to wait for the history of a deleted key, after the store has responded to a progress request. raftstore has
-sent everything by then, but etcd 3.4 responds first and then reads its history, every 0.1 s."""
+"""How long to keep waiting for a key's past events after the store has responded to a progress request.
+
+raftstore has sent all events by then. etcd 3.4 responds first, and sends past events from a loop that runs every 0.1 s.
+"""
 
 HAS_LEADER = (("hasleader", "true"),)
 """Metadata that makes a call fail at once, rather than hang, on a member without a leader."""
 
 _NEVER_SENT = ("failed to connect to all addresses", "etcdserver: no leader")
-"""The UNAVAILABLE errors after which a write has certainly not happened. Only their text tells them from others."""
+"""The messages of UNAVAILABLE errors that guarantee that a write was not applied, so that it is safe to retry."""
 _COMPACTED = "required revision has been compacted"
 """Part of etcd's error for a compacted revision. A canceled watch has no status code, only this text."""
 _WATCH_RETRIED = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN}
@@ -62,40 +64,46 @@ _RESULTS = {"=": pb.Compare.EQUAL, "!=": pb.Compare.NOT_EQUAL, ">": pb.Compare.G
 
 
 def compare_mod(key: bytes, result: str, revision: int) -> pb.Compare:
-    """Compare the key's mod_revision with ``revision``. ``result`` is one of = != > <; a missing key counts as 0."""
+    """Build a transaction condition on a key's mod_revision, which is 0 for a missing key.
+
+    ``result`` is the operator, one of ``=``, ``!=``, ``>`` and ``<``.
+    """
     return pb.Compare(key=key, target=pb.Compare.MOD, result=_RESULTS[result], mod_revision=revision)
 
 
 def compare_version(key: bytes, result: str, version: int) -> pb.Compare:
-    """Compare the key's version with ``version``, like ``compare_mod``."""
+    """Build a transaction condition on a key's version. ``result`` is the operator, such as ``=``."""
     return pb.Compare(key=key, target=pb.Compare.VERSION, result=_RESULTS[result], version=version)
 
 
 def op_put(key: bytes, value: bytes, lease: int = 0, prev_kv: bool = False) -> pb.RequestOp:
-    """A put inside a transaction."""
+    """Build a put operation for a transaction."""
     return pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease, prev_kv=prev_kv))
 
 
 def op_range(key: bytes, range_end: bytes = b"", **options: Any) -> pb.RequestOp:
-    """A read inside a transaction; ``options`` are fields of RangeRequest."""
+    """Build a read operation for a transaction. ``options`` are further fields of RangeRequest."""
     return pb.RequestOp(request_range=pb.RangeRequest(key=key, range_end=range_end, **options))
 
 
 def op_delete(key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> pb.RequestOp:
-    """A deletion inside a transaction."""
+    """Build a delete operation for a transaction."""
     return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv))
 
 
 _MEMBER_CHANNEL_OPTIONS = (*ONE_OF_SEVERAL, ("grpc.http2.max_pings_without_data", 2))
-"""Options of a channel to one of several members. etcd closes a connection on which it has sent nothing during four
-quick pings, so an idle channel stops after two. The next call restarts them, and detects an unresponsive member."""
+"""The gRPC channel options for a client with several store endpoints.
+
+etcd closes a connection after four quick pings without other traffic, so an idle channel stops pinging after two. The
+next call resumes the pings, which detect an unresponsive member.
+"""
 
 
 _Call = Callable[..., Awaitable[M]]
 
 
 class _Endpoint:
-    """One member: its channel and stubs."""
+    """The gRPC channel and service stubs for one store member."""
 
     def __init__(self, address: str, tls: TLS | None, is_alone: bool) -> None:
         self.address = address
@@ -153,9 +161,10 @@ class Client:
         serializable: bool = False,
         **options: Any,
     ) -> pb.RangeResponse:
-        """Read ``[key, range_end)`` at ``revision`` (0: current). ``options`` are the other fields of RangeRequest.
+        """Read the keys in ``[key, range_end)`` at ``revision``, or at the current revision if that is 0.
 
-        Raises Compacted or FutureRevision for a revision the store does not have.
+        ``options`` are further fields of RangeRequest. Raises Compacted or FutureRevision if the revision is not
+        available.
         """
         request = pb.RangeRequest(
             key=key,
@@ -177,7 +186,7 @@ class Client:
         return await self._write(lambda e: e.kv.Put, pb.PutRequest(key=key, value=value, lease=lease, prev_kv=prev_kv))
 
     async def delete_range(self, key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> pb.DeleteRangeResponse:
-        """Delete ``[key, range_end)``; deleting nothing is success."""
+        """Delete the keys in ``[key, range_end)``. It is not an error if there are none."""
         return await self._write(
             lambda e: e.kv.DeleteRange, pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv)
         )
@@ -230,7 +239,7 @@ class Client:
     # -- Maintenance and cluster ---------------------------------------------------------------------------------
 
     async def disk_trouble(self, timeout_s: float) -> str:
-        """Return the member's message while it waits for disk space; empty otherwise, or if the request times out."""
+        """Return the member's "disk full" error, or an empty string if it reports none or cannot be reached."""
         try:
             async with asyncio.timeout(timeout_s):
                 return next((text for text in (await self.status()).errors if text.startswith(errors.DISK_FULL)), "")
@@ -238,7 +247,7 @@ class Client:
             return ""
 
     async def status(self) -> pb.StatusResponse:
-        """Version, sizes, leader and Raft state of the current endpoint's member."""
+        """Return the version, database size, leader and Raft state of the connected member."""
         return await self._read(lambda e: e.maintenance.Status, pb.StatusRequest())
 
     async def member_list(self) -> pb.MemberListResponse:
@@ -246,11 +255,11 @@ class Client:
         return await self._read(lambda e: e.cluster.MemberList, pb.MemberListRequest(linearizable=True))
 
     async def hash_kv(self, revision: int = 0) -> pb.HashKVResponse:
-        """Checksum of the history up to ``revision`` (0: current) on the current endpoint's member."""
+        """Return the connected member's checksum of the history up to ``revision``, which defaults to the latest."""
         return await self._read(lambda e: e.maintenance.HashKV, pb.HashKVRequest(revision=revision))
 
     async def alarms(self) -> pb.AlarmResponse:
-        """All raised alarms."""
+        """List the active alarms."""
         return await self._read(lambda e: e.maintenance.Alarm, pb.AlarmRequest())
 
     async def raise_alarm(self, alarm: pb.AlarmMember) -> pb.AlarmResponse:
@@ -266,10 +275,7 @@ class Client:
         return await self._write(lambda e: e.maintenance.Alarm, request)
 
     async def snapshot(self) -> AsyncGenerator[bytes, None]:
-        """Stream the member's database in pieces, the last of which is its SHA-256.
-
-        Together they form a snapshot file.
-        """
+        """Yield the chunks of a snapshot file of the member's database. The last chunk is its SHA-256 checksum."""
         try:
             async for response in self._endpoint.maintenance.Snapshot(pb.SnapshotRequest()):
                 yield response.blob
@@ -320,9 +326,9 @@ class Client:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def history(self, key: bytes, start_revision: int) -> list[Event]:
-        """The changes of one key from ``start_revision`` until now, in order, deletions included.
+        """Return all changes to a key since ``start_revision``, in order and including deletions.
 
-        Raises Compacted, which has the oldest revision that is left.
+        Raises Compacted if that revision is gone. The error contains the oldest available revision.
         """
         now = await self.range(key, keys_only=True)
         last = now.kvs[0].mod_revision if now.kvs else 0
@@ -371,7 +377,10 @@ class Client:
         return response if self._namespace is None else self._namespace.inward(response)
 
     def _fail_over(self, failed: _Endpoint) -> None:
-        """Go to the next endpoint, unless another call has done so: two steps could lead back to the failed one."""
+        """Switch to the next endpoint, unless another call already did.
+
+        Switching twice could return to the failed one.
+        """
         if failed is self._endpoint:
             self._current = (self._current + 1) % len(self._endpoints)
 
@@ -425,7 +434,7 @@ def _keep_alive_once(endpoint: _Endpoint) -> Callable[..., Awaitable[pb.LeaseKee
 
 
 async def _read_response(call: "StreamCall[pb.WatchResponse]", silence_s: float | None) -> pb.WatchResponse | None:
-    """Return the next response of a watch; None if it ends, or nothing arrives for ``silence_s``."""
+    """Return the next watch response, or None if the stream ends or is silent for ``silence_s``."""
     try:
         async with asyncio.timeout(silence_s):
             response = await call.read()
@@ -435,7 +444,7 @@ async def _read_response(call: "StreamCall[pb.WatchResponse]", silence_s: float 
 
 
 def _advance(create: pb.WatchCreateRequest, response: pb.WatchResponse) -> None:
-    """Move ``create.start_revision`` past what ``response`` delivered, for the next connection."""
+    """Advance ``create.start_revision`` past ``response``, so that a reconnect resumes the watch from there."""
     if response.events:
         create.start_revision = response.events[-1].kv.mod_revision + 1
     elif response.created:

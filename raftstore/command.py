@@ -1,9 +1,9 @@
-"""Encoding of state machine commands in log entries, little-endian::
+"""Encodes state machine commands as the data of Raft log entries. The layout is little-endian::
 
-    kind u8 | proposer's id u64 | [auth revision i64 | size u16 | user] | request
+    kind u8 | proposal ID u64 | [auth revision i64 | size u16 | user] | request
 
-The request is the client's protobuf message, unchanged. The part in brackets is present if bit 7 of the kind is set,
-which saves its space while authentication is off.
+The request is the client's protobuf message, unchanged. The part in brackets is present only if bit 7 of the kind is
+set, which saves space while authentication is off.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ _HAS_IDENTITY = 0x80
 
 
 class Kind(IntEnum):
-    """The kinds of commands. The numbers are on disk: never reuse one."""
+    """The types of commands in the log. Their numbers are stored on disk, so a number must never be reused."""
 
     PUT = 1
     DELETE_RANGE = 2
@@ -32,7 +32,7 @@ class Kind(IntEnum):
     AUTH_ENABLE = 8
     AUTH_DISABLE = 9
     AUTHENTICATE = 10
-    """The request's ``password`` field holds the random part of the token. Passwords never enter the log."""
+    """A login. Its ``password`` field carries the random part of the token, so the password is never logged."""
     USER_ADD = 11
     USER_DELETE = 12
     USER_CHANGE_PASSWORD = 13
@@ -92,13 +92,13 @@ def encode(kind: Kind, id: int, request: bytes, caller: Identity = ANONYMOUS) ->
 
 
 def id_of(data: bytes) -> int:
-    """The proposer's id of a command."""
+    """Return the proposal ID of an encoded command."""
     id: int = _HEAD.unpack_from(data)[1]
     return id
 
 
 def decode(data: bytes) -> Command:
-    """Decode a command. Raises ValueError for a kind of a newer version."""
+    """Decode a command. Raises ValueError if its type is unknown, for example because a newer release wrote it."""
     number, id = _HEAD.unpack_from(data)
     caller = ANONYMOUS
     start = _HEAD.size

@@ -19,7 +19,7 @@ class Policy(Protocol):
     """How often to call ``due``."""
 
     def due(self, now: float, revision: int) -> int:
-        """The revision to compact now; 0 if there is none."""
+        """Return the revision up to which history should be compacted now, or 0 if no compaction is due."""
 
 
 class Periodic:
@@ -34,7 +34,7 @@ class Periodic:
         self._last = 0
 
     def due(self, now: float, revision: int) -> int:
-        """See Policy. The result is the newest revision that was current ``retention_s`` ago."""
+        """Return the revision that was current ``retention_s`` ago if a compaction is due, and otherwise 0."""
         self._samples.append((now, revision))
         old = 0
         while self._samples and self._samples[0][0] <= now - self._retention_s:
@@ -57,7 +57,7 @@ class ByRevision:
         self._last = 0
 
     def due(self, now: float, revision: int) -> int:
-        """See Policy."""
+        """Return the current revision minus the retention, or 0 if there is nothing new to compact."""
         old = revision - self._retention
         if old <= max(self._last, 1):
             return 0

@@ -1,4 +1,4 @@
-"""A member's settings, their checks, and the member and cluster ids derived from them."""
+"""Defines and validates a store member's settings, and derives the member and cluster IDs from them."""
 
 import re
 import time
@@ -14,7 +14,7 @@ from knarr.raftstore.compactor import ByRevision, Periodic, Policy
 from knarr.rpc.serving import TLS
 
 PEER_URLS = "peer-urls"
-"""Name of the metadata entry with which a probe sends its sender's peer URLs."""
+"""The gRPC metadata key under which a member sends its own peer URLs when it probes another member."""
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class Config:
     advertise_client_urls: tuple[str, ...] = ()
     initial_advertise_peer_urls: tuple[str, ...] = ("http://127.0.0.1:2380",)
     listen_peer_urls: tuple[str, ...] = ()
-    """URLs to serve other members on. If empty, none can connect."""
+    """The URLs on which to listen for other members. If this is empty, no member can connect."""
     initial_cluster: str = ""
     initial_cluster_state: str = "new"
     initial_cluster_token: str = "etcd-cluster"
@@ -44,8 +44,7 @@ class Config:
     """Whether the common name in a client's certificate is its user name."""
     peer_tls: TLS | None = None
     lease_reads: bool = False
-    """Whether the leader serves reads without a quorum check, for half an election timeout after a quorum last
-    responded to it."""
+    """Whether the leader may skip the quorum check for reads, for half an election timeout after the last one."""
     unsafe_no_fsync: bool = False
     """Whether writes are acknowledged before they are on disk."""
     strict_reconfig_check: bool = True
@@ -60,7 +59,7 @@ class Config:
     auth_token_ttl_s: float = SIMPLE_TTL_S
 
     def check(self) -> None:
-        """Raise ValueError, naming the flag, for settings that cannot work."""
+        """Validate the settings. Raises ValueError with a message that identifies the wrong flag."""
         members = self.members()
         if len(members) > 1 and not self.listen_peer_urls:
             raise ValueError("--initial-cluster lists several members: set --listen-peer-urls so that they can connect")
@@ -84,9 +83,9 @@ class Config:
             )
 
     def compaction(self) -> Policy | None:
-        """The policy of automatic compaction, or None. Raises ValueError naming the flag.
+        """Return the automatic compaction policy, or None if it is disabled. Raises ValueError for invalid settings.
 
-        As in etcd, a plain number means hours in the mode periodic and revisions in the mode revision.
+        As in etcd, a plain number means hours in ``periodic`` mode, and revisions in ``revision`` mode.
         """
         mode = self.auto_compaction_mode
         text = self.auto_compaction_retention
@@ -101,7 +100,7 @@ class Config:
         return Periodic(retention_s) if retention_s > 0 else None
 
     def tokens(self) -> Tokens:
-        """The token provider that ``auth_token`` describes. Raises ValueError naming the flag."""
+        """Create the token provider that ``--auth-token`` specifies. Raises ValueError if the flag is invalid."""
         kind, *options = self.auth_token.split(",")
         if kind == "simple":
             return SimpleTokens(time.monotonic, self.auth_token_ttl_s)
@@ -134,7 +133,7 @@ class Config:
             raise ValueError(f"{flag} has an https URL: set {prefix}cert-file and {prefix}key-file")
 
     def members(self) -> dict[str, list[str]]:
-        """Peer URLs by member name, from ``initial_cluster``. If that is empty, only this member."""
+        """Return each initial member's peer URLs by name. Without ``initial_cluster``, this is the only member."""
         if not self.initial_cluster:
             return {self.name: list(self.initial_advertise_peer_urls)}
         members: dict[str, list[str]] = {}
@@ -186,7 +185,7 @@ def has_log(directory: Path) -> bool:
 
 
 def check_url(url: str, flag: str) -> str:
-    """The scheme of an ``http(s)://host:port`` URL. Raises ValueError naming ``flag``."""
+    """Validate an ``http(s)://host:port`` URL and return its scheme. Raises ValueError, which mentions ``flag``."""
     parts = urlsplit(url)
     try:
         usable = parts.scheme in ("http", "https") and parts.hostname and parts.port is not None and not parts.path

@@ -1,4 +1,4 @@
-"""Find members whose data differs. Pure; the caller collects the hashes and raises the alarms."""
+"""Compares the data hashes of store members to detect corruption. This module is pure (it does no I/O)."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -15,10 +15,10 @@ class Report(NamedTuple):
 
 
 def suspects(reports: Iterable[Report]) -> set[int]:
-    """Members whose hash differs from that of the majority of members with the same revision range.
+    """Return the IDs of the members whose hash differs from the majority's.
 
-    If hashes differ and none has a majority, all members of the group are suspects. Members with different ranges (one
-    is behind, or has compacted later) cannot be compared; the next round may cover them.
+    Only members with the same revision and compaction revision are compared. If their hashes differ and no hash has a
+    majority, all of them are returned.
     """
     by_range: dict[tuple[int, int], list[Report]] = {}
     for report in reports:

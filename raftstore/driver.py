@@ -1,8 +1,8 @@
-"""The loop around a consensus core: processes the core's ``Ready`` work in the required order.
+"""The loop that carries out a Raft node's pending work: saving entries, sending messages and applying commits.
 
-The store's member and ``raftstore/replicated`` share it. The order is that of ``raft/node.py``, with two optimizations
-that it allows: entries are sent to the other members before this member's disk has them, and committed entries are
-applied while the disk writes.
+The store and ``raftstore/replicated`` both use it. It follows the order that ``raft/node.py`` requires, with two
+permitted optimizations. Entries are sent to other members before they reach the local disk, and committed entries are
+applied while the disk write is in progress.
 """
 
 import asyncio
@@ -16,19 +16,19 @@ from knarr.raftstore.raft.types import Entry, Index, ReadState, Snapshot
 
 
 class DriverHost(Protocol):
-    """The operations that the driver needs from its owner."""
+    """The storage, network and state machine operations that the Raft driver calls."""
 
     def feed(self) -> None:
-        """Pass pending proposals and reads to the core. Called before the driver asks the core for work."""
+        """Pass queued proposals and reads to the Raft node. The driver calls this before it checks for work."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages to other members."""
 
     def serve_reads(self, states: Sequence[ReadState]) -> None:
-        """Serve reads, each once its index is applied."""
+        """Accept confirmed read indexes, and complete each read once the log is applied up to its index."""
 
     async def install(self, snapshot: Snapshot) -> None:
-        """Replace the state machine's state, durable on return."""
+        """Replace the state machine's contents with a snapshot. The result must be on disk when this returns."""
 
     def save(self, ready: Ready) -> Awaitable[None] | None:
         """Start writing ``log_start``, ``hard_state`` and ``entries`` to the log.
@@ -40,11 +40,11 @@ class DriverHost(Protocol):
         """Apply a batch of committed entries."""
 
     def note_leader(self) -> None:
-        """The leader may have changed."""
+        """React to a possible change of leader."""
 
 
 class Driver:
-    """Drives one core."""
+    """Carries out the work of one Raft node, using a DriverHost for all I/O."""
 
     def __init__(self, node: Node, shell: DriverHost) -> None:
         self._node = node
@@ -55,7 +55,7 @@ class Driver:
         self._notice: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
-        """Process the core's work until canceled."""
+        """Process the Raft node's work until canceled."""
         node = self._node
         shell = self._shell
         campaigned = False
@@ -79,7 +79,7 @@ class Driver:
                 self._notice.cancel()
 
     def notify(self) -> None:
-        """Call this after any input to the core.
+        """Wake the driver. Call this after passing any input to the Raft node.
 
         All inputs within one iteration of the event loop are processed together.
         """
@@ -124,7 +124,7 @@ class Driver:
         self._shell.note_leader()
 
     def _note_commit(self) -> None:
-        """Schedule a notice of the commit index for followers, in case no further entries carry it soon."""
+        """Schedule a message that tells followers the commit index, in case no new entry carries it soon."""
         if self._notice is None and self._node.owes_commit:
             loop = asyncio.get_running_loop()
             self._notice = loop.call_later(COMMIT_NOTICE_S, self._announce_commit, self._node.log.committed)

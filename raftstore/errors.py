@@ -42,15 +42,15 @@ class EmptyKey(InvalidRequest):
 
 
 class KeyNotFound(InvalidRequest):
-    """``ignore_value`` or ``ignore_lease`` on a missing key, or an empty operation in a transaction."""
+    """A put used ``ignore_value`` or ``ignore_lease`` on a missing key, or a transaction has an empty operation."""
 
 
 class ValueProvided(InvalidRequest):
-    """``ignore_value`` together with a value."""
+    """A put specified both ``ignore_value`` and a value."""
 
 
 class LeaseProvided(InvalidRequest):
-    """``ignore_lease`` together with a lease."""
+    """A put specified both ``ignore_lease`` and a lease."""
 
 
 class TooManyOps(InvalidRequest):
@@ -70,11 +70,11 @@ class TooLarge(InvalidRequest):
 
 
 class UserEmpty(InvalidRequest):
-    """Authentication is on and the client sent no user, or a request names a user with an empty name."""
+    """The client has not logged in although authentication is on, or the request has an empty user name."""
 
 
 class RoleEmpty(InvalidRequest):
-    """A role needs a name."""
+    """The role name is empty."""
 
 
 class AuthFailed(InvalidRequest):
@@ -82,15 +82,15 @@ class AuthFailed(InvalidRequest):
 
 
 class PermissionNotGiven(InvalidRequest):
-    """A grant request without a permission."""
+    """A request to grant a permission did not include the permission."""
 
 
 class InvalidAuthManagement(InvalidRequest):
-    """The change would lock out all users, or is meaningless."""
+    """The change would remove root's access, or a permission has an invalid key range."""
 
 
 class OldAuthRevision(InvalidRequest):
-    """Users or roles changed since the client logged in: log in again."""
+    """Users or roles have changed since the client logged in, so it must log in again."""
 
 
 class DowngradeTargetFormat(InvalidRequest):
@@ -98,7 +98,7 @@ class DowngradeTargetFormat(InvalidRequest):
 
 
 class InvalidDowngradeTarget(InvalidRequest):
-    """A downgrade goes down exactly one minor version."""
+    """The downgrade target is not exactly one minor version below the current one."""
 
 
 class BadMemberURLs(InvalidRequest):
@@ -149,7 +149,7 @@ class NotFound(EtcdError):
 
 
 class LeaseNotFound(NotFound):
-    """No lease with this id: never granted, revoked or expired."""
+    """The lease does not exist. It was never granted, was revoked or has expired."""
 
 
 class MemberNotFound(NotFound):
@@ -173,7 +173,7 @@ class NotLeader(FailedPrecondition):
 
 
 class LearnerOnly(FailedPrecondition):
-    """A learner does not serve this request."""
+    """The request was sent to a learner (a non-voting member), which cannot serve it."""
 
 
 class BadLeaderTransferee(FailedPrecondition):
@@ -185,11 +185,11 @@ class NoDowngrade(FailedPrecondition):
 
 
 class RootUserMissing(FailedPrecondition):
-    """Authentication needs the user root."""
+    """Authentication cannot be enabled because the user ``root`` does not exist."""
 
 
 class RootRoleMissing(FailedPrecondition):
-    """Authentication needs the user root to have the role root."""
+    """Authentication cannot be enabled because the user ``root`` lacks the role ``root``."""
 
 
 class UserExists(FailedPrecondition):
@@ -217,11 +217,11 @@ class PermissionNotGranted(FailedPrecondition):
 
 
 class PeerURLExists(FailedPrecondition):
-    """Another member has that URL."""
+    """Another member already uses the peer URL."""
 
 
 class TooFewStarted(FailedPrecondition):
-    """The change would leave fewer members that have ever started than a quorum needs."""
+    """After the membership change, the members that have started would not form a quorum."""
 
 
 class NotALearner(FailedPrecondition):
@@ -229,7 +229,7 @@ class NotALearner(FailedPrecondition):
 
 
 class LearnerNotReady(FailedPrecondition):
-    """The learner lacks too much of the log."""
+    """The learner cannot be promoted because it is too far behind the leader."""
 
 
 class TooManyLearners(FailedPrecondition):
@@ -249,11 +249,11 @@ class Unauthenticated(EtcdError):
 
 
 class Corrupt(EtcdError):
-    """The members' data differs; the cluster refuses writes."""
+    """The cluster refuses writes because its members' data is inconsistent."""
 
 
 class Unimplemented(EtcdError):
-    """The server does not have this rpc."""
+    """The server does not implement this RPC."""
 
 
 class WatchCanceled(EtcdError):
@@ -277,7 +277,7 @@ class NoElection(EtcdError):
 
 
 class MissingLeader(EtcdError):
-    """The election request does not name the leader key."""
+    """The election request does not include the leader key."""
 
 
 class SessionExpired(EtcdError):
@@ -289,7 +289,7 @@ class Unavailable(EtcdError):
 
 
 class NoLeader(Unavailable):
-    """The member knows no leader."""
+    """The member does not currently know of a leader."""
 
 
 class LeaderChanged(Unavailable):
@@ -313,15 +313,15 @@ class MemberRemoved(OSError):
 
 
 class JoinRefused(OSError):
-    """The cluster to join does not accept this member or is unreachable. The message states which."""
+    """This member cannot join, because the cluster is unreachable or does not accept it."""
 
 
 class StorageError(OSError):
-    """The member's own files are unusable. The message names the file and what to do; the process stops."""
+    """The member's data files are unusable. The message identifies the file and the problem."""
 
 
 DISK_FULL = "the store's disk is full or read-only"
-"""The beginning of the error in a member's status while it waits for space."""
+"""The prefix of the error that a member reports in its status while it waits for disk space."""
 
 
 class DiskFull(StorageError):

@@ -14,4 +14,4 @@ ANONYMOUS = Identity("", 0)
 """A client that has not logged in. It may do everything while authentication is off."""
 
 CLUSTER = Identity("", -1)
-"""The cluster itself, for example when it revokes expired leases or raises alarms. No client can get this identity."""
+"""The identity for internal requests, such as revoking expired leases. No client can obtain it."""

@@ -37,9 +37,9 @@ class ClusterInfo(NamedTuple):
 
 
 async def find_identity(config: Config, log_directory: Path) -> Identity:
-    """The identity of a member without a log.
+    """Determine the cluster and member IDs for a member's first start. Raises JoinRefused.
 
-    With a log it is all zeros: the log has the identity. Raises JoinRefused.
+    If the member already has a log, both IDs are returned as 0, because the real ones are stored in the log.
     """
     if has_log(log_directory):
         return Identity(0, 0)
@@ -82,7 +82,7 @@ def _has_run(own: Identity, known: ClusterInfo) -> bool:
 
 
 async def find_members(config: Config) -> ClusterInfo:
-    """The members of the cluster that this one joins. Raises JoinRefused if none can be reached."""
+    """Ask the other members for the cluster's member list. Raises JoinRefused if none can be reached."""
     urls = config.initial_advertise_peer_urls
     known = await _query_peers(config, _TIMEOUT_S, lambda known: known.id_at(urls) is not None)
     if known is None:
@@ -93,7 +93,10 @@ async def find_members(config: Config) -> ClusterInfo:
 
 
 async def _query_peers(config: Config, timeout_s: float, accept: Callable[[ClusterInfo], bool]) -> ClusterInfo | None:
-    """Return the first response that ``accept`` accepts, or else any: lagging members may not know this one yet."""
+    """Ask all peers for their member lists, and return the first list that satisfies ``accept``.
+
+    Lagging peers may have outdated lists. If no list is accepted, return the last one, or None if no peer responded.
+    """
     urls = [url for name, urls in config.members().items() if name != config.name for url in urls]
     tasks = [asyncio.create_task(_query_peer(config, url, timeout_s)) for url in urls]
     known = None

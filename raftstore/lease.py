@@ -1,8 +1,8 @@
-"""Leases: the replicated state, equal on every member, and the deadlines that the leader keeps.
+"""The replicated state of leases, and the expiry times that the leader tracks for them.
 
-``Lessor`` changes only by applied log entries. ``Deadlines`` is local to the leader; callers pass in the time. A lease
-never expires early, since a new leader starts every lease with its full TTL, or with the remaining TTL of its last
-checkpoint.
+``Lessor`` is the same on every member, because only applied log entries change it. ``Deadlines`` is local to the
+leader, and its callers pass in the time. A lease never expires early, because a new leader restarts it with its full
+TTL, or with the remaining TTL from its last checkpoint.
 """
 
 import heapq
@@ -25,7 +25,7 @@ class Lease:
     id: int
     ttl_s: int
     remaining_s: int = 0
-    """Remaining TTL according to the last lease checkpoint, from which a new leader continues; 0 means the full TTL."""
+    """The remaining TTL that was last replicated, from which a new leader resumes. Zero means the full TTL."""
     keys: set[bytes] = field(default_factory=set)
 
 
@@ -70,7 +70,7 @@ class Lessor:
         return lease
 
     def note_remaining(self, id: int, remaining_s: int) -> None:
-        """Store the remaining TTL of a lease (0: full). Ignores an unknown lease, which has been revoked."""
+        """Record a lease's remaining TTL, where 0 means the full TTL. Do nothing if the lease no longer exists."""
         lease = self.leases.get(id)
         if lease is not None:
             lease.remaining_s = remaining_s
@@ -86,7 +86,7 @@ class Lessor:
         self._backend.set_fact(_fact(id), b"")
 
     def attach(self, key: bytes, lease: int) -> None:
-        """Attach ``key`` to ``lease`` (0: to none), and detach it from its previous lease."""
+        """Move ``key`` from its previous lease to ``lease``. If ``lease`` is 0, only detach the key."""
         former = self._lease_of.pop(key, 0)
         if former:
             self.leases[former].keys.discard(key)
@@ -115,9 +115,9 @@ class Deadlines:
         self._set_expiry(id, now + ttl_s)
 
     def postpone(self, id: int, delay_s: float, now: float) -> None:
-        """Report it as expired again after ``delay_s``.
+        """Schedule an expired lease to be reported again after ``delay_s``, so that its revocation is retried.
 
-        It stays expired, since a revocation with an unknown outcome may still be applied.
+        The lease still counts as expired in the meantime, because the earlier revocation may yet be applied.
         """
         self._pending_revocation.add(id)
         self._set_expiry(id, now + delay_s)
@@ -135,13 +135,13 @@ class Deadlines:
         self._pending_revocation.discard(id)
 
     def clear(self) -> None:
-        """Remove all leases, since this member no longer leads."""
+        """Forget all expiry times. This is called when the member loses leadership."""
         self._expiries.clear()
         self._pending_revocation.clear()
         self._heap.clear()
 
     def remaining_s(self, id: int, now: float) -> float:
-        """Seconds until the lease expires; 0 or negative if it has expired. Raises LeaseNotFound."""
+        """Return the seconds until a lease expires, which is at most 0 if it has expired. Raises LeaseNotFound."""
         if id not in self._expiries:
             raise LeaseNotFound(f"lease {id:x} does not exist")
         return self._expiries[id] - now if id not in self._pending_revocation else 0.0
@@ -156,7 +156,7 @@ class Deadlines:
         return expired_ids
 
     def next_expiry(self) -> float | None:
-        """The earliest time at which ``expired`` may return something."""
+        """Return the time at which the next lease expires, or None if no expiry is scheduled."""
         while self._heap and self._expiries.get(self._heap[0][1]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
@@ -167,7 +167,7 @@ class Deadlines:
 
 
 def due_checkpoints(leases: Iterable[Lease], deadlines: Deadlines, now: float) -> list[LeaseCheckpoint]:
-    """Checkpoints with the remaining whole seconds of those ``leases`` whose TTL is above the checkpoint interval."""
+    """Return a checkpoint of the remaining TTL for each live lease whose TTL exceeds the checkpoint interval."""
     due = []
     for lease in leases:
         if lease.ttl_s > LEASE_CHECKPOINT_INTERVAL_S:

@@ -1,4 +1,4 @@
-"""Lease expiry. Only the leader expires leases, by revocations through the log. ``lease.py`` has the rules."""
+"""Expires leases. Only the leader does this, by proposing a revocation through the Raft log."""
 
 import asyncio
 import logging
@@ -15,10 +15,13 @@ log = logging.getLogger(__name__)
 
 
 class LeaseClock:
-    """Times the leases while this member leads, from ``start`` to ``stop``."""
+    """Tracks lease expiry times and revokes expired leases while this member is the leader."""
 
     def __init__(self, lessor: Lessor, propose_locally: Callable[[Kind, Any], Awaitable[Any]]) -> None:
-        """``propose_locally`` is ``Member.propose_locally``."""
+        """Create a stopped clock.
+
+        ``propose_locally`` must propose a command without forwarding it to another leader.
+        """
         self._lessor = lessor
         self._propose_locally = propose_locally
         self._deadlines = Deadlines()
@@ -28,9 +31,9 @@ class LeaseClock:
         self.runs = False
 
     def start(self, grace_s: float) -> None:
-        """Start timing, since this member became leader.
+        """Start the lease timers after this member has become the leader.
 
-        Every lease gets its full TTL, or what its last checkpoint left, plus ``grace_s``.
+        Each lease gets its last checkpointed TTL, or else its full TTL, plus ``grace_s``.
         """
         now = _now()
         for lease in self._lessor.leases.values():
@@ -39,13 +42,13 @@ class LeaseClock:
         self._changed.set()
 
     def stop(self) -> None:
-        """Stop timing, since this member no longer leads."""
+        """Stop the lease timers after this member has lost leadership."""
         self.runs = False
         self._deadlines.clear()
         self._checkpointed.clear()
 
     def note(self, kind: Kind, outcome: Any, request: Any) -> None:
-        """Take note of an applied command that grants or revokes a lease."""
+        """Start or remove a lease's timer if the applied command granted or revoked the lease."""
         if kind is Kind.LEASE_GRANT and self.runs:
             self._deadlines.renew(outcome.ID, outcome.TTL, _now())
             self._changed.set()
@@ -65,9 +68,9 @@ class LeaseClock:
         return lease.ttl_s
 
     def remaining_s(self, id: int) -> float:
-        """Seconds until the lease expires.
+        """Return the seconds until a lease expires.
 
-        Raises NotLeader, or LeaseNotFound, also for an expired lease not revoked yet.
+        Raises NotLeader on a follower, and LeaseNotFound if the lease is unknown or has expired.
         """
         if not self.runs:
             raise NotLeader("leases are timed by the leader")
@@ -77,7 +80,7 @@ class LeaseClock:
         return remaining_s
 
     def has_checkpoint(self, id: int) -> bool:
-        """Whether a new leader might continue from a checkpoint of the lease. Raises LeaseNotFound."""
+        """Return whether a shortened TTL was replicated or proposed for the lease. Raises LeaseNotFound."""
         return bool(self._lessor.get(id).remaining_s) or id in self._checkpointed
 
     def by_expiry(self) -> list[int]:

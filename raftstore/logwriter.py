@@ -1,9 +1,9 @@
-"""Writes to the log, either on a thread of their own or directly on the event loop if the disk is fast.
+"""Writes the Raft log on a dedicated thread, or directly on the event loop if the disk is fast.
 
-Passing a write to the thread and getting its result back costs some 100 µs of wake-ups, or several milliseconds on a
-busy host. Meanwhile both threads compete for the interpreter lock. Therefore, if the disk was fast recently, writes are
-done on the event loop: all but very large ones in a single-member cluster, and otherwise only small ones, because the
-loop also handles messages of other members. The thread does all other writes, while the next batch accumulates.
+A round trip to the thread costs about 100 µs, or several milliseconds on a busy host, and both threads compete for the
+GIL. So if recent writes were fast, small writes are done on the event loop. A single-member cluster does larger writes
+there too, because its loop has no peer messages to handle. All other writes go to the thread, while the next batch
+accumulates.
 """
 
 import asyncio
@@ -16,11 +16,11 @@ from knarr.raftstore.raft.types import Entry, HardState, Index
 from knarr.raftstore.wal.wal import Wal
 
 FAST_DISK_S = 0.003
-"""A disk whose average synchronous write takes less than this is written on the event loop."""
+"""The average write latency below which the log may be written directly on the event loop."""
 OUTLIER_CAP_S = 0.005
-"""Any disk is occasionally slow: a longer write enters the average with this value, unless it is a stall."""
+"""The cap on a write's duration in the latency average, so that an occasional slow write has little effect."""
 STALL_S = 0.05
-"""A write that takes longer than this is a stall and counts fully. The next dozens of writes then go to the thread."""
+"""The duration above which a write enters the latency average uncapped, which moves writes to the log thread."""
 SMALL_ENTRIES = 4
 SMALL_BYTES = 16 << 10
 SINGLE_MEMBER_BYTES = 256 << 10
@@ -29,10 +29,10 @@ _WEIGHT = 1 / 16
 
 
 class LogWriter:
-    """Writes one log. Nothing else may use the log while the event loop runs."""
+    """Writes a member's write-ahead log. No other code may use that log while the event loop is running."""
 
     def __init__(self, wal: Wal, thread: Executor, is_synced: bool = True) -> None:
-        """``thread`` is an executor with one thread, used for nothing else."""
+        """Create the writer. ``thread`` must be a dedicated single-thread executor."""
         self._wal = wal
         self._thread = thread
         self._in_flight = 0
@@ -43,7 +43,7 @@ class LogWriter:
     def append(
         self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None = None
     ) -> "asyncio.Future[None] | None":
-        """See ``Wal.append``. Returns None if the write is done, or a future if the thread does it."""
+        """Append to the log. Return None if the write has finished, or a future if it runs on the log thread."""
         if self._can_write_inline(entries, log_start):
             try:
                 self._append(hard_state, entries, log_start)
@@ -53,7 +53,7 @@ class LogWriter:
         return self._submit(self._append, hard_state, entries, log_start)
 
     async def trim(self, index: Index) -> None:
-        """See ``Wal.trim``."""
+        """Delete the log segments that are obsolete once the database contains entry ``index``."""
         await self._submit(self._wal.trim, index)
 
     def _can_write_inline(self, entries: Sequence[Entry], log_start: Index | None) -> bool:
