@@ -1,15 +1,14 @@
-"""One member of the cluster: its components, their wiring, and the client operations. Read this first.
+"""Assembles a store member from its components, and implements its client operations. Start reading here.
 
 ::
 
-    clients ─► proposals ─► core (raft/) ─► driver ─► log, peers
-                  ▲                           │
-                  └─ results ◄─ state machine ┘ committed entries
+    clients ─► proposals ─► Raft node (raft/) ─► driver ─► log, peers
+                  ▲                                │
+                  └─ results ◄─── state machine ◄──┘ committed entries
 
-This module connects the consensus core to threads and clocks. There are three threads. All state belongs to the event
-loop. The log thread writes each batch of proposals with one synchronous write, while the next batch accumulates. The
-storage thread writes the database. Acknowledged means durable: a proposal is applied and acknowledged only after its
-log entry is on disk.
+A member has three threads. The event loop owns all state. The log thread writes each batch of proposals with one
+synchronous write, while the next batch accumulates. The storage thread writes the database. A proposal is applied and
+acknowledged only after its log entry is on disk.
 """
 
 from __future__ import annotations
@@ -90,11 +89,10 @@ class Member:
     """One member of the cluster."""
 
     def __init__(self, config: Config, resources: ExitStack, directory: Path, owner: LogOwner) -> None:
-        """Recover the member from ``directory``.
+        """Recover the member from the files in ``directory``. This blocks on disk I/O.
 
-        Blocks. ``resources`` closes the files and threads after ``run`` has ended.
-
-        ``owner`` is the member's identity if the directory is empty.
+        The member's files and threads are registered with ``resources``, which must be closed after ``run`` ends.
+        ``owner`` supplies the cluster and member IDs if the directory is empty.
         """
         self.config = config
         self.directory = directory
@@ -119,7 +117,9 @@ class Member:
         self.lessor = self.state_machine.lessor
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
-        """Allows only one watch stream per event loop iteration to replay history, since a thousand may need to."""
+        """A lock that lets only one watch stream replay history per event loop iteration, since thousands may be
+        waiting.
+        """
         self.disk_full_retrier = DiskFullRetrier(config.data_dir)
         self.checkpoints = Checkpoints(self.state_machine, self._log, storage_thread, self.disk_full_retrier)
         self.node = recover(config, self._wal, self.state_machine, lambda: self.checkpoints.latest)
@@ -152,14 +152,14 @@ class Member:
         self._known_leader: MemberId = 0
         self._leader_changed = asyncio.Event()
         self.leaderless = asyncio.Event()
-        """Set while this member knows no leader."""
+        """An event that is set while this member does not know of a leader."""
         self.leaderless.set()
         self.leader_changes = 0
         self._ready = asyncio.Event()
         self._stopping = False
         self._failure: asyncio.Future[None] | None = None
         self.streams: set[asyncio.Task[Any]] = set()
-        """Tasks of client streams, which would not end by themselves."""
+        """The tasks that serve long-lived client streams. They must be canceled when the member stops serving."""
         self.draining = False
         self._suspended = False
         """Whether this member has stopped serving because its disk is full."""
@@ -189,12 +189,12 @@ class Member:
             self._proposals.stop()
 
     def fail(self, err: BaseException) -> None:
-        """Stop the member with ``err``. For errors in request handlers, which would otherwise only fail the request."""
+        """Stop the whole member with ``err``. Request handlers use this, since raising would fail only one request."""
         if self._failure is not None and not self._failure.done():
             self._failure.set_exception(err)
 
     def drain(self) -> None:
-        """Send clients to other members: cancel the streams, which would not end by themselves."""
+        """Cancel all client streams, so that the clients reconnect to other members."""
         self.draining = True
         for stream in list(self.streams):
             stream.cancel()
@@ -212,16 +212,16 @@ class Member:
         self.neighbors.delete_old_snapshots()
 
     def _is_idle(self) -> bool:
-        """Whether ticks are unnecessary: there are no other members and no pending writes."""
+        """Return whether Raft ticks can be paused, because this member leads alone and has no pending writes."""
         return self.leads and self.node.conf_state.members == {self.id} and not self._proposals
 
     def _sync_lease_clock(self) -> None:
-        """Bring the core's clock up to date before it decides about reads, since a leader's lease depends on it."""
+        """Deliver overdue ticks to the Raft node, so that it does not serve reads under an expired leader lease."""
         if self.config.lease_reads:
             self._ticker.catch_up()
 
     async def ready(self) -> None:
-        """Wait until the cluster knows this member's URLs, for a limited time, since other members may be down."""
+        """Wait until this member's URLs are published, but give up after a timeout because peers may be down."""
         try:
             async with asyncio.timeout(limits.READY_TIMEOUT_S):
                 await self._ready.wait()
@@ -262,10 +262,10 @@ class Member:
     # -- requests ------------------------------------------------------------------------------------------------
 
     async def propose(self, kind: Kind, request: ProtoMessage, caller: Identity = ANONYMOUS) -> Any:
-        """Have the cluster apply ``request`` on behalf of ``caller``. Returns the response with its header.
+        """Replicate and apply a request on behalf of ``caller``, and return its response.
 
-        Raises the error of the state machine, TooLarge or TooManyRequests. After Unavailable, the request may or may
-        not have been applied.
+        Raises TooLarge, TooManyRequests or the state machine's error. After Unavailable, the request may or may not
+        have been applied.
         """
         future = asyncio.get_running_loop().create_future()
         self.submit(kind, request, request.SerializeToString(), caller, partial(complete, future))
@@ -282,10 +282,7 @@ class Member:
         self._driver.notify()
 
     async def propose_locally(self, kind: Kind, request: ProtoMessage) -> Any:
-        """Propose a request of the cluster itself, only if this member leads now. The entry is never forwarded.
-
-        Raises NotLeader.
-        """
+        """Propose an internal request without forwarding it. Raises NotLeader if this member is not the leader."""
         self._check_leading()
         id = self._proposals.new_id()
         self.node.propose([command.encode(kind, id, request.SerializeToString(), CLUSTER)])
@@ -293,10 +290,7 @@ class Member:
         return await self._proposals.expect(id, kind, request)
 
     async def propose_change(self, change: ConfChange, members: Sequence[pb.Member] = ()) -> list[pb.Member]:
-        """Propose a membership change on the leader.
-
-        Returns the members after it. Raises NotLeader, ConfChangeRefused.
-        """
+        """Propose a membership change, and return the resulting members. Raises NotLeader or ConfChangeRefused."""
         self._check_leading()
         id = self._proposals.new_id()
         self.node.propose_conf_change(ConfChange(change.changes, change.transition, encode_context(id, members)))
@@ -309,9 +303,9 @@ class Member:
             raise NotLeader("this member is no longer the leader")
 
     def is_current(self) -> bool:
-        """Whether all writes acknowledged before the call are certainly applied here.
+        """Return whether this member is certain to have applied every write that has been acknowledged so far.
 
-        Only a single voter and a leader with a lease know this without contacting other members.
+        Only a sole voter, or a leader that holds a read lease, can know this without contacting other members.
         """
         self._sync_lease_clock()
         index = self.node.read_index()
@@ -335,7 +329,7 @@ class Member:
 
     @property
     def is_learner(self) -> bool:
-        """Whether this member is a learner in the membership it knows."""
+        """Whether this member is a learner (a non-voting member), according to its own configuration."""
         return self.id in self.node.conf_state.learners
 
     async def await_leader(self, id: MemberId) -> None:
@@ -367,7 +361,7 @@ class Member:
             log.info("leadership transfer timed out", extra={"to": f"{transferee:x}"})
 
     def header(self, revision: int | None = None) -> pb.ResponseHeader:
-        """The header of a response from this member. ``revision`` None means the current revision."""
+        """Build a response header for ``revision``, which defaults to the current revision."""
         return pb.ResponseHeader(
             cluster_id=self.cluster_id,
             member_id=self.id,
@@ -393,14 +387,14 @@ class Member:
     # -- for the driver ------------------------------------------------------------------------------------------
 
     def feed(self) -> None:
-        """See DriverHost."""
+        """Pass queued proposals and reads to the Raft node."""
         self._ticker.resume()
         self._proposals.offer()
         self._sync_lease_clock()
         self._reads.request_read_index(self.node.read_index, self._ticks)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See DriverHost."""
+        """Send Raft messages to other members, and handle the messages that cannot be sent."""
         for message in messages:
             if self.peers.send(message):
                 continue
@@ -412,13 +406,13 @@ class Member:
                 self.node.report_unreachable(message.to)
 
     def serve_reads(self, states: Sequence[ReadState]) -> None:
-        """See DriverHost."""
+        """Record confirmed read indexes, and complete the reads whose index has been applied."""
         for state in states:
             self._reads.on_read_index(state)
         self._reads.applied(self.state_machine.applied_index)
 
     def save(self, ready: Ready) -> Awaitable[None] | None:
-        """See DriverHost."""
+        """Start writing the log. Return None if the write has finished, and otherwise an awaitable."""
         write = partial(self._log.append, ready.hard_state, ready.entries, ready.log_start)
         attempt = write()
         return None if attempt is None else self._finish_save(attempt, write)
@@ -431,10 +425,9 @@ class Member:
             log.info("the disk has free space again")
 
     async def _suspend(self) -> None:
-        """Let other members take over, since without disk space this one can neither log nor apply entries.
+        """Hand over leadership and disconnect clients, because this member's disk is full.
 
-        It transfers leadership and disconnects its clients. Without connected voters it keeps its clients, which can
-        still read.
+        If no other voter is connected, the member keeps its clients, which can still read.
         """
         if self._suspended or not any(self.peers.connected(id) for id in self.node.conf_state.voters):
             return
@@ -446,7 +439,7 @@ class Member:
         self.drain()
 
     def note_leader(self) -> None:
-        """See DriverHost."""
+        """Check whether the leader has changed, and update the lease timers and pending requests accordingly."""
         node = self.node
         if self.leases.runs and node.role is not Role.LEADER:
             self.leases.stop()
@@ -466,7 +459,7 @@ class Member:
             self.leaderless.set()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """See DriverHost."""
+        """Apply committed entries, complete the reads that waited for them, and schedule a checkpoint."""
         if not entries:
             return
         self._applier.apply(entries)
@@ -474,7 +467,10 @@ class Member:
         self.checkpoints.note_applied()
 
     async def install(self, received: Snapshot) -> None:
-        """See DriverHost. A crash leaves the old database or the new one; ``RaftLog.recover`` handles both."""
+        """Replace the database with a received snapshot.
+
+        A crash leaves either the old database or the new one, and ``RaftLog.recover`` handles both cases.
+        """
         async with self.checkpoints.lock:
             before = self.store.revision
             self.backend.replace(self.neighbors.take_snapshot(received.index))

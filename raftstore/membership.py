@@ -1,7 +1,7 @@
-"""The membership in the replicated state: the names and URLs of the members, and which of them vote.
+"""The replicated list of cluster members, with their names, URLs and voting status.
 
-It consists of the core's ``ConfState`` and the members' names and URLs, which are stored together with the applied
-index. A membership change is an entry of kind CONF_CHANGE. Its context carries the data that the core does not use.
+Raft itself knows only the member IDs, in its ``ConfState``. This module stores that state together with the names and
+URLs. A membership change is a log entry of kind CONF_CHANGE, whose context field carries the data that Raft ignores.
 """
 
 import hashlib
@@ -23,7 +23,7 @@ _ID = Struct("<Q")
 
 
 def member_id(peer_urls: Iterable[str], token: str, now_s: int | None = None) -> MemberId:
-    """The id of a member, computed as in etcd. ``now_s`` is the time of adding it, or None for an initial member."""
+    """Compute a member ID as etcd does. ``now_s`` is when the member was added, or None for an initial member."""
     text = "".join(sorted(peer_urls)) + token + ("" if now_s is None else str(now_s))
     return int.from_bytes(hashlib.sha1(text.encode()).digest()[:8], "big")
 
@@ -39,17 +39,17 @@ def encode_context(proposer: int, members: Sequence[Member] = ()) -> bytes:
 
 
 def proposer_of(context: bytes) -> int:
-    """The proposal's id; 0 for the first entry of a cluster."""
+    """Extract the proposal ID from a membership change's context. It is 0 for the entry that created the cluster."""
     return _ID.unpack_from(context)[0] if context else 0
 
 
 def stored_conf_state(data: bytes | None) -> ConfState | None:
-    """Decode the stored value of FACT_CONF; None before the first entry is applied."""
+    """Decode the stored Raft configuration, or return None if none has been stored yet."""
     return None if data is None else decode_conf_state(raft_pb2.ConfState.FromString(data))
 
 
 class Membership:
-    """The members by id. Only applied log entries change them."""
+    """The cluster's members, keyed by ID. They change only when log entries are applied."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -72,7 +72,7 @@ class Membership:
         self._set_conf_state(ConfState(frozenset(member.ID for member in first)))
 
     def apply_change(self, change: ConfChange, conf_state: ConfState) -> None:
-        """Apply a membership change. ``conf_state`` is the resulting configuration from the core."""
+        """Apply a membership change. ``conf_state`` is the Raft configuration after the change."""
         for member in MemberListResponse.FromString(change.context[_ID.size :]).members:
             if member.ID not in self.removed:
                 self._save(member)

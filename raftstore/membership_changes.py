@@ -27,11 +27,11 @@ from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange
 from knarr.raftstore.raft.types import MemberId
 
 _CAUGHT_UP = 0.9
-"""Share of the leader's log that a learner must have before it can be promoted, as in etcd."""
+"""The fraction of the leader's log that a learner needs before it can be promoted, as in etcd."""
 
 
 async def add(member: Member, request: pb.MemberAddRequest) -> pb.MemberAddResponse:
-    """Add a member as a voter or a learner. It may start once the response has been sent."""
+    """Add a voter or learner to the cluster. The new member can be started once this returns."""
     urls = sorted(request.peerURLs)
     _check_urls(member, urls)
     if request.isLearner:
@@ -132,7 +132,7 @@ def _check_connected(member: Member) -> None:
 
 
 def _check_quorum_without(member: Member, id: MemberId) -> None:
-    """Raise Unhealthy if removing a connected member leaves no quorum of connected ones."""
+    """Raise Unhealthy if removing this member would leave too few connected members for a quorum."""
     working = {other for other in _voters(member) if other == member.id or member.peers.connected(other)}
     if id in working and len(working) - 1 < 1 + (len(_voters(member)) - 1) // 2:
         raise Unhealthy("too few members would be connected after the removal")

@@ -1,4 +1,4 @@
-"""The metrics of the store. ``knarr/processes/metrics.py`` has the classes; their released names stay here."""
+"""Re-exports the metrics classes from ``knarr.processes.metrics`` for backward compatibility."""
 
 from knarr.processes.metrics import DISK_BUCKETS_S, Histogram, Text
 

@@ -1,6 +1,6 @@
-"""Key namespacing for a client: it sees only the keys below a prefix, without that prefix. Pure.
+"""Confines a client to the keys under a prefix, and hides that prefix from it.
 
-Source: etcd's package clientv3/namespace.
+Source: etcd's package clientv3/namespace. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable
@@ -11,11 +11,11 @@ from google.protobuf.message import Message
 from knarr.protos.etcd import rpc_pb2 as pb
 
 NO_END = b"\0"
-"""The ``range_end`` of all keys from the first one on."""
+"""The special ``range_end`` value that means "no upper bound" in etcd's API."""
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The ``range_end`` of all keys that start with ``prefix``; ``b"\\0"`` (no end) when it is empty or all 0xff."""
+    """Return the ``range_end`` that selects all keys that start with ``prefix``."""
     head = prefix.rstrip(b"\xff")
     return head[:-1] + bytes([head[-1] + 1]) if head else NO_END
 
@@ -30,7 +30,7 @@ class Namespace:
         self._prefix = prefix
 
     def outward(self, request: M) -> M:
-        """The request as the store gets it. Requests without keys stay as they are."""
+        """Return a copy of the request with the prefix added to its keys. A request without keys is returned as is."""
         if not isinstance(request, _WITH_KEYS):
             return request
         prefixed: M = type(request)()
@@ -59,7 +59,7 @@ class Namespace:
         return response
 
     def _add_prefix(self, request: Any) -> None:
-        """Put the prefix before the key of a request or comparison, and before the end of its range."""
+        """Prepend the prefix to the key and range end of a request or comparison."""
         request.key = self._prefix + request.key
         end = b"" if isinstance(request, pb.PutRequest) else request.range_end
         if end:

@@ -33,7 +33,10 @@ class PeerTracker:
         wake: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        """``copy`` writes the database to a file, ``wake`` is ``Driver.notify``, and ``fail`` stops this member."""
+        """Set up the links to the other members.
+
+        ``copy`` writes the database to a file, ``wake`` wakes the Raft driver, and ``fail`` stops this member.
+        """
         self._config = config
         self._id = identity.member_id
         self._node = node
@@ -44,14 +47,13 @@ class PeerTracker:
         context = LinkContext(config, identity, self._unreachable, self.on_removed, self.report_snapshot, copy)
         self.peers = Peers(context)
         self._discovered: dict[MemberId, pb.Member] = {}
-        """Members that have contacted this one from peer URLs that its applied membership does not have yet."""
+        """The members that have announced peer URLs which are not yet in this member's copy of the member list."""
         self._received_snapshots: dict[int, Path] = {}
-        """Files of received snapshots by index. Each is deleted once that index is applied, whether or not it was
-        installed."""
+        """The received snapshot files by log index. An unused file is deleted once its index has been applied."""
         self.use_members()
 
     def use_members(self) -> None:
-        """Connect to the members of the applied membership, and to discovered ones."""
+        """Update the peer connections to match the member list, plus any members that have announced new URLs."""
         check_name(self._config, self._id, self._state_machine)  # again, since names may come from the log
         members = self._state_machine.membership.members
         removed = self._state_machine.membership.removed
@@ -65,11 +67,10 @@ class PeerTracker:
         self._log.is_only_member = members.keys() == {self._id}
 
     def learn_urls(self, id: MemberId, urls: Sequence[str]) -> None:
-        """Learn the peer URLs of a member that is not in the applied membership yet, or has moved.
+        """Record the peer URLs that a new or moved member has announced, so that this member can reach it.
 
-        It may be the leader, added after everything that is applied here. Without its URLs this member could not
-        respond, and a leader that gets no response sends no further entries. A member that has moved may be needed for
-        the majority that records its new URLs.
+        Waiting for the log to deliver the URLs could deadlock. The new member may be the leader, which sends no more
+        entries until it gets a response. A moved member may be needed for the quorum that commits its new URLs.
         """
         link = self.peers.links.get(id)
         if urls and (link is None or not {*urls} <= {*link.urls}):
@@ -83,9 +84,9 @@ class PeerTracker:
         self._notify()
 
     def receive_snapshot(self, message: raft_pb2.Message, received: Snapshot, file: Path) -> None:
-        """Handle a completely received snapshot, durable in ``file``.
+        """Pass a snapshot to the Raft node, once it is completely received and synced to ``file``.
 
-        ``received`` is the metadata read from the file itself.
+        ``received`` is the metadata that was read from the file.
         """
         if same := self._received_snapshots.get(received.index):
             same.unlink(missing_ok=True)
@@ -107,14 +108,14 @@ class PeerTracker:
         self._notify()
 
     def report_snapshot(self, id: MemberId, arrived: bool) -> None:
-        """A snapshot has arrived at a member, or has failed to."""
+        """Tell the Raft node whether a snapshot was delivered to a member."""
         self._node.report_snapshot(id, arrived)
         self._notify()
 
     def on_removed(self) -> None:
-        """Stop this member, which was removed, after a delay.
+        """Schedule this member's shutdown after it was removed from the cluster.
 
-        By then local callers that wait for the removal have their responses, and the other members know of it.
+        The delay leaves time to respond to the removal request, and for the other members to learn of the removal.
         """
         stop = MemberRemoved(REMOVED % self._id)
         asyncio.get_running_loop().call_later(self._config.election_timeout_ms / 1000, self._fail, stop)

@@ -1,9 +1,9 @@
-"""Persistent storage for revisions and other state: an LMDB database, written in checkpoints.
+"""Stores key-value revisions and metadata in an LMDB database.
 
-New records stay in memory at first. A checkpoint writes all of them, the changed facts (named metadata values) and the
-applied index in one fully synced LMDB transaction, on the caller's storage thread. The write-ahead log keeps every
-entry until a finished checkpoint contains it, so replay from the stored applied index restores the exact state. Power
-loss cannot corrupt the database, which it could in LMDB's unsynced modes (see README).
+A *record* is one revision of a key. A *fact* is a named metadata value, such as a lease or the applied index. New
+records and facts stay in memory until a *checkpoint* writes them all in one fully synced LMDB transaction. The
+write-ahead log keeps every entry until a checkpoint contains it, so replaying the log restores the exact state. Unlike
+with LMDB's unsynced modes, a power failure cannot corrupt the database.
 """
 
 import errno
@@ -36,11 +36,14 @@ class Checkpoint:
     records: dict[Rev, bytes]
     dead: list[Rev]
     facts: dict[bytes, bytes]
-    """Named facts; an empty value deletes the fact."""
+    """The changed metadata values by name. An empty value deletes the entry."""
 
 
 class Backend:
-    """Stores records by revision, and named facts. Call all methods but ``write`` and ``copy_to`` from one thread."""
+    """Stores key-value records by revision, and metadata by name.
+
+    Only ``write`` and ``copy_to`` may be called from another thread.
+    """
 
     def __init__(self, path: Path, map_bytes: int, sync: bool = True) -> None:
         """Open or create the database file in the directory ``path``. Raises StorageError."""
@@ -67,9 +70,10 @@ class Backend:
         self.pending_bytes = 0
 
     def replace(self, file: Path) -> None:
-        """Replace the database, and all changes not yet stored, by the database in ``file``, which must be durable.
+        """Replace the database with ``file``, which must already be synced to disk, and discard unsaved changes.
 
-        Blocks. No checkpoint or copy may be in progress. A crash leaves either the old database or the new one.
+        This blocks, and must not run during a checkpoint or a copy. A crash leaves either the old database or the new
+        one.
         """
         self.close()
         try:
@@ -80,14 +84,14 @@ class Backend:
         self._open()
 
     def close(self) -> None:
-        """Close the database. Changes that are in no checkpoint are in the log."""
+        """Close the database. Unsaved changes are not lost, because they are still in the write-ahead log."""
         self._read.abort()
         self._env.close()
 
     # -- records -------------------------------------------------------------------------------------------------
 
     def record(self, rev: Rev) -> bytes:
-        """The record of a revision, which must be in the index."""
+        """Return the serialized key-value pair of a revision, which must exist in the key index."""
         record = self._new.get(rev) or self._writing.get(rev)
         if record is None:
             record = self._read.get(to_key(rev), db=self._db_records)
@@ -108,7 +112,10 @@ class Backend:
         self.pending_bytes += 24 * len(revs)
 
     def history(self, start: Rev) -> Iterator[tuple[Rev, bytes]]:
-        """Records from ``start`` on, ascending, possibly with discarded ones. Add nothing during the iteration."""
+        """Yield the records from revision ``start`` on, in order. Do not add records while iterating.
+
+        The result may include compacted records that have not been deleted from disk yet.
+        """
         cursor = self._read.cursor(db=self._db_records)
         if cursor.set_range(to_key(start)):
             for key, record in cursor:
@@ -121,12 +128,12 @@ class Backend:
     # -- facts ---------------------------------------------------------------------------------------------------
 
     def set_fact(self, name: bytes, value: bytes) -> None:
-        """Store a named fact with the next checkpoint; an empty ``value`` deletes it."""
+        """Set a metadata value, which the next checkpoint writes to disk. An empty ``value`` deletes it."""
         self._facts[name] = value
         self.pending_bytes += len(name) + len(value)
 
     def stored_facts(self, prefix: bytes = b"") -> dict[bytes, bytes]:
-        """The facts of the last finished checkpoint."""
+        """Return the metadata values whose names start with ``prefix``, as of the last finished checkpoint."""
         cursor = self._read.cursor(db=self._db_facts)
         facts: dict[bytes, bytes] = {}
         if cursor.set_range(prefix):
@@ -139,9 +146,9 @@ class Backend:
     # -- checkpoints ---------------------------------------------------------------------------------------------
 
     def take_checkpoint(self) -> Checkpoint:
-        """Take all changes not yet stored.
+        """Begin a checkpoint by collecting all unsaved changes.
 
-        Then ``write`` them and call ``finish_checkpoint`` before the next checkpoint.
+        Pass the result to ``write``, and call ``finish_checkpoint`` before beginning another one.
         """
         check(not self._writing, "one checkpoint at a time")
         checkpoint = Checkpoint(self._new, self._dead, self._facts)
@@ -150,9 +157,9 @@ class Backend:
         return checkpoint
 
     def write(self, checkpoint: Checkpoint) -> None:
-        """Store a checkpoint, durable on return. Blocks, so call it on the storage thread.
+        """Write a checkpoint and sync it to disk. This blocks, so call it on the storage thread.
 
-        Raises StorageError, or DiskFull, after which the same checkpoint may be written again.
+        Raises StorageError. After DiskFull, the same checkpoint may be written again.
         """
         started = monotonic()
         try:
@@ -181,13 +188,13 @@ class Backend:
         return disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES
 
     def finish_checkpoint(self) -> None:
-        """Read the written records from the database from now on, and drop them from memory."""
+        """Drop a written checkpoint's records from memory, so that later reads get them from the database."""
         self._read.abort()
         self._read = self._env.begin()
         self._writing = {}
 
     def copy_to(self, fd: int) -> None:
-        """Write a consistent copy of the database, without its free pages, to an open file. Blocks, on any thread."""
+        """Write a consistent, compacted copy of the database to a file. This blocks, and may run on any thread."""
         self._env.copyfd(fd, compact=True)
 
     # -- size ----------------------------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
-"""The key index: the revisions of each key. It is in memory and rebuilt from the database at start.
+"""An in-memory index of each key's revisions, which is rebuilt from the database at startup.
 
-A key's revisions ascend. A tombstone deletes the key, and the next put creates it again. At revision ``r`` the key has
-the value of its newest revision at or below ``r``, or does not exist if that is a tombstone.
+Each key has an ascending list of revisions, in which a *tombstone* marks a deletion. A read at revision ``r`` sees the
+key's newest revision at or below ``r``. If that is a tombstone, the key does not exist at ``r``.
 """
 
 from bisect import bisect_left
@@ -16,7 +16,7 @@ _SHORT = 4
 
 
 class KeyIndex:
-    """Maps a key and a main revision to the packed revision whose record has the key's value at that time."""
+    """Finds the record that holds a key's value at a given store revision."""
 
     def __init__(self) -> None:
         # A short history is a tuple. The garbage collector stops tracking tuples of numbers, whereas a full collection
@@ -27,15 +27,15 @@ class KeyIndex:
         self._aged: set[bytes] = set()
 
     def __len__(self) -> int:
-        """Number of kept revisions of all keys."""
+        """Return the total number of indexed revisions across all keys."""
         return sum(map(len, self._revs.values()))
 
     def count(self) -> int:
-        """Number of kept keys. Deleted keys count until a compaction removes them."""
+        """Return the number of indexed keys, including deleted keys that have not been compacted yet."""
         return len(self._revs)
 
     def add(self, key: bytes, rev: Rev) -> None:
-        """Record that ``rev``, newer than all others, wrote or (as a tombstone) deleted ``key``."""
+        """Record a write or deletion of ``key``. ``rev`` must be newer than all existing revisions."""
         revs = self._revs.get(key)
         if revs is None:
             self._revs[key] = (rev,)
@@ -50,23 +50,23 @@ class KeyIndex:
         self._aged.add(key)
 
     def get(self, key: bytes, at: int | None = None) -> Rev | None:
-        """The revision visible at main revision ``at`` (None: the newest), or None if the key does not exist then."""
+        """Return the key's revision as of store revision ``at`` (by default the latest), or None if it did not exist."""
         revs = self._revs.get(key)
         return None if revs is None else _visible(revs, at)
 
     def has(self, key: bytes, rev: Rev) -> bool:
-        """Whether ``rev`` of ``key`` is kept."""
+        """Return whether the index still contains this revision of the key."""
         revs = self._revs.get(key, ())
         at = bisect_left(revs, rev)
         return at < len(revs) and revs[at] == rev
 
     def range(self, start: bytes, end: bytes | None, at: int | None = None) -> list[Rev]:
-        """Visible revisions of the keys in ``[start, end)``, in key order; ``end`` None means no end."""
+        """Return the revision of each key in ``[start, end)`` as of ``at``, in key order. ``end=None`` is unbounded."""
         revs = (_visible(self._revs[key], at) for key in self._sorted.range(start, end))
         return [rev for rev in revs if rev is not None]
 
     def since(self, start: bytes, end: bytes | None, at: int, limit: int) -> list[Rev] | None:
-        """Revisions of the keys in ``[start, end)`` from main revision ``at`` on, in order; None if over ``limit``."""
+        """Return the sorted revisions of the keys in ``[start, end)`` since ``at``, or None if they exceed ``limit``."""
         first = pack(at)
         changes: list[Rev] = []
         for key in self._sorted.range(start, end):
@@ -98,15 +98,14 @@ class KeyIndex:
         return visible, keys[-1] + b"\0" if len(keys) == count else None
 
     def compactable_keys(self) -> list[bytes]:
-        """The keys of which a compaction may remove revisions."""
+        """Return the keys that have been overwritten or deleted, and so may have history to compact."""
         return list(self._aged)
 
     def compact(self, at: int, keys: Iterable[bytes]) -> list[Rev]:
-        """Remove the revisions of ``keys``, taken from ``compactable_keys``, that no read at ``at`` or later needs;
-        returns them.
+        """Remove and return the revisions of ``keys`` that are not needed for reads at ``at`` or later.
 
-        Each key keeps its newest revision at or below ``at``. If that is a tombstone it is removed too, unless it was
-        written at ``at`` itself: a watch may still start there and must see the deletion.
+        Each key keeps its newest revision at or below ``at``, unless that is a deletion before ``at``. A deletion at
+        exactly ``at`` stays, because a watch may still start there and must see it.
         """
         dead: list[Rev] = []
         for key in keys:

@@ -15,7 +15,7 @@ from knarr.raftstore.mvcc.store import Store
 LONG_KEYS = 8192
 """A range that may hold more keys than this is read in slices."""
 SLICE_KEYS = 1000
-"""Keys per slice, which takes one or two milliseconds."""
+"""The number of keys to read before yielding to other requests. This many take one or two milliseconds."""
 
 _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
     RangeRequest.KEY: lambda kv: kv.key,
@@ -47,15 +47,15 @@ def read_range(store: Store, request: RangeRequest) -> RangeResponse:
 
 
 def is_long(store: Store, request: RangeRequest) -> bool:
-    """Whether the range should be read in slices."""
+    """Return whether a range may contain so many keys that it should be read in several steps."""
     return bool(request.range_end) and store.index.at_most(request.key, _end_of(request)) > LONG_KEYS
 
 
 def read_slices(store: Store, request: RangeRequest) -> Generator[None, None, tuple[int, list[bytes]]]:
-    """Read a range that has a ``range_end`` step by step. Writes are allowed between steps.
+    """Read a large range in steps, yielding in between so that other requests, including writes, can run.
 
-    Returns the store's revision when the read began, which the response shows if the request names none, and the
-    encoded response without its header, in pieces. Raises Compacted or FutureRevision.
+    The generator returns the store's revision at the start of the read, and the chunks of the encoded response without
+    its header. The request must have a ``range_end``. Raises Compacted or FutureRevision.
     """
     while True:
         store.check_revision(request.revision)
@@ -67,7 +67,7 @@ def read_slices(store: Store, request: RangeRequest) -> Generator[None, None, tu
 
 
 def _collect(store: Store, request: RangeRequest, at: int) -> Generator[None, None, list[bytes] | None]:
-    """The pieces of the response, or None if revision ``at`` was compacted during the read."""
+    """Read a range in steps. Return the encoded response chunks, or None if ``at`` is compacted meanwhile."""
     ordered = in_key_order(request)
     limit = request.limit if request.limit > 0 else None
     pieces: list[bytes] = []
@@ -114,13 +114,13 @@ def _end_of(request: RangeRequest) -> bytes | None:
 
 
 def _encode_kv(record: bytes) -> bytes:
-    """A stored pair encoded as field 2, ``kvs``, of a RangeResponse, without decoding the pair."""
+    """Wrap a serialized KeyValue as an element of ``RangeResponse.kvs``, without decoding it."""
     return _head(len(record)) + record
 
 
 @lru_cache(4096)
 def _head(size: int) -> bytes:
-    """Tag (field 2, length-delimited) and length as a varint."""
+    """Return the protobuf tag and length prefix for an element of ``RangeResponse.kvs``."""
     head = bytearray(b"\x12")
     while size > 0x7F:
         head.append(size & 0x7F | 0x80)

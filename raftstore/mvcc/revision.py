@@ -1,6 +1,7 @@
-"""A revision of one key: the store's main revision, the position within it, and whether it is a deletion.
+"""Packs the revision of a change to one key into an integer, which saves memory and compares quickly.
 
-All three are packed into one integer, so that a million revisions take little memory and compare fast::
+The integer consists of the store's revision (*main*), the change's position within its transaction (*sub*), and a flag
+for deletions::
 
     main ... | sub 31 bits | tombstone 1 bit
 """
@@ -9,13 +10,13 @@ from struct import Struct
 from typing import NewType
 
 Rev = NewType("Rev", int)
-"""A packed revision; ordered as (main, sub)."""
+"""A revision packed into an integer. It sorts by store revision, and then by position within the transaction."""
 
 _KEY = Struct(">QcQ")
 
 
 def pack(main: int, sub: int = 0, tombstone: bool = False) -> Rev:
-    """Pack a revision. All revisions of main ``n`` lie in ``[pack(n), pack(n + 1))``."""
+    """Pack a store revision, a position within its transaction, and a deletion flag into one integer."""
     return Rev(main << 32 | sub << 1 | tombstone)
 
 
@@ -30,12 +31,15 @@ def is_tombstone(rev: Rev) -> bool:
 
 
 def to_key(rev: Rev) -> bytes:
-    """The database key, etcd's own: main (8 bytes, big-endian), ``_``, sub (8 bytes), ``t`` for a tombstone."""
+    """Encode a revision as a database key in etcd's format.
+
+    The key is the main revision, ``_`` and the sub revision, followed by ``t`` for a deletion. Each number has 8 bytes.
+    """
     key = _KEY.pack(rev >> 32, b"_", (rev & 0xFFFFFFFF) >> 1)
     return key + b"t" if rev & 1 else key
 
 
 def from_key(key: bytes) -> Rev:
-    """The inverse of ``to_key``."""
+    """Decode a database key into a packed revision."""
     main, _, sub = _KEY.unpack_from(key)
     return pack(main, sub, len(key) == 18)

@@ -7,7 +7,7 @@ _CHUNK_KEYS_MAX = 1024
 
 
 class SortedKeys:
-    """Distinct keys in byte order. Adding and removing is O(sqrt n) in practice, walking a range O(its length)."""
+    """A sorted set of keys. Adding or removing a key takes about O(sqrt n), and a range scan is linear in its size."""
 
     def __init__(self) -> None:
         # Invariant: no chunk is empty; chunks and keys within them ascend; _lows[i] == _chunks[i][0].
@@ -41,7 +41,7 @@ class SortedKeys:
             del self._chunks[index], self._lows[index]
 
     def range(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
-        """Keys in ``[start, end)``; None means no end. The set must not change during the iteration."""
+        """Yield the keys in ``[start, end)``, where ``end=None`` is unbounded. Do not change the set meanwhile."""
         if not self._chunks:
             return
         first = self._chunk_of(start)

@@ -1,8 +1,8 @@
-"""The multi-version store: reads at any kept revision, and writes that create the next one.
+"""The multi-version key-value store, which can be read at any revision that has not been compacted.
 
-The rules are those of etcd v3. An empty store is at revision 1. All changes of one write share the next main revision;
-a write that changes nothing uses none. ``create_revision`` is the revision of the put that last created the key, and
-``version`` counts the puts since then, that one included.
+It follows etcd v3's rules. An empty store is at revision 1. All changes in one write share the next revision, and a
+write that changes nothing does not create one. A key's ``create_revision`` is the revision at which it was last
+created. Its ``version`` starts at 1 and increases with each put.
 """
 
 from collections.abc import Iterator
@@ -17,11 +17,11 @@ from knarr.raftstore.mvcc.index import KeyIndex
 from knarr.raftstore.mvcc.revision import Rev, is_tombstone, main_of, pack
 
 COMPACTION_STEP = 1000
-"""Limit of keys examined and of records removed in one step of a compaction, which takes some milliseconds."""
+"""The maximum number of keys to examine, and of records to remove, in one compaction step (a few milliseconds)."""
 
 _INDEX_SCAN_KEYS_MAX = 8192
 _INDEX_SCAN_REVISIONS_MAX = 8192
-"""Up to these limits the history of a range is read through the index, which skips the records of all other keys."""
+"""The most revisions to look up through the key index when reading history. Above this, all records are scanned."""
 
 _FACT_REVISION = b"mvcc/revision"
 _FACT_COMPACTED = b"mvcc/compacted"
@@ -53,7 +53,7 @@ class Store:
         self._aged: list[bytes] = []
         """Keys that the current compaction has not examined yet."""
         self._dead: list[Rev] = []
-        """Revisions removed from the index whose records are still in the backend and in the digest."""
+        """The compacted revisions that still have to be removed from the database and from its checksum."""
         self.digest = 0
         for rev, record in backend.history(Rev(0)):
             self.index.add(KeyValue.FromString(record).key, rev)
@@ -69,7 +69,7 @@ class Store:
             raise Compacted(compact_revision=self.compact_revision)
 
     def find(self, key: bytes, range_end: bytes, revision: int = 0) -> list[Rev]:
-        """Revisions at ``revision`` (<= 0: current) of the keys in etcd's range ``key``, ``range_end``, in order."""
+        """Return the record revisions of the keys in an etcd range, as of ``revision`` (by default the latest)."""
         at = revision if revision > 0 else None
         if not range_end:
             rev = self.index.get(key, at)
@@ -81,7 +81,7 @@ class Store:
         return KeyValue.FromString(self.backend.record(rev))
 
     def get(self, key: bytes, revision: int = 0) -> KeyValue | None:
-        """The key-value pair at ``revision`` (<= 0: current), or None."""
+        """Return a key's KeyValue as of ``revision`` (by default the latest), or None if it did not exist."""
         rev = self.index.get(key, revision if revision > 0 else None)
         return None if rev is None else KeyValue.FromString(self.backend.record(rev))
 
@@ -90,7 +90,7 @@ class Store:
         return map(self.load, self.index.range(b"", None))
 
     def hash_at(self, revision: int) -> int:
-        """A 32-bit checksum of all kept records up to ``revision``. It is cheap for recent revisions."""
+        """Return a 32-bit checksum of the uncompacted history up to ``revision``. This is fast for recent revisions."""
         self.finish_compaction()
         value = self.digest
         for rev, record in self.backend.history(pack(revision + 1)):
@@ -99,10 +99,10 @@ class Store:
         return digest.fold(value)
 
     def history(self, start_revision: int, start: bytes, end: bytes | None) -> Iterator[tuple[int, list[Event]]]:
-        """Main revisions from ``start_revision`` on, ascending, each with its events for the keys in ``[start, end)``.
+        """Yield the revisions since ``start_revision``, each with its events for the keys in ``[start, end)``.
 
-        A revision may come with no events. An event has its previous pair only if that is not compacted. Write nothing
-        during the iteration.
+        The event list may be empty. An event includes the previous value unless that was compacted. Do not write to the
+        store while iterating.
         """
         for main, group in groupby(self._pairs(start_revision, start, end), key=lambda pair: main_of(pair[0])):
             yield main, [self._event(rev, kv) for rev, kv in group if start <= kv.key and (end is None or kv.key < end)]
@@ -124,7 +124,7 @@ class Store:
     # -- writing -------------------------------------------------------------------------------------------------
 
     def write(self) -> "Write":
-        """Begin a write. No other write may begin before its ``end``."""
+        """Begin a write transaction. Call its ``end`` method before beginning another one."""
         return Write(self)
 
     def compact(self, revision: int) -> None:
@@ -147,7 +147,7 @@ class Store:
         self._aged = self.index.compactable_keys()
 
     def compact_some(self) -> bool:
-        """Remove some of the compacted history; returns whether there is more. Writes are allowed between calls."""
+        """Perform one compaction step, and return whether more work remains. Writes are allowed between steps."""
         if not self._dead:
             self._dead = self.index.compact(self.compact_revision, self._aged[-COMPACTION_STEP:])
             del self._aged[-COMPACTION_STEP:]
@@ -169,7 +169,7 @@ class Store:
         self.compact(self.revision)
 
     def note_revision(self) -> None:
-        """Store the current revision with the next checkpoint, since the newest record may be older."""
+        """Save the current revision with the next checkpoint. It cannot always be derived from the newest record."""
         self.backend.set_fact(_FACT_REVISION, b"%d" % self.revision)
 
 
@@ -185,7 +185,7 @@ class Write:
         self.events: list[Event] = []
 
     def put(self, key: bytes, value: bytes, lease: int) -> KeyValue | None:
-        """Set a key. Returns its previous pair, or None."""
+        """Set a key's value. Return the previous KeyValue, or None if the key is new."""
         main = self._main
         prev = self._store.get(key)
         kv = KeyValue(key=key, value=value, lease=lease, mod_revision=main)
@@ -200,7 +200,7 @@ class Write:
         return prev
 
     def delete_range(self, key: bytes, range_end: bytes) -> list[KeyValue]:
-        """Delete the keys in a range. Returns their previous pairs, in key order."""
+        """Delete the keys in a range, and return their previous KeyValues in key order."""
         records = [self._store.load(rev) for rev in self._store.find(key, range_end)]
         for prev in records:
             self._delete(prev)
@@ -214,7 +214,7 @@ class Write:
 
     @property
     def revision(self) -> int:
-        """The store's revision as seen within this write: the new one as soon as something has changed."""
+        """The new revision if this write has changed anything so far, and otherwise the store's current revision."""
         return self._main if self.events else self._store.revision
 
     def _delete(self, prev: KeyValue) -> None:

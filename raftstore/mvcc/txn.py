@@ -37,11 +37,11 @@ class Leases(Protocol):
         """Whether the lease is granted."""
 
     def attach(self, key: bytes, lease: int) -> None:
-        """Attach the key to the lease (0: to none), and detach it from its previous one."""
+        """Move a key from its previous lease to ``lease``. If ``lease`` is 0, only detach the key."""
 
 
 def execute_txn(store: Store, leases: Leases, write: Write, txn: TxnRequest) -> TxnResponse:
-    """Run ``txn`` within ``write``. Nothing is written when it raises LeaseNotFound, KeyNotFound, Compacted, ..."""
+    """Execute a transaction atomically. If it raises an error such as LeaseNotFound, nothing is written."""
     branch = _choose(store, txn)
     _check(store, leases, branch)
     return _run(store, leases, write, branch)
@@ -77,9 +77,9 @@ _MISSING = KeyValue()
 
 
 def holds(store: Store, compare: Compare) -> bool:
-    """Whether every selected key satisfies ``compare``.
+    """Return whether every key in the comparison's range satisfies it.
 
-    If there is none, numbers count as 0, and value compares fail.
+    If no key exists, numeric fields count as 0, and a comparison of the value fails.
     """
     kvs = [store.load(rev) for rev in store.find(compare.key, compare.range_end)]
     if not kvs and compare.target == Compare.VALUE:
@@ -124,7 +124,7 @@ def _check_revision(store: Store, revision: int) -> None:
 
 
 def check_put(store: Store, leases: Leases, put: PutRequest) -> None:
-    """Raise LeaseNotFound or KeyNotFound, in this order, if a put by itself may not be applied."""
+    """Validate a put outside a transaction. Raises LeaseNotFound or KeyNotFound, checked in that order."""
     if put.lease or put.ignore_value or put.ignore_lease:  # skip the checks for most puts
         _check_lease(leases, put)
         _check_key(store, put)
