@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -113,11 +112,15 @@ def for_each_named(names: Iterable[str], work: Callable[[str], object]) -> None:
 
 
 def show_documents(
-    names: Iterable[str], fetch: Callable[[str], Any], form: str, prefix: str = "Error response from daemon"
+    names: Iterable[str],
+    fetch: Callable[[str], Any],
+    form: str,
+    struct: str,
+    prefix: str = "Error response from daemon",
 ) -> None:
     """Print the document of each name, as ``inspect`` does: a JSON list, JSON lines, or a template's text. Then print
-    the errors after ``prefix``, and raise Failure(1) if there are any."""
-    from knarr.ctl.lib.printing.go_template import render
+    the errors after ``prefix``, and raise Failure(1) if there are any. ``struct`` is the type that a template sees."""
+    from knarr.ctl.lib.printing.docker_structs import format_documents
 
     documents = []
     errors = []
@@ -126,11 +129,7 @@ def show_documents(
             documents.append(fetch(name))
         except DaemonError as err:
             errors.append(f"{prefix}: {err}")
-    if not form:
-        cli.echo(json.dumps(documents, indent=4, ensure_ascii=False))
-    else:
-        for document in documents:
-            cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document), raw=True)
+    cli.echo(format_documents(documents, form, struct), raw=bool(form))
     for text in errors:
         cli.echo(text, err=True)
     if errors:

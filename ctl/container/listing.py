@@ -25,12 +25,6 @@ FILTERS = (
     *("id", "name", "label", "status", "ancestor", "exited", "before", "since", "volume", "network", "publish"),
     *("expose", "health", "is-task"),
 )
-OMITTED: dict[str, dict[str, Any]] = {
-    "Config": {"StopSignal": "", **dict.fromkeys(("ExposedPorts", "Healthcheck", "OnBuild", "StopTimeout"))},
-    "HostConfig": dict.fromkeys(("Init", "Mounts", "Sysctls", "Tmpfs")),
-    "State": {"Health": None},
-}
-"""The fields that the API omits when they are unset. A template may still refer to them."""
 
 
 @engine_command("ps", is_listing=True)
@@ -86,11 +80,4 @@ def inspect(
     sizes: bool = cli.option("-s", "--size", help="Include file sizes."),
 ) -> None:
     """Display details of containers as docker's JSON. The Knarr field identifies the pod and the CRI container."""
-
-    def fetch(name: str) -> Any:
-        document = client.get(f"{path_of(name)}/json", size=sizes)
-        for part, fields in OMITTED.items():
-            document[part] |= {field: value for field, value in fields.items() if field not in document[part]}
-        return document
-
-    show_documents(names, fetch, form, "Error")
+    show_documents(names, lambda name: client.get(f"{path_of(name)}/json", size=sizes), form, "Container", "Error")

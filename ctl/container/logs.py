@@ -10,14 +10,12 @@ from knarr.ctl.container.group import engine_command
 from knarr.ctl.lib.console.fd_output import write_all
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.printing import go_template
+from knarr.ctl.lib.printing.docker_structs import render_document
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Event
 
 FILTERS = ("container", "event", "image", "label", "network", "type", "volume")
-GO_NAMES = {"Status": "status", "ID": "id", "From": "from", "Scope": "scope", "Time": "time", "TimeNano": "timeNano"}
-"""The fields of an event that templates name differently than its JSON."""
 
 period = cli.options(
     cli.option("--since", default="", metavar="TIME", help="Since a time (2026-01-31T12:00:00Z) or duration (42m)."),
@@ -77,7 +75,7 @@ def event_text(event: "Event", form: str) -> str:
     if form in ("json", "{{json .}}"):
         return json.dumps(event, ensure_ascii=False, separators=(",", ":"))
     if form:
-        return go_template.render(form, {**event, **{name: event.get(key, "") for name, key in GO_NAMES.items()}})
+        return render_document(form, event, "Event")
     iso = datetime.fromtimestamp(event["time"]).astimezone().isoformat()  # 2026-01-31T12:00:00+01:00
     timestamp = f"{iso[:19]}.{event['timeNano'] % 1_000_000_000:09}{iso[19:]}"
     attributes = ", ".join(f"{name}={value}" for name, value in sorted((event["Actor"]["Attributes"] or {}).items()))

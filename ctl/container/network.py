@@ -12,6 +12,7 @@ from knarr.ctl.container.group import engine_command, for_each, show_documents
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
+from knarr.ctl.lib.printing.docker_structs import decode_time
 
 COLUMNS = {"ID": "NETWORK ID", "Name": "NAME", "Driver": "DRIVER", "Scope": "SCOPE"}
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
@@ -101,10 +102,11 @@ def ls(
         {
             "ID": item["Id"] if no_trunc else item["Id"][:12],
             **{name: item[name] for name in ("Name", "Driver", "Scope")},
-            "CreatedAt": item["Created"],
+            "CreatedAt": str(decode_time(item["Created"])),
+            "IPv4": str(item.get("EnableIPv4", True)).lower(),
             "IPv6": str(item["EnableIPv6"]).lower(),
             "Internal": str(item["Internal"]).lower(),
-            "Labels": ",".join(f"{name}={value}" for name, value in item["Labels"].items()),
+            "Labels": docker_format.LabelText(item["Labels"]),
         }
         for item in client.list_networks(filters=parse_filters(filters, FILTERS))
     ]
@@ -120,7 +122,7 @@ def inspect(
     form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
 ) -> None:
     """Display details of networks and their running containers, as docker's JSON."""
-    show_documents(names, lambda name: client.get(f"/networks/{name}"), form)
+    show_documents(names, lambda name: client.get(f"/networks/{name}"), form, "Network")
 
 
 @engine_command("connect")

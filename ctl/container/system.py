@@ -159,7 +159,10 @@ def info(client: Client, form: str) -> None:
 @with_template
 def version(client: Client, form: str) -> None:
     """Show the versions of the engine and of its API."""
-    _show(client.get("/version"), form)
+    document = client.get("/version")
+    if ".Server" in form:  # the name by which docker's templates read the versions of the engine
+        document["Server"] = {**document, "APIVersion": document["ApiVersion"]}
+    _show(document, form)
 
 
 def _show(document: Mapping[str, object], form: str) -> None:

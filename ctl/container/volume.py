@@ -70,7 +70,7 @@ def row_of(document: "Volume") -> dict[str, str]:
     return {
         **dict.fromkeys(("Availability", "Group", "Status"), "N/A"),
         **{name: document[name] for name in ("Driver", "Mountpoint", "Name", "Scope")},
-        "Labels": ",".join(f"{key}={value}" for key, value in sorted((document["Labels"] or {}).items())),
+        "Labels": docker_format.LabelText(document["Labels"]),
         "Links": str(usage["RefCount"]) if usage else "N/A",
         "Size": human_size(usage["Size"]) if usage and usage["Size"] >= 0 else "N/A",
     }
@@ -84,7 +84,7 @@ def inspect(
     form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
 ) -> None:
     """Display details of volumes, as docker's JSON."""
-    show_documents(names, lambda name: client.get(f"/volumes/{name}"), form)
+    show_documents(names, lambda name: client.get(f"/volumes/{name}"), form, "Volume")
 
 
 @engine_command("rm")

@@ -14,6 +14,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import zero_values
 from knarr.ctl.lib.printing.docker_format import format_rows
+from knarr.ctl.lib.printing.docker_structs import format_documents
 from knarr.ctl.lib.printing.formatting import human_size
 from knarr.formats.units import human_duration
 
@@ -92,6 +93,8 @@ def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
             "CreatedSince": ago(image.created_s) if created else "N/A",
             "CreatedAt": format_time(image.created_s) if created else "N/A",
             "Size": human_size(image.size_bytes, 3),
+            "VirtualSize": human_size(image.size_bytes),
+            **dict.fromkeys(("Containers", "SharedSize", "UniqueSize"), "N/A"),
             "ArtifactType": image.artifact_type,
         }
 
@@ -128,8 +131,7 @@ async def inspect(
     """Display details of images as JSON: docker's fields, and the OCI manifest."""
     responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
     documents = [_document(response) for response in responses]
-    text = format_rows(documents, form, {}) if form else json.dumps(documents, indent=4, ensure_ascii=False)
-    cli.echo(text, nl=not form, raw=True)
+    cli.echo(format_documents(documents, form, "Image"), raw=True)
 
 
 def _document(response: pb.InspectResponse) -> dict[str, Any]:

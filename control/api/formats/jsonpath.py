@@ -5,11 +5,16 @@
     {range .items[*]}{.metadata.name}{"\\t"}{.status.phase}{"\\n"}{end}
 
 Values print as kubectl prints them: text as it is, mappings and lists as JSON, several results joined by a space.
+
+An expression is a chain of steps, each of which turns the values found so far into the next ones. This explains some
+surprises that scripts rely on: spaces, ``@`` and ``$`` do nothing, and a quoted text replaces the values before it.
+docs/reference/differences.md lists the expressions that only knarr accepts.
 """
 
 from __future__ import annotations
 
 import json
+import operator
 import re
 
 TYPE_CHECKING = False
@@ -17,67 +22,77 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from typing import Any
 
-    Step = Callable[[list[Any], Any], list[Any]]
-    """A function from the values found so far, and the document's root, to the next values."""
+    Step = Callable[[list[Any]], list[Any]]
+    """A function from the values found so far to the next values."""
+
+_QUOTED = r""""(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'"""
+_NAME = r"(?:\\.|[^\s.,\[\]$@{}])*"
+_ACTION = re.compile(rf"""\{{((?:{_QUOTED}|\\.|[^}}])*+)\}}""")
+_STEP = re.compile(
+    rf"""[ @$]+
+    | \.\.(?!\.\.)(?P<descent>(?=\w){_NAME}|)
+    | \.(?!\.)(?P<field>{_NAME})
+    | \[\?\((?P<filter>(?:{_QUOTED}|[^)"'\n])*)\)\]
+    | \[(?P<bracket>[^\]\n]*)\]
+    | (?P<text>{_QUOTED})
+    | (?P<constant>[-+]?\d+\.?\d*|true\b|false\b)""",
+    re.VERBOSE,
+)
+_COMPARISON = re.compile(r"([^!<>=]+)([!<>=]+)(.+)")
+_RELATIONS: dict[str, Callable[[Any, Any], bool]] = {
+    "==": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+_JSON_ESCAPES = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}
 
 
 class JSONPathError(ValueError):
     """The template does not parse, or indexes a value that is not a list or is too short."""
 
 
-class Text:
-    """Literal text of a template."""
+class _Range:
+    """``{range PATH}BODY{end}``."""
 
-    __match_args__ = ("text",)
-
-    def __init__(self, text: str) -> None:
-        self.text = text
-
-
-class Path:
-    """One expression: steps from the current value, or from the root for ``$``."""
-
-    def __init__(self, source: str, steps: Sequence[Step], from_root: bool = False) -> None:
-        self.source = source
-        self.steps = steps
-        self.from_root = from_root
-
-    def find(self, current: object, root: object) -> list[Any]:
-        """Every value that the path selects. Raises JSONPathError."""
-        values = [root if self.from_root else current]
-        for step in self.steps:
-            values = step(values, root)
-        return values
-
-
-class Range:
-    """``{range PATH}...{end}``."""
-
-    __match_args__ = ("path", "body")
-
-    def __init__(self, path: Path, body: Sequence[Node]) -> None:
+    def __init__(self, path: Step) -> None:
         self.path = path
-        self.body = body
-
-
-Node = Text | Path | Range
+        self.body: list[Step | _Range] = []
 
 
 def render(template: str, document: object) -> str:
     """``template`` with its expressions replaced by what they find in ``document``. Raises JSONPathError."""
-    return "".join(_render(parse(template), document, document))
+    return "".join(
+        " ".join(value if isinstance(value, str) else to_json(value) for value in values)
+        for values in evaluate(template, document)
+    )
+
+
+def evaluate(template: str, document: object) -> Iterator[list[Any]]:
+    """Yield the values of each text and each expression of a template. Raises JSONPathError."""
+    return _evaluate(_parse_template(template), document)
 
 
 def find(expression: str, document: Any) -> list[Any]:
     """The values of one expression, its braces and leading dot optional: ``.spec.x``, ``{.spec.x}``, ``spec.x``."""
-    return _parse_expression(expression).find(document, document)
+    return parse_expression(expression)([document])
 
 
-def _parse_expression(expression: str) -> Path:
+def parse_expression(expression: str) -> Step:
+    """Parse the argument of :func:`find`. Raises JSONPathError."""
     text = expression.strip()
     if text.startswith("{") and text.endswith("}"):
         text = text[1:-1].strip()
     return _parse_path(text if text[:1] in (".", "[", "$", "@") else f".{text}")
+
+
+def to_json(value: object, indent: int | None = None) -> str:
+    """Return the JSON that Go writes: its keys are sorted, and the special characters of HTML are escaped."""
+    separators = (",", ": " if indent else ":")
+    text = json.dumps(value, indent=indent, separators=separators, ensure_ascii=False, sort_keys=True)
+    return text.translate(_JSON_ESCAPES)
 
 
 def show(value: object) -> str:
@@ -91,299 +106,221 @@ def show(value: object) -> str:
     return str(value)
 
 
-def _render(nodes: Sequence[Node], current: object, root: object) -> Iterator[str]:
+def _evaluate(nodes: Sequence[Step | _Range], current: object) -> Iterator[list[Any]]:
     for node in nodes:
-        match node:
-            case Text(text):
-                yield text
-            case Path():
-                yield " ".join(show(value) for value in node.find(current, root))
-            case Range(path, body):
-                for value in path.find(current, root):
-                    yield from _render(body, value, root)
+        if isinstance(node, _Range):
+            for value in node.path([current]):
+                yield from _evaluate(node.body, value)
+        else:
+            yield node([current])
 
 
 # --- templates -----------------------------------------------------------------------------------------------------
 
 
-def parse(template: str) -> Sequence[Node]:
-    """Parse a template into nodes. Raises JSONPathError."""
-    stack: list[tuple[Path | None, list[Node]]] = [(None, [])]
-    for is_action, text in _split(template):
-        if not is_action:
-            stack[-1][1].append(Text(text))
-        elif re.match(r"range\b", text):
-            stack.append((_parse_path(text[5:].strip()), []))
-        elif text == "end":
-            path, body = stack.pop()
-            if path is None:
-                raise JSONPathError("jsonpath: {end} without {range}")
-            stack[-1][1].append(Range(path, body))
+def _parse_template(template: str) -> Sequence[Step | _Range]:
+    bodies: list[list[Step | _Range]] = [[]]
+    for number, text in enumerate(_ACTION.split(template)):
+        if number % 2 == 0:
+            if "{" in text:
+                raise JSONPathError(f"jsonpath: unclosed '{{' in {template!r}")
+            bodies[-1] += [_text(text)] if text else []
+        elif keyword := re.match(r" *range\b", text):
+            loop = _Range(_parse_path(text[keyword.end() :]))
+            bodies[-1].append(loop)
+            bodies.append(loop.body)
+        elif text.strip() != "end":
+            bodies[-1].append(_parse_path(text))
+        elif len(bodies) > 1:
+            bodies.pop()
         else:
-            stack[-1][1].extend(_expressions(text))
-    if len(stack) > 1:
-        raise JSONPathError("jsonpath: {range} without {end}")
-    return stack[0][1]
+            raise JSONPathError("jsonpath: {end} without {range}")
+    # kubectl accepts a range without an end. After the loop, it evaluates whatever follows the last {end} once more.
+    while len(bodies) > 1:
+        body = bodies.pop()
+        start = max((at + 1 for at, node in enumerate(body) if isinstance(node, _Range)), default=0)
+        bodies[-1] += body[start:]
+    return bodies[0]
 
 
-def _split(template: str) -> Iterator[tuple[bool, str]]:
-    """Split a template into (is an action, text). Braces inside quotes do not end an action."""
-    at = 0
-    while at < len(template):
-        start = template.find("{", at)
-        if start < 0:
-            yield False, template[at:]
-            return
-        if start > at:
-            yield False, template[at:start]
-        end = _closing_bracket(template, start, "{", "}")
-        yield True, template[start + 1 : end].strip()
-        at = end + 1
-
-
-def _closing_bracket(text: str, start: int, opening: str, closing: str) -> int:
-    """Index of the bracket that closes the one at ``start``. Raises JSONPathError."""
-    depth = 0
-    at = start
-    while at < len(text):
-        char = text[at]
-        if char in "\"'":
-            at = _string_end(text, at)
-        elif char == "\\":
-            at += 1
-        elif char == opening:
-            depth += 1
-        elif char == closing and (depth := depth - 1) == 0:
-            return at
-        at += 1
-    raise JSONPathError(f"jsonpath: unclosed {opening!r} in {text!r}")
-
-
-def _string_end(text: str, start: int) -> int:
-    at = start + 1
-    while at < len(text) and text[at] != text[start]:
-        at += 2 if text[at] == "\\" else 1
-    if at >= len(text):
-        raise JSONPathError(f"jsonpath: unterminated string in {text!r}")
-    return at
-
-
-def _expressions(action: str) -> Iterator[Node]:
-    """The nodes of an action, which is a series of paths and quoted strings separated by spaces."""
-    at = 0
-    while at < len(action):
-        if action[at].isspace():
-            at += 1
-        elif action[at] in "\"'":
-            end = _string_end(action, at)
-            yield Text(_unquote(action[at : end + 1]))
-            at = end + 1
-        else:
-            end = _path_end(action, at)
-            yield _parse_path(action[at:end])
-            at = end
-
-
-def _path_end(text: str, start: int) -> int:
-    at = start
-    while at < len(text) and not text[at].isspace() and text[at] not in "\"'":
-        at = _closing_bracket(text, at, "[", "]") + 1 if text[at] == "[" else at + (2 if text[at] == "\\" else 1)
-    return at
+def _text(text: str) -> Step:
+    return lambda values: [text]
 
 
 def _unquote(quoted: str) -> str:
-    escapes = {"n": "\n", "t": "\t", "r": "\r"}
-    return re.sub(r"\\(.)", lambda match: escapes.get(match[1], match[1]), quoted[1:-1])
+    letters = dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"", strict=True))
+
+    def unescape(match: re.Match[str]) -> str:
+        code = match[1]
+        if len(code) > 1:
+            return chr(int(code, 8) if code.isdigit() else int(code[1:], 16))
+        if code not in letters:
+            raise JSONPathError(f"jsonpath: unknown escape sequence {match[0]} in {quoted}")
+        return letters[code]
+
+    return re.sub(r"\\(x[\da-fA-F]{2}|u[\da-fA-F]{4}|[0-7]{3}|.)", unescape, quoted[1:-1])
 
 
 # --- paths ---------------------------------------------------------------------------------------------------------
 
-_FIELD = re.compile(r"(?:\\.|[^.\[\]\s\\{}()=!<>,|&])+")
 
-
-def _parse_path(text: str) -> Path:
-    """Parse one path. Raises JSONPathError."""
+def _parse_path(text: str) -> Step:
+    """Parse a chain of steps. Raises JSONPathError."""
     steps: list[Step] = []
-    at = 1 if text[:1] in ("$", "@") else 0
-    while at < len(text):
-        step, at = _parse_step(text, at)
-        if step is not None:
-            steps.append(step)
-    return Path(text, steps, from_root=text.startswith("$"))
-
-
-def _parse_step(text: str, at: int) -> tuple[Step | None, int]:
-    if text.startswith("..", at):
-        return _descend, at + (1 if text[at + 2 : at + 3] not in ("[", "") else 2)
-    if text[at] == "[":
-        end = _closing_bracket(text, at, "[", "]")
-        return _bracket(text[at + 1 : end].strip()), end + 1
-    start = at + (text[at] == ".")
-    if text.startswith("*", start):
-        return _wildcard, start + 1
-    match = _FIELD.match(text, start)
-    if match is None:
-        if start == len(text):
-            return None, start  # a lone dot is the value itself
-        raise JSONPathError(f"jsonpath: unexpected {text[start:]!r} in {text!r}")
-    return _field(re.sub(r"\\(.)", r"\1", match[0])), match.end()
-
-
-def _bracket(text: str) -> Step:
-    if text == "*":
-        return _wildcard
-    if text.startswith("?"):
-        return _filter(text[1:].strip())
-    if text[:1] in ("'", '"'):
-        return _union([_key(_unquote(part.strip())) for part in _split_commas(text)])
-    return _union([_index(part.strip()) for part in text.split(",")])
-
-
-def _split_commas(text: str) -> list[str]:
-    parts = [""]
     at = 0
     while at < len(text):
-        if text[at] == ",":
-            parts.append("")
-            at += 1
-            continue
-        end = _string_end(text, at) if text[at] in "\"'" else at
-        parts[-1] += text[at : end + 1]
-        at = end + 1
-    return parts
+        match = _STEP.match(text, at)
+        if match is None:
+            problems = {"[": "unclosed", '"': "unterminated string", "'": "unterminated string"}
+            raise JSONPathError(f"jsonpath: {problems.get(text[at], 'unexpected')} {text[at:]!r} in {text!r}")
+        if match.lastgroup:
+            steps += _steps_of(match.lastgroup, match[match.lastgroup])
+        at = match.end()
+
+    def follow(values: list[Any]) -> list[Any]:
+        for step in steps:
+            values = step(values)
+        return values
+
+    return follow
 
 
-def _union(steps: Sequence[Step]) -> Step:
-    return lambda values, root: [item for step in steps for item in step(values, root)]
+def _steps_of(kind: str, text: str) -> list[Step]:
+    """Return the steps for a match of the group ``kind`` of ``_STEP``."""
+    if kind == "descent":
+        return [_descend, _field(text)] if text else [_descend]
+    if kind == "field":
+        return [_wildcard if text == "*" else _field(text)]
+    if kind == "filter":
+        return [_filter(text)]
+    if kind == "bracket":
+        choices = [_subscript(part.strip()) for part in text.split(",")]
+        return [lambda values: [item for choice in choices for item in choice(values)]]
+    if kind == "text":
+        return [_text(_unquote(text))]
+    if text.isalpha():
+        return [lambda values: [text == "true"] * len(values)]
+    return [lambda values: [float(text) if "." in text else int(text)] * len(values)]
 
 
-def _field(name: str) -> Step:
+def _field(escaped_name: str) -> Step:
     """Select a field. A missing one gives no value, as in kubectl, since many status fields appear only later."""
-    return lambda values, root: [value[name] for value in values if isinstance(value, dict) and name in value]
+    name = escaped_name.replace("\\", "")
+    return lambda values: [value[name] for value in values if isinstance(value, dict) and name in value]
 
 
-def _key(name: str) -> Step:
-    """Select by a quoted name: that of a field, or else a path, as in ``['metadata.name', 'status.capacity']``."""
-    field = _field(name)
-    path = _parse_path(f".{name}")
-    return lambda values, root: field(values, root) or [item for value in values for item in path.find(value, root)]
+def _subscript(text: str) -> Step:
+    """Parse one of the comma-separated parts between brackets."""
+    if text.startswith("?"):
+        raise JSONPathError(f"jsonpath: a filter is written [?(...)], not [{text}]")
+    if re.fullmatch(_QUOTED, text):  # the name of a field, or else a path, as in ['metadata.name']
+        field = _field(text[1:-1])
+        return lambda values: field(values) or _parse_path(f".{text[1:-1]}")(values)
+    if text == "*":
+        return lambda values: _slice([_children(v) if isinstance(v, dict) else v for v in values], 0, None, 1)
+    match = re.fullmatch(r"(-?\d+)?(?::(-?\d+)?)?(?::(-?\d+)?)?", text)
+    if match is None:
+        raise JSONPathError(f"jsonpath: invalid array index {text!r}")
+    start = int(match[1] or 0)
+    end = int(match[2]) if match[2] else None
+    if ":" not in text:
+        end = start + 1 or None  # [-1] is the same as [-1:]
+    return lambda values: _slice(values, start, end, int(match[3] or 1))
 
 
-def _index(text: str) -> Step:
-    parts = (text or "0").split(":")
-    try:
-        numbers = [int(part) if part.strip() else None for part in parts]
-    except ValueError:
-        raise JSONPathError(f"jsonpath: invalid array index {text!r}") from None
-    if len(parts) > 1:
-        return lambda values, root: [item for value in _lists(values) for item in value[slice(*numbers)]]
-    number = numbers[0]
-
-    def step(values: list[Any], root: Any) -> list[Any]:
-        items = []
-        for value in _lists(values):
-            if number is None or not -len(value) <= number < len(value):
-                raise JSONPathError(f"array index out of bounds: index {text}, length {len(value)}")
-            items.append(value[number])
-        return items
-
-    return step
-
-
-def _lists(values: list[Any]) -> list[list[Any]]:
+def _slice(values: list[Any], start: int, end: int | None, stride: int) -> list[Any]:
+    """Select a part of each list. Unlike in Python, its bounds must be inside the list."""
+    items = []
     for value in values:
-        if not isinstance(value, list):
-            raise JSONPathError(f"{show(value)[:40]} is not an array or slice")
-    return values
+        if value is None:
+            continue
+        length = len(_require_list(value))
+        first, stop = (bound + length if bound < 0 else bound for bound in (start, length if end is None else end))
+        if first == stop:
+            break  # after an empty part, kubectl ignores the remaining lists
+        if not 0 <= first < stop <= length:
+            index = stop - 1 if 0 <= first < length else first
+            raise JSONPathError(f"array index out of bounds: index {index}, length {length}")
+        if stride <= 0:
+            raise JSONPathError("jsonpath: the step of a slice must be greater than 0")
+        items += value[first:stop:stride]
+    return items
 
 
-def _wildcard(values: list[Any], root: Any) -> list[Any]:
+def _require_list(value: object) -> list[Any]:
+    if not isinstance(value, list):
+        raise JSONPathError(f"{to_json(value)[:40]} is not an array or slice")
+    return value
+
+
+def _wildcard(values: list[Any]) -> list[Any]:
     return [child for value in values for child in _children(value)]
 
 
 def _children(value: Any) -> list[Any]:
+    """The values of a mapping, the items of a list, or, as in kubectl, the bytes of a string."""
     if isinstance(value, dict):
         return list(value.values())
-    return list(value) if isinstance(value, list) else []
+    if isinstance(value, str):
+        return list(value.encode())
+    return value if isinstance(value, list) else []
 
 
-def _descend(values: list[Any], root: Any) -> list[Any]:
-    """The objects and lists among the values, and all that are nested in them."""
+def _descend(values: list[Any]) -> list[Any]:
+    """The values that have children, and all such values that are nested in them."""
     descendants: list[Any] = []
     for value in values:
-        if isinstance(value, (dict, list)):
+        if children := _children(value):
             descendants.append(value)
-            descendants.extend(_descend(_children(value), root))
+            descendants += [] if isinstance(value, str) else _descend(children)
     return descendants
 
 
 # --- filters -------------------------------------------------------------------------------------------------------
 
-_COMPARISON = re.compile(r"^(.*?)(?<!\s)\s*+(==|!=|<=|>=|<|>)\s*(.*)$", re.DOTALL)
-_COMPARE: dict[str, Callable[[Any, Any], bool]] = {
-    "==": lambda a, b: bool(a == b),
-    "!=": lambda a, b: bool(a != b),
-    "<": lambda a, b: bool(a < b),
-    "<=": lambda a, b: bool(a <= b),
-    ">": lambda a, b: bool(a > b),
-    ">=": lambda a, b: bool(a >= b),
-}
-
 
 def _filter(text: str) -> Step:
-    if not (text.startswith("(") and text.endswith(")")):
-        raise JSONPathError(f"jsonpath: a filter is written [?(...)], not [?{text}]")
-    predicate = _condition(text[1:-1].strip())
-    return lambda values, root: [
-        item
-        for value in values
-        if isinstance(value, (list, dict))
-        for item in _children(value)
-        if predicate(item, root)
-    ]
+    alternatives = [[_condition(part) for part in _split(choice, "&&")] for choice in _split(text, "||")]
+
+    def is_match(item: object) -> bool:
+        return any(all(condition(item) for condition in conditions) for conditions in alternatives)
+
+    return lambda values: [item for value in values for item in _require_list(value) if is_match(item)]
 
 
-def _condition(text: str) -> Callable[[Any, Any], bool]:
-    for word, combine in (("||", any), ("&&", all)):
-        parts = [part.strip() for part in text.split(word)]
-        if len(parts) > 1:
-            conditions = [_condition(part) for part in parts]
-            return lambda item, root, c=combine, cs=conditions: c(one(item, root) for one in cs)  # type: ignore[misc]
-    match = _COMPARISON.match(text)
+def _split(text: str, separator: str) -> list[str]:
+    """Split a text at each separator that is not between quotes."""
+    return re.findall(rf"((?:{_QUOTED}|.)+?)(?:{re.escape(separator)}|$)", text) or [""]
+
+
+def _condition(text: str) -> Callable[[object], bool]:
+    match = _COMPARISON.fullmatch(text)
     if match is None:
-        exists = _operand(text)
-        return lambda item, root: bool(exists(item, root))
-    left = _operand(match[1])
-    right = _operand(match[3])
-    compare = _COMPARE[match[2]]
-    return lambda item, root: any(_try_compare(compare, a, b) for a in left(item, root) for b in right(item, root))
-
-
-def _try_compare(compare: Callable[[Any, Any], bool], a: Any, b: Any) -> bool:
-    try:
-        return compare(a, b)
-    except TypeError:
-        return False
-
-
-def _operand(text: str) -> Callable[[Any, Any], list[Any]]:
-    """Parse an operand: a path (which gives no value for a missing field), a quoted text, a number, true or false."""
-    text = text.strip()
-    if text[:1] in ("@", "$", "."):
         path = _parse_path(text)
-        return lambda item, root: _values_or_none(path, item, root)
-    if text[:1] in ("'", '"'):
-        quoted = _unquote(text)
-        return lambda item, root: [quoted]
-    try:
-        number = json.loads(text)
-    except ValueError:
-        raise JSONPathError(f"jsonpath: cannot parse {text!r} in a filter") from None
-    return lambda item, root: [number]
+        return lambda item: _exists(path, item)
+    left = _parse_path(match[1])
+    right = _parse_path(match[3])
+    return lambda item: _compare(left([item]), match[2], right([item]))
 
 
-def _values_or_none(path: Path, item: object, root: object) -> list[Any]:
+def _exists(path: Step, item: object) -> bool:
     try:
-        return path.find(item, root)
+        return bool(path([item]))
     except JSONPathError:
-        return []
+        return True  # kubectl counts the value at which the path has failed
+
+
+def _compare(lefts: list[Any], relation: str, rights: list[Any]) -> bool:
+    if not lefts or not rights:
+        return False
+    if len(lefts) > 1 or len(rights) > 1:
+        raise JSONPathError("jsonpath: a filter can only compare one element at a time")
+    if relation not in _RELATIONS:
+        raise JSONPathError(f"jsonpath: unknown operator {relation} in a filter: use one of {' '.join(_RELATIONS)}")
+    left = lefts[0]
+    right = rights[0]
+    comparable = (str, int, float, bool) if relation in ("==", "!=") else (str, int, float)
+    if type(left) is not type(right) or type(left) not in comparable:
+        operands = f"{to_json(left)[:40]} {relation} {to_json(right)[:40]}"
+        raise JSONPathError(f"jsonpath: incompatible types for comparison: {operands}")
+    return _RELATIONS[relation](left, right)

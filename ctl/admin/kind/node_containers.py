@@ -43,7 +43,8 @@ def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
 
 def inspect(arguments: Sequence[str]) -> int:
     """``docker inspect``. Raises CtlError."""
-    from knarr.ctl.lib.printing.docker_structs import render_document
+    from knarr.ctl.lib.printing.go_template import render
+    from knarr.ctl.lib.printing.go_values import Fields
 
     parser = ArgumentParser("docker inspect")
     parser.add_argument("-f", "--format", default="")
@@ -60,7 +61,9 @@ def inspect(arguments: Sequence[str]) -> int:
         cli.echo(json.dumps(documents, indent=4))
         return 0
     for document in documents:
-        cli.echo(render_document(options.format, document, "Container"), raw=True)
+        labels = document["Config"]["Labels"] = Fields(document["Config"]["Labels"])
+        labels.zero = ""
+        cli.echo(render(options.format, document), raw=True)
     return 0
 
 

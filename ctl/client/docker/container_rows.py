@@ -2,31 +2,36 @@
 
 from __future__ import annotations
 
-import json
+import re
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from knarr.ctl.lib.printing.docker_format import LabelText
 from knarr.ctl.lib.printing.formatting import ago, human_size
+from knarr.ctl.lib.printing.go_format import quote
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary, Port
 
 COMMAND_CHARACTERS = 20
+MOUNT_CHARACTERS = 15
 
 
 def row_of(container: ContainerSummary, full: bool = False) -> dict[str, Any]:
     """Pure, except for the clock: the row of a listed container, with docker's field names."""
     command = container["Command"]
     mounts = container["Mounts"] or []
-    if not full and len(command) > COMMAND_CHARACTERS:
-        command = command[: COMMAND_CHARACTERS - 1] + "…"
+    sources = [mount.get("Name") or mount["Source"] for mount in mounts]
+    if not full:
+        command = _shorten(command, COMMAND_CHARACTERS)
+        sources = [_shorten(source, MOUNT_CHARACTERS) for source in sources]
     size = human_size(container.get("SizeRw") or 0, 3)
     if container.get("SizeRootFs"):
         size += f" (virtual {human_size(container['SizeRootFs'], 3)})"
     return {
         "ID": container["Id"] if full else container["Id"][:12],
-        "Image": container["Image"],
-        "Command": json.dumps(command, ensure_ascii=False),
+        "Image": container["Image"] if full else _short_image(container["Image"]),
+        "Command": quote(command),
         "CreatedAt": f"{datetime.fromtimestamp(container['Created']).astimezone():%Y-%m-%d %H:%M:%S %z %Z}",
         "RunningFor": ago(container["Created"] * 10**9),
         "Ports": ports_text(container["Ports"] or []),
@@ -34,12 +39,23 @@ def row_of(container: ContainerSummary, full: bool = False) -> dict[str, Any]:
         "Status": container["Status"],
         "Size": size,
         "Names": name_of(container),
-        "Labels": ",".join(f"{key}={value}" for key, value in sorted((container["Labels"] or {}).items())),
-        "Mounts": ",".join(mount.get("Name") or mount["Source"] for mount in mounts if mount["Type"] != "tmpfs"),
+        "Labels": LabelText(container["Labels"]),
+        "Mounts": ",".join(sources),
         "LocalVolumes": str(sum(mount["Type"] == "volume" for mount in mounts)),
         "Networks": ",".join(container["NetworkSettings"]["Networks"] or ()),
         "Platform": None,
     }
+
+
+def _shorten(text: str, length: int) -> str:
+    return text if len(text) <= length else text[: length - 1] + "…"
+
+
+def _short_image(image: str) -> str:
+    """Return the first digits of an ID, or a name without its digest and without the prefix of Docker Hub."""
+    if match := re.fullmatch(r"(?:sha256:)?([0-9a-f]{64})", image):
+        return match[1][:12]
+    return re.sub(r"^(docker\.io/)?(library/(?!.*/))?|@.*", "", image)
 
 
 def name_of(container: ContainerSummary) -> str:
@@ -48,13 +64,29 @@ def name_of(container: ContainerSummary) -> str:
 
 
 def ports_text(ports: list[Port]) -> str:
-    """Pure: ``0.0.0.0:8080->8080/tcp, 9000/tcp``."""
-    ports = sorted(ports, key=lambda p: (not p.get("PublicPort"), p["Type"], p["PrivatePort"], p.get("IP", "")))
-    return ", ".join(
-        (f"{format_address(p['IP'], p['PublicPort'])}->" if p.get("PublicPort") else "")
-        + f"{p['PrivatePort']}/{p['Type']}"
-        for p in ports
-    )
+    """Pure: format ports as docker does, such as ``70-71/tcp, 0.0.0.0:8080->80/tcp``.
+
+    Consecutive ports form a range. The ports that have another number on the host come last, one by one.
+    """
+    latest: dict[tuple[str, str], list[int]] = {}  # the range that may still grow, by address and protocol
+    finished = []
+    remapped = []
+    for port in sorted(ports, key=lambda p: (p["PrivatePort"], p.get("IP", ""), p.get("PublicPort", 0), p["Type"])):
+        number = port["PrivatePort"]
+        key = (port.get("IP", ""), port["Type"])
+        if port.get("IP") and port["PublicPort"] != number:
+            remapped.append(f"{format_address(port['IP'], port['PublicPort'])}->{number}/{port['Type']}")
+            continue
+        if key in latest and latest[key][-1] != number - 1:
+            finished.append(_format_range(*key, latest[key]))
+            latest[key] = []
+        latest.setdefault(key, []).append(number)
+    return ", ".join([*finished, *(_format_range(*key, numbers) for key, numbers in latest.items()), *remapped])
+
+
+def _format_range(ip: str, protocol: str, numbers: list[int]) -> str:
+    text = f"{numbers[0]}-{numbers[-1]}" if numbers[1:] else str(numbers[0])
+    return f"{format_address(ip, text)}->{text}/{protocol}" if ip else f"{text}/{protocol}"
 
 
 def format_address(ip: str, number: int | str) -> str:

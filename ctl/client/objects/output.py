@@ -66,7 +66,9 @@ def _template(form: str, path: Path) -> str:
     text = read_text(path)
     if form != "custom-columns-file":
         return text
-    names, paths = (line.split() for line in text.splitlines()[:2])
+    names, paths = (line.split() for line in [*text.splitlines(), "", ""][:2])
+    if not names or len(names) != len(paths):
+        raise CtlError(f"{path} must have a line of headers, and then a line with one path for each header")
     return ",".join(f"{name}:{field_path}" for name, field_path in zip(names, paths, strict=True))
 
 

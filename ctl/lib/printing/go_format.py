@@ -7,12 +7,12 @@ import re
 from collections.abc import Mapping
 from decimal import Decimal
 
-from knarr.ctl.lib.printing.zero_values import Unset
+from knarr.ctl.lib.printing.go_values import Duration, NilPointer, Struct, type_of
+from knarr.formats.units import format_duration
 
 VERB = re.compile(r"%([-+# 0]*)(?:\[(\d+)\])?(\*|\d*)(?:\.(\*|\d*))?(?:\[(\d+)\])?(.?)", re.DOTALL)
 """Flags, the index of an argument, width, precision, again an index, and the verb."""
 ESCAPES = dict(zip("\a\b\f\n\r\t\v\\", "abfnrtv\\", strict=True))
-TYPES = {bool: "bool", int: "int64", float: "float64", str: "string"}
 
 
 def sprint(*values: object) -> str:
@@ -60,35 +60,35 @@ def sprintf(form: str, *values: object) -> str:
     return text
 
 
-def _type_of(value: object) -> str:
-    if isinstance(value, Mapping):
-        return "map[string]interface {}"
-    return "<nil>" if value is None else TYPES.get(type(value), "[]interface {}")
-
-
 def _with_type(value: object) -> str:
-    return "<nil>" if value is None else f"{_type_of(value)}={sprint(value)}"
+    return "<nil>" if value is None else f"{type_of(value)}={sprint(value)}"
 
 
 def _format(value: object, verb: str, flags: str = "", width: int = 0, precision: int | None = None) -> str:
     """One value. The verb applies to each element of a list or map."""
 
     def element(item: object) -> str:
-        return "<nil>" if item is None else _format(item, verb, flags, width, precision)
+        if item is None:
+            return "interface {}(nil)" if is_syntax else "<nil>"
+        return _format(item, verb, flags, width, precision)
 
     is_syntax = verb == "v" and "#" in flags
     text: str | None
     if verb == "T":
-        text = _type_of(value)
+        text = type_of(value)
     elif isinstance(value, Mapping):
         items = [f"{element(key)}:{element(item)}" for key, item in sorted(value.items())]
-        return f"{_type_of(value)}{{{', '.join(items)}}}" if is_syntax else f"map[{' '.join(items)}]"
+        return f"{type_of(value)}{{{', '.join(items)}}}" if is_syntax else f"map[{' '.join(items)}]"
     elif isinstance(value, (list, tuple)):
         items = [element(item) for item in value]
-        return f"{_type_of(value)}{{{', '.join(items)}}}" if is_syntax else f"[{' '.join(items)}]"
-    elif isinstance(value, Unset):
-        text = value.text
-    elif value is None:
+        return f"{type_of(value)}{{{', '.join(items)}}}" if is_syntax else f"[{' '.join(items)}]"
+    elif isinstance(value, Struct):
+        has_names = verb == "v" and "+" in flags
+        items = [f"{name}:" * has_names + element(item) for name, item in value.fields.items()]
+        return element(value.text) if value.text else "&" * value.is_pointer + "{" + " ".join(items) + "}"
+    elif isinstance(value, Duration) and verb in "vsqxX":
+        text = _string(format_duration(value)[:precision], verb, flags)
+    elif value is None or isinstance(value, NilPointer):
         text = "<nil>" if verb == "v" else None
     elif isinstance(value, bool):
         text = str(value).lower() if verb in "tv" else None
@@ -97,7 +97,8 @@ def _format(value: object, verb: str, flags: str = "", width: int = 0, precision
     else:
         text = quote(str(value)) if is_syntax else _string(str(value)[:precision], verb, flags)
     if text is None:
-        return f"%!{verb}({_with_type(value)})"
+        shown = "" if value is None else "=" + _format(value, "v", flags.replace("#", ""), width, precision)
+        return f"%!{verb}({type_of(value)}{shown})"
     return text.ljust(width) if "-" in flags else text.rjust(width, "0" if "0" in flags else " ")
 
 

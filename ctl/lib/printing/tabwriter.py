@@ -15,11 +15,12 @@ if TYPE_CHECKING:
 GAP = 2
 
 
-def layout(lines: Sequence[str]) -> str:
+def layout(lines: Sequence[str], gap: int = GAP, min_width: int = 0) -> str:
     """Expand the tabs in the lines to spaces, and end each line with a newline."""
     cells = [printable(line).split("\t") for line in lines]
     widths: list[list[int]] = [[] for _ in cells]
     _measure(cells, widths, 0, len(cells), 0)
+    widths = [[max(width + gap, min_width) for width in row] for row in widths]
     return "".join(_line(row, widths[at]) + "\n" for at, row in enumerate(cells))
 
 
@@ -33,7 +34,7 @@ def _measure(cells: Sequence[list[str]], widths: list[list[int]], start: int, en
         stop = at
         while stop < end and len(cells[stop]) - 1 > column:
             stop += 1
-        width = max(len(cells[line][column]) for line in range(at, stop)) + GAP
+        width = max(len(cells[line][column]) for line in range(at, stop))
         for line in range(at, stop):
             widths[line].append(width)
         _measure(cells, widths, at, stop, column + 1)

@@ -19,15 +19,14 @@ def fill(form: str, template: str, document: dict[str, Any], headers: bool) -> s
         return jsonpath.render(template, document)
     if form == "jsonpath-as-json":
         from knarr.control.api.formats import jsonpath
-        from knarr.control.commands.output import json_text
 
-        paths = [node for node in jsonpath.parse(template) if isinstance(node, jsonpath.Path)]
-        return "".join(f"{json_text(path.find(document, document), indent=4)}\n" for path in paths)
+        return "".join(f"{jsonpath.to_json(values, indent=4)}\n" for values in jsonpath.evaluate(template, document))
     import json
 
-    from knarr.ctl.lib.printing.go_template import Fields, render
+    from knarr.ctl.lib.printing.go_template import render
+    from knarr.ctl.lib.printing.go_values import Fields, Int64
 
-    return render(template, json.loads(json.dumps(document), object_hook=Fields))
+    return render(template, json.loads(json.dumps(document), object_hook=Fields, parse_int=Int64))
 
 
 def _columns(specification: str, items: list[dict[str, Any]], headers: bool) -> str:
@@ -39,9 +38,12 @@ def _columns(specification: str, items: list[dict[str, Any]], headers: bool) -> 
 
 
 def _column(part: str) -> tuple[str, str]:
+    from knarr.control.api.formats import jsonpath
+
     name, colon, path = part.partition(":")
-    if not colon or not name or not path:
+    if not colon:
         raise CtlError(f'"{part}" is not a column: write NAME:.path.to.field')
+    jsonpath.parse_expression(path)  # a syntax error must not look like a missing field
     return name, path
 
 
@@ -51,6 +53,6 @@ def _cell(path: str, item: dict[str, Any]) -> str:
 
     try:
         values = jsonpath.find(path, item)
-    except jsonpath.JSONPathError:
+    except jsonpath.JSONPathError:  # such as a list that is too short in this object
         values = []
     return ",".join(map(sprint, values)) if values else "<none>"

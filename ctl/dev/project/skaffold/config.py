@@ -30,7 +30,8 @@ from knarr.ctl.dev.project.skaffold.schema import (
 )
 from knarr.ctl.lib.console.text_files import read_text, warn_about
 from knarr.ctl.lib.errors import CtlError, fail
-from knarr.ctl.lib.printing.go_template import Fields, render
+from knarr.ctl.lib.printing.go_template import render
+from knarr.ctl.lib.printing.go_values import Fields
 from knarr.ctl.projects.compose.interpolation import parse_env_file
 from knarr.ctl.projects.progress import warn
 from knarr.formats import yaml_reader

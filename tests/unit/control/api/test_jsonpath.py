@@ -57,7 +57,8 @@ DOCUMENT = {
         ("{.items[0].status.capacity}", '{"cpu":"4"}'),
         ("{.items[1].status.ready}", "true"),
         ('{"{"}{.kind}{"}"}', "{List}"),
-        ("{range .items[*]}{$.kind} {end}", "List List "),
+        ("{range .items[*]}{$.kind} {end}", "None None "),
+        ("{range .items[*]}{.kind} ", "None None List "),
         ("{range.items[*]}{.kind} {end}", "None None "),
         ("plain", "plain"),
     ],
@@ -71,7 +72,7 @@ def test_template_renders_as_kubectl_renders_it(template: str, expected: str) ->
     [
         ("{.users[7].name}", "array index out of bounds: index 7, length 2"),
         ("{.kind[0]}", "is not an array or slice"),
-        ("{range .items[*]}x", "{range} without {end}"),
+        ('{.users[?(@.age=="3")]}', "incompatible types"),
         ("{end}", "{end} without {range}"),
         ("{.items[0}", "unclosed"),
         ('{"open}', "unterminated string"),

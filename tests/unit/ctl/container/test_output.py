@@ -11,8 +11,9 @@ from knarr.ctl.container.copy import destination, split
 from knarr.ctl.container.logs import event_text
 from knarr.ctl.container.stats import usage_row
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.lib.printing import go_template, zero_values
+from knarr.ctl.lib.printing import go_template
 from knarr.ctl.lib.printing.docker_format import table
+from knarr.ctl.lib.printing.docker_structs import render_document
 from knarr.formats.text import reason
 
 DOCUMENT = {
@@ -74,23 +75,26 @@ def test_templates(text: str, out: str | None) -> None:
         ("{{.Config.Entrypoint}} {{json .Config.Entrypoint}} {{.Config.Volumes}}", "[] null map[]"),
         ("{{.Config.Healthcheck}} {{json .Config.Healthcheck}}", "<nil> null"),
         ("{{.Config.User}}.{{.Config.WorkingDir}}.{{.Author}}", ".."),
-        ('{{.Full.Labels.a}} {{.Full.Labels.b}} {{index .Full.Labels "b"}}.', "1 <no value> ."),
+        (
+            '{{.ContainerConfig.Labels.a}} {{.ContainerConfig.Labels.b}} {{index .ContainerConfig.Labels "b"}}.',
+            "1 <no value> .",
+        ),
     ],
 )
 def test_fields_that_are_unset(form: str, text: str) -> None:
-    document = {**zero_values.IMAGE, "Config": zero_values.IMAGE_CONFIG, "Full": {"Labels": {"a": "1"}}}
-    assert go_template.render(form, document) == text
+    document = {"Config": {}, "ContainerConfig": {"Labels": {"a": "1"}}}
+    assert render_document(form, document, "Image") == text
     with pytest.raises(CtlError, match="there is no field Nosuch"):
-        go_template.render("{{.Config.Nosuch}}", document)
+        render_document("{{.Config.Nosuch}}", document, "Image")
 
 
-def test_published_ports_come_before_exposed_ones() -> None:
+def test_ports_with_another_number_on_the_host_come_last() -> None:
     ports = [
         {"PrivatePort": 9, "Type": "tcp"},
         {"IP": "127.0.0.1", "PublicPort": 53, "PrivatePort": 53, "Type": "udp"},
         {"IP": "::", "PublicPort": 8080, "PrivatePort": 80, "Type": "tcp"},
     ]
-    assert ports_text(ports) == "[::]:8080->80/tcp, 127.0.0.1:53->53/udp, 9/tcp"
+    assert ports_text(ports) == "9/tcp, 127.0.0.1:53->53/udp, [::]:8080->80/tcp"
 
 
 def test_a_table_and_the_name_of_a_linked_container() -> None:
