@@ -1,6 +1,6 @@
-"""Query and change a cluster's membership, and get the status of its members, over their peer URLs.
+"""A client that lists, adds and removes store members through their peer URLs.
 
-For programs that add and remove nodes: they need no access to the data, and no client port on another host.
+Programs that add and remove nodes use it, so that they need neither access to the data nor a remote client port.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ STATUS_TIMEOUT_S = 3.0
 STRAGGLER_WAIT_S = 0.5
 """How long to wait for the other members after the first has responded."""
 CHANGE_S = 10.0
-"""How long the leader may take to make a change."""
+"""The timeout for a membership change request to the leader."""
 ELECTION_S = 5.0
 """How long to wait for a leader."""
 RETRY_S = 0.2
@@ -44,12 +44,12 @@ R = TypeVar("R", bound=Message)
 
 @dataclass(frozen=True)
 class Report:
-    """The status of one member at ``url``, which is empty if the member did not respond."""
+    """The status of one store member. ``url`` is where it responded, or an empty string if it did not."""
 
     member: etcd.Member
     url: str = ""
     leader: int = 0
-    """The id of the leader that it follows; 0: none."""
+    """The ID of the member's current leader, or 0 if it knows of none."""
     term: int = 0
     applied_index: int = 0
 
@@ -60,12 +60,12 @@ class Report:
 
 
 def leader_of(reports: Iterable[Report]) -> Report | None:
-    """Return the leader. A partitioned member may still consider itself the leader, in an older term. Pure."""
+    """Return the leader with the highest term, or None. A partitioned member may still claim to lead an older term."""
     return max((report for report in reports if report.leads), key=lambda report: report.term, default=None)
 
 
 class Members:
-    """The members that respond at ``urls``, and all others that they know. Use it with ``async with``."""
+    """A membership client for the store cluster that can be reached at ``urls``. Use it with ``async with``."""
 
     def __init__(self, urls: Sequence[str], tls: TLS | None) -> None:
         self._tls = tls
@@ -137,10 +137,10 @@ class Members:
         return await asyncio.gather(*map(self._report, members))
 
     async def keeps_leader(self) -> bool:
-        """Whether there is a leader that will stay in office.
+        """Return whether the cluster has a leader that is not about to step down.
 
-        A leader that has lost its quorum steps down only after up to two election timeouts. So unless a majority
-        responds, this waits for that.
+        A leader that has lost its quorum takes up to two election timeouts to step down. So if no majority responds,
+        this method waits to see whether that happens.
         """
         deadline = asyncio.get_running_loop().time() + ELECTION_S
         while True:
@@ -179,7 +179,10 @@ class Members:
         return Report(member, url, response.leader, response.term, response.applied_index)
 
     async def introduce(self, reports: Sequence[Report]) -> None:
-        """Send reachable members the others' current URLs. Two that have both moved cannot find each other."""
+        """Tell each member the new URLs of members that have moved.
+
+        Two moved members could not find each other alone.
+        """
         for moved, other in permutations([report for report in reports if report.url], 2):
             if moved.url not in moved.member.peerURLs:
                 sender = pb.Identity(cluster_id=self._cluster_id, member_id=moved.member.ID)
@@ -195,7 +198,7 @@ class Members:
         return await self._change("MemberAdd", request, etcd.MemberAddResponse)
 
     async def promote(self, id: int, timeout_s: float) -> None:
-        """Make a learner a voter as soon as it has caught up. Raises EtcdError: LearnerNotReady after the timeout."""
+        """Promote a learner once it has caught up. Raises LearnerNotReady after the timeout, or another EtcdError."""
         deadline = asyncio.get_running_loop().time() + timeout_s
         while True:
             try:
@@ -207,7 +210,7 @@ class Members:
             await asyncio.sleep(RETRY_S)
 
     async def remove(self, id: int) -> None:
-        """Remove a member. Raises EtcdError if too few others are reachable; does nothing if it is gone."""
+        """Remove a member, unless it is already gone. Raises EtcdError if too few other members are reachable."""
         try:
             await self._change("MemberRemove", etcd.MemberRemoveRequest(ID=id), etcd.MemberRemoveResponse)
         except MemberNotFound:
@@ -218,7 +221,7 @@ class Members:
         await self._change("MemberUpdate", etcd.MemberUpdateRequest(ID=id, peerURLs=[url]), etcd.MemberUpdateResponse)
 
     async def _change(self, method: str, request: Message, response: type[R]) -> R:
-        """Send a change to the leader, waiting for an election if necessary. Raises its errors, or Unavailable."""
+        """Send a membership change to the leader, waiting for an election if necessary. Raises EtcdError."""
         deadline = asyncio.get_running_loop().time() + ELECTION_S
         while True:
             leader = leader_of(await self.reports())

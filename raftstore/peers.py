@@ -1,6 +1,7 @@
-"""Connections to the other members: one stream each for Raft messages, reopened when it breaks.
+"""Maintains a gRPC stream for Raft messages to each other member, and reconnects when it breaks.
 
-Messages that cannot be sent at once are dropped and reported to the core. Raft sends again what is still needed.
+If a member is disconnected or its send queue is full, messages are dropped and the Raft node is notified. Raft then
+resends whatever is still needed.
 """
 
 import asyncio
@@ -41,7 +42,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R")
 
 REMOVED = "the member has been permanently removed from the cluster"
-"""The error text for a removed member. Other members match on it: do not change it."""
+"""The error message for a removed member. Other members match this text, so it must not change."""
 
 _OPTIONS = [
     # Each attempt uses a new channel, so that ``Link.run`` and not gRPC decides the pause between attempts.
@@ -91,7 +92,7 @@ class Traffic:
 
 @dataclass(frozen=True)
 class LinkContext:
-    """The functions that links need from their member."""
+    """The settings and callbacks that a member provides to its peer connections."""
 
     config: Config
     identity: pb.Identity
@@ -100,7 +101,7 @@ class LinkContext:
     removed: Callable[[], None]
     """Called when another member reports that this one was removed."""
     reported: Callable[[MemberId, bool], None]
-    """Called when a snapshot has arrived at a member, or has failed to."""
+    """Called with a member's ID and a success flag when a snapshot transfer ends."""
     copy: Callable[[IO[bytes]], Awaitable[None]]
     """Writes a copy of the database to an empty file."""
 
@@ -113,14 +114,14 @@ class Link:
     urls: tuple[str, ...]
     context: LinkContext
     connected_at: float = 0.0
-    """When the current stream was opened; 0 if there is none."""
+    """The monotonic time at which the current stream was opened, or 0 while disconnected."""
     traffic: Traffic = field(default_factory=Traffic)
     task: "asyncio.Future[None] | None" = None
     _stream: OutgoingStream | None = None
     _stub: rpc.RaftStub | None = None
-    """Created while its channel is open: for a closed one, grpcio would use freed memory."""
+    """The stub for unary calls. It must be created while its channel is open, or grpcio would use freed memory."""
     _contacted: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when the member has contacted this one, which ends the pause between attempts."""
+    """An event that is set when the peer contacts this member, which cuts the reconnect delay short."""
     _transfer: "asyncio.Task[Any] | None" = None
     """The task of the latest snapshot transfer."""
 
@@ -172,9 +173,9 @@ class Link:
                     pause_s = 0.05
 
     def reconnect_now(self) -> None:
-        """Reconnect at once, since the member has contacted this one.
+        """Skip the reconnect delay, because the peer has just contacted this member.
 
-        It is reachable, and may be waiting for a response, for example to win an election.
+        The peer is evidently reachable, and may be waiting for a response such as a vote.
         """
         self._contacted.set()
 
@@ -186,7 +187,7 @@ class Link:
             self.context.unreachable(self.id)
 
     async def _run_stream(self, url: str) -> str:
-        """Open the stream and keep it until it ends. Returns the reason."""
+        """Open the message stream, wait until it ends, and return the reason why it ended."""
         identity = self.context.identity
         async with open_peer(self.context.config, url) as channel:
             probe = pb.ProbeRequest(sender=identity, to=self.id)
@@ -207,9 +208,9 @@ class Link:
                 stream.close()
 
     async def send_snapshot(self, message: MsgSnap) -> None:
-        """Send a copy of the database, and report to this member whether it arrived.
+        """Send a copy of the database to the peer, and report the result to the local Raft node.
 
-        A transfer in progress is canceled. It belongs to an earlier term of this leader and is of no use.
+        Any transfer in progress is canceled, because it belongs to an earlier term.
         """
         if self._transfer is not None:
             self._transfer.cancel()
@@ -317,7 +318,7 @@ class Peers:
         return True
 
     def called_by(self, id: MemberId) -> None:
-        """Called when the member has opened a stream to this one; see ``Link.reconnect_now``."""
+        """Reconnect to a member without delay, because it has just opened a stream to this member."""
         if link := self.links.get(id):
             link.reconnect_now()
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 ResultCallback = Callable[[Any], None]
-"""Called with the outcome of a proposal: a response or an EtcdError. Must not raise."""
+"""A callback that receives a proposal's response or its EtcdError. It must not raise."""
 
 
 class Waiter:
@@ -53,7 +53,7 @@ class Waiter:
 
 
 class Proposals:
-    """The pending writes. After adding one, the caller must call ``Driver.notify``."""
+    """Tracks a member's writes until they are applied or fail. Call ``Driver.notify`` after adding a write."""
 
     def __init__(self, node: Node, config: Config) -> None:
         self._node = node
@@ -63,10 +63,9 @@ class Proposals:
         self._next_id = random.getrandbits(63)
         self._waiting: dict[int, Waiter] = {}
         self._new: dict[int, bytes] = {}
-        """Encoded commands, by id, of the waiters that have not been proposed yet."""
+        """The encoded commands that have not been proposed yet, keyed by proposal ID."""
         self._returned = False
-        """Whether proposals came back because the leader is unreachable. Nothing is proposed until the next tick or
-        leader."""
+        """Whether forwarding to the leader has failed. If so, proposing pauses until the next tick or leader change."""
         self._stopped = False
         self.failed = 0
 
@@ -74,14 +73,14 @@ class Proposals:
         return len(self._waiting)
 
     def new_id(self) -> int:
-        """Return a new id, by which this member recognizes its entry."""
+        """Return a new proposal ID, by which this member later recognizes its own log entry."""
         self._next_id = (self._next_id + 1) & 0xFFFFFFFFFFFFFFFF
         return self._next_id
 
     def enter(self, kind: Kind, request: Message, encoded: bytes, caller: Identity, callback: ResultCallback) -> None:
-        """Add a write, which ``offer`` will propose. ``encoded`` is the serialized ``request``.
+        """Queue a write for the next call to ``offer``. ``encoded`` is the serialized ``request``.
 
-        Raises Stopped, TooManyRequests, TooLarge.
+        Raises Stopped, TooManyRequests or TooLarge.
         """
         if self._stopped:
             raise Stopped("the member is stopping")
@@ -95,14 +94,14 @@ class Proposals:
         self._waiting[id] = Waiter(kind, request, caller, callback, self._ticks + self._timeout_ticks, self._node.term)
 
     def expect(self, id: int, kind: Kind | None, request: Message | None) -> asyncio.Future[Any]:
-        """A future for the outcome of an entry that the cluster itself has proposed under ``id``."""
+        """Return a future for the result of an internal proposal that was made with this ``id``."""
         future = asyncio.get_running_loop().create_future()
         deadline = self._ticks + self._timeout_ticks
         self._waiting[id] = Waiter(kind, request, CLUSTER, partial(complete, future), deadline, self._node.term)
         return future
 
     def take(self, id: int) -> Waiter | None:
-        """Remove and return the waiter for the entry being applied; None if another member proposed it."""
+        """Remove and return the pending proposal with this ID, or None if this member is not waiting for it."""
         return self._waiting.pop(id, None)
 
     def offer(self) -> None:
@@ -140,16 +139,15 @@ class Proposals:
                 self._new[id] = data
 
     def note_leader(self) -> None:
-        """The leader has changed: proposals can be sent again."""
+        """Resume proposing writes after the leader has changed."""
         self._returned = False
 
     # -- failures ------------------------------------------------------------------------------------------------
 
     def on_term_started(self, term: int) -> None:
-        """Called when the empty entry with which a leader begins its term is applied.
+        """Fail the writes from earlier terms, once the new leader's first entry has been applied.
 
-        Writes proposed in earlier terms and not applied by now have been replaced, or are still being forwarded to a
-        leader. Their outcome is unknown.
+        Such writes were either overwritten or are still being forwarded, so their outcome is unknown.
         """
         for id, waiter in list(self._waiting.items()):
             if waiter.term < term and id not in self._new:

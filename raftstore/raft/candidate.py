@@ -1,4 +1,7 @@
-"""The candidate, and the pre-candidate, which first asks whether it would win an election (Raft §5.2, thesis §9.6)."""
+"""Raft's candidate and pre-candidate roles (Raft §5.2, thesis §9.6).
+
+A pre-candidate checks whether it could win before it starts a real election.
+"""
 
 from typing import ClassVar
 
@@ -9,7 +12,7 @@ from knarr.raftstore.raft.types import MemberId
 
 
 class Candidate(RoleState):
-    """Requests and counts votes in a term of its own."""
+    """The Raft role of a member that has started an election. It requests and counts votes."""
 
     role = Role.CANDIDATE
 
@@ -27,9 +30,9 @@ class Candidate(RoleState):
             core.send(MsgVote(voter, core.id, term, log.last_index, log.last_term, pre, transfer))
 
     def vote_for_self(self) -> None:
-        """Count this member's vote for itself.
+        """Count this member's own vote.
 
-        In a real election this waits until the vote is durable, even for a single voter.
+        In a real election, this must be called only after the vote is on disk, even if there is only one voter.
         """
         self.votes[self.core.id] = True
         self._count()
@@ -61,12 +64,12 @@ class Candidate(RoleState):
             self._count()
 
     def note_commit(self, m: MsgVoteResp) -> None:
-        """Commit up to the voter's commit index if this log has the same entry there: see ``Core.respond_to_vote``."""
+        """Adopt the commit index from a vote response, if this member's log has the same entry at that index."""
         if self.core.log.term(m.commit) == m.commit_term:
             self.core.log.commit_to(m.commit)
 
     def on_leader(self, m: Message) -> None:
-        """Another member won this term: follow it."""
+        """Become a follower of the member that won this term, and then handle its message."""
         self.core.become_follower(m.term, m.sender)
         self.core.role_state.step(m)
 
@@ -79,9 +82,9 @@ class Candidate(RoleState):
 
 
 class PreCandidate(Candidate):
-    """Asks for votes without changing its term.
+    """The Raft role of a member that checks whether it could win an election, without increasing its term.
 
-    It begins a new term only if it would win, so that a partitioned member does not disrupt the others.
+    This keeps a partitioned member from disrupting the cluster with elections that it cannot win.
     """
 
     role = Role.PRE_CANDIDATE

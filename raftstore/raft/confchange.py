@@ -1,9 +1,10 @@
-"""Membership changes as pure functions: (configuration, change) -> configuration.
+"""Encodes Raft membership changes, and computes the configurations that they lead to.
 
-A change of one voter takes one step, since any majority of the old voters shares a member with any majority of the new
-ones. A change of several voters goes through a joint configuration, in which both groups decide (Raft §6; the format
-follows etcd-io/raft's ConfChangeV2). A change takes effect when a member applies the entry, not when the entry reaches
-its log. The docstring of ``node.py`` explains why that is safe.
+Adding or removing one voter takes a single step, because any old majority overlaps any new majority. Changing several
+voters goes through a *joint configuration*, which needs a majority of both the old and the new voters (Raft §6). The
+format follows ConfChangeV2 in etcd-io/raft.
+
+A change takes effect when its entry is applied, not when it is appended. ``node.py`` explains why that is safe.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,28 +21,28 @@ _STEP = Struct("<BQ")
 
 
 class ChangeType(IntEnum):
-    """The change of one member. The numbers are on disk."""
+    """The kinds of change to a single member. These numbers are stored on disk, so they must not change."""
 
     ADD_VOTER = 1
-    """Also promotes a learner."""
+    """Add a voting member, or promote a learner."""
     ADD_LEARNER = 2
-    """Also demotes a voter."""
+    """Add a non-voting member, or demote a voter."""
     REMOVE = 3
 
 
 class Transition(IntEnum):
-    """Whether to use a joint configuration, and how to leave it. The numbers are on disk."""
+    """How a membership change uses Raft's joint consensus. These numbers are stored on disk."""
 
     AUTO = 0
-    """Joint only if several voters change. The leader then leaves the joint configuration by itself."""
+    """Use joint consensus only if several voters change, and end it automatically."""
     JOINT_IMPLICIT = 1
-    """Always joint. The leader leaves the joint configuration by itself."""
+    """Always use joint consensus, and end it automatically."""
     JOINT_EXPLICIT = 2
-    """Always joint, until a ``ConfChange.leave`` is proposed."""
+    """Always use joint consensus, and stay in it until ``ConfChange.leave()`` is proposed."""
 
 
 class Change(NamedTuple):
-    """The change of one member."""
+    """The addition, removal, promotion or demotion of one member."""
 
     type: ChangeType
     id: MemberId
@@ -49,20 +50,20 @@ class Change(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ConfChange:
-    """A membership change. With empty ``changes`` it leaves a joint configuration."""
+    """A Raft membership change. If ``changes`` is empty, it ends the current joint configuration."""
 
     changes: tuple[Change, ...] = ()
     transition: Transition = Transition.AUTO
     context: bytes = b""
-    """Opaque data of the proposer, such as names and addresses of members."""
+    """Application data that Raft does not interpret, such as the names and addresses of members."""
 
     @classmethod
     def leave(cls) -> "ConfChange":
-        """The change that leaves a joint configuration."""
+        """Return the empty change that ends a joint configuration."""
         return cls()
 
     def encode(self) -> bytes:
-        """``transition u8 | count u16 | (type u8 | id u64) * count | context``, little-endian."""
+        """Serialize as ``transition u8 | count u16 | (type u8 | id u64) * count | context``, in little-endian."""
         steps = [_STEP.pack(change.type, change.id) for change in self.changes]
         return b"".join([_HEAD.pack(self.transition, len(steps)), *steps, self.context])
 

@@ -32,7 +32,7 @@ class ReadOption(Enum):
     """How a leader confirms that it still leads before it serves a read."""
 
     SAFE = "safe"
-    """The leader asks a quorum."""
+    """The leader confirms its leadership with a quorum of heartbeat responses before it serves a read."""
     LEASE = "lease"
     """The leader relies on a lease (thesis §6.4.1). This assumes that clock speeds differ by less than the ratio of
     ``lease_ticks`` to ``election_ticks``, and that no member votes within ``election_ticks`` of hearing from the
@@ -45,7 +45,7 @@ class Config:
 
     id: MemberId
     voters: frozenset[MemberId] = frozenset()
-    """The voters before the first log entry. Empty if the log begins with the membership (``bootstrap``)."""
+    """The voters before the first log entry. Leave it empty if the log's first entry defines the membership."""
     election_ticks: int = 10
     """Ticks without a leader after which an election starts."""
     spread_ticks: Callable[[], int] = lambda: 0
@@ -54,32 +54,37 @@ class Config:
     heartbeat_ticks: int = 1
     pre_vote: bool = True
     check_quorum: bool = True
-    """A leader that hears from no quorum for ``election_ticks`` steps down. Members that have heard from a leader
-    within that time do not vote, so that a partitioned member cannot disrupt the others (thesis §4.2.3, §6.2)."""
+    """Whether a leader steps down if it hears from no quorum for ``election_ticks``.
+
+    This also makes members withhold votes while they hear from a leader, so that a partitioned member cannot disrupt
+    the cluster (thesis §4.2.3, §6.2).
+    """
     read_option: ReadOption = ReadOption.SAFE
     lease_ticks: int = 0
-    """How long a quorum's response counts as a lease with ReadOption.LEASE; 0 means half of ``election_ticks``."""
+    """How long the leader's read lease lasts with ReadOption.LEASE. Zero means half of ``election_ticks``."""
     lazy_commit: bool = False
-    """Whether a leader sends a new commit index only with the next entries, unless a follower waits for it or the
-    caller calls ``announce_commit``. Otherwise the leader sends every new commit index to all followers at once."""
+    """Whether the leader piggybacks a new commit index on the next entries instead of sending it immediately.
+
+    The index is still sent immediately if a follower is waiting for it, or if ``announce_commit`` is called.
+    """
     message_bytes_max: int = 1 << 20
-    """Limit for the entries of one message. A single bigger entry is still sent."""
+    """The maximum total size of the entries in one message. A single larger entry is still sent."""
     inflight_messages_max: int = 256
     inflight_bytes_max: int = 16 << 20
-    """Both limits are per follower."""
+    """The maximum size of the unacknowledged entries for each follower. The message limit is also per follower."""
     uncommitted_bytes_max: int = 64 << 20
     apply_bytes_max: int = 16 << 20
-    """Limit for the committed entries in one ``Ready``."""
+    """The maximum total size of the committed entries that are handed out for applying at once."""
     snapshot: Callable[[], Snapshot | None] = lambda: None
-    """Returns a snapshot that the caller can send now, or None if there is none yet. The core then asks again later."""
+    """A callback that returns a snapshot to send to a lagging follower. If it returns None, it is retried later."""
 
 
 class RoleState(ABC):
-    """A member's behavior in one role. Before ``step`` is called, the member has adopted the message's term."""
+    """The base class for a Raft role's behavior. The node handles term changes before it calls ``step``."""
 
     role: ClassVar[Role]
     handlers: ClassVar[dict[type, Callable[[Any, Any], None]]]
-    """The handler for each class of message. The role ignores all others."""
+    """The handler for each message type. Messages of other types are ignored in this role."""
 
     def __init__(self, core: "Core") -> None:
         self.core = core
@@ -95,21 +100,21 @@ class RoleState(ABC):
             handler(self, message)
 
     def propose(self, proposals: Sequence[Proposal]) -> Index:
-        """See ``Node.propose``."""
+        """Append or forward proposals. This default implementation raises NoLeader."""
         raise NoLeader("this member knows no leader to propose to")
 
     def read_index(self, context: int) -> Index | None:
-        """See ``Node.read_index``."""
+        """Request the index for a linearizable read. By default this raises NoLeader, unless ``context`` is 0."""
         if context:
             raise NoLeader("this member knows no leader to ask")
         return None
 
     def wants_ready(self) -> bool:
-        """Whether ``before_ready`` would add messages."""
+        """Return whether this role has deferred messages to send."""
         return False
 
     def before_ready(self) -> None:  # noqa: B027 (most roles hold nothing back)
-        """Called before the caller takes the messages: add those that were held back to be sent together."""
+        """Queue any messages that were deferred for batching. This runs just before the outbox is emptied."""
 
 
 class Core(ABC):
@@ -132,7 +137,7 @@ class Core(ABC):
         self.silence_ticks = 0 if config.read_option is ReadOption.LEASE else config.election_ticks
         """Ticks since this member last heard from any leader. Votes and elections do not reset it."""
         self.lost_leader: MemberId = 0
-        """The leader if the connection to it broke, which shortens the wait for an election; otherwise 0."""
+        """The leader's ID if the connection to it has broken, and otherwise 0. It makes an election start sooner."""
         self.outbox: list[Message] = []
         """Messages that may be sent at once."""
         self.promises: list[Message] = []
@@ -145,7 +150,7 @@ class Core(ABC):
 
     @abstractmethod
     def become_follower(self, term: Term, leader: MemberId) -> None:
-        """Follow ``leader`` (0: not known yet) in ``term``."""
+        """Become a follower of ``leader`` in ``term``. ``leader`` is 0 if it is not known yet."""
 
     @abstractmethod
     def become_leader(self) -> None:
@@ -161,7 +166,7 @@ class Core(ABC):
 
     @abstractmethod
     def is_promotable(self) -> bool:
-        """Whether this member may be a candidate: it has a vote and has applied all membership changes it knows of."""
+        """Return whether this member may stand for election, as a voter with no unapplied membership change."""
 
     # -- common behavior -----------------------------------------------------------------------------------------
 
@@ -181,19 +186,18 @@ class Core(ABC):
         return 2 * self.config.heartbeat_ticks if self.lost_leader else self.config.election_ticks
 
     def send(self, message: Message) -> None:
-        """Queue a message, in ``promises`` if it must wait for the disk.
+        """Queue a message for sending. Votes, vote requests and acknowledgements wait until the log is on disk.
 
-        An acknowledgement or a vote is a promise that must survive a crash. So is a vote request: it states the end of
-        this member's log, and the votes count for the log that the member has when they arrive.
+        Votes and acknowledgements are promises that must survive a crash. So is a vote request, because it describes
+        the log on which the voters base their decision.
         """
         (self.promises if type(message) in _PROMISES else self.outbox).append(message)
 
     def respond_to_vote(self, message: MsgVote, granted: bool, term: Term) -> None:
-        """Grant or refuse a vote, and send the commit index.
+        """Grant or refuse a vote. The response includes this member's commit index.
 
-        Without the commit index two members could block each other forever: a removed member that knows of its removal
-        and has the longer log, and a member that needs the removed one's vote because it does not know that the removal
-        is committed.
+        The commit index prevents a deadlock after a removal. A candidate that does not know that the removal is
+        committed may still need the removed member's vote, which that member refuses if its own log is longer.
         """
         log = self.log
         commit_term = log.term(log.committed) or 0

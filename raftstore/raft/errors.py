@@ -1,11 +1,6 @@
-"""Errors of the core.
+"""The errors that the Raft algorithm raises.
 
-They belong to the tree in ``raftstore/errors.py``, so that the table in ``server/errors.py`` maps them to gRPC.
-
-::
-
-    TooManyRequests     ── ProposalDropped
-    FailedPrecondition  ── ConfChangeRefused
+They subclass the errors in ``raftstore/errors.py``, so that ``server/errors.py`` can map them to gRPC statuses.
 """
 
 from knarr.raftstore.errors import FailedPrecondition, TooManyRequests
@@ -16,4 +11,4 @@ class ProposalDropped(TooManyRequests):
 
 
 class ConfChangeRefused(FailedPrecondition):
-    """The membership change is impossible, either now (another is in progress) or at all; the message states which."""
+    """The membership change is invalid, or must wait for an earlier entry such as another change."""

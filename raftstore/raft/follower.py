@@ -23,7 +23,7 @@ from knarr.raftstore.raft.types import Index, MemberId, ReadState
 
 
 class Follower(RoleState):
-    """The passive role: respond to the leader, forward requests to it, and watch the election timeout."""
+    """The Raft follower role, which responds to the leader, forwards requests to it, and runs the election timer."""
 
     role = Role.FOLLOWER
 
@@ -115,18 +115,18 @@ class Follower(RoleState):
         core.send(MsgAppResp(m.sender, core.id, core.term, log.committed))
 
     def on_timeout_now(self, m: MsgTimeoutNow) -> None:
-        """The leader transfers leadership to this member (thesis §3.10)."""
+        """Start an election immediately, because the leader is transferring leadership here (thesis §3.10)."""
         self.core.campaign(transfer=True)
 
     # -- forwarding ----------------------------------------------------------------------------------------------
 
     def on_proposals(self, m: MsgProp) -> None:
-        """Forward proposals from a member that took this one for the leader. Never send them back to that member."""
+        """Forward misdirected proposals to the leader, unless the leader is their sender."""
         if self.core.leader not in (0, m.sender):
             self.core.send(MsgProp(self.core.leader, m.sender, 0, m.proposals))
 
     def on_read_index(self, m: MsgReadIndex) -> None:
-        """Forward a read request in the same way. The leader responds to the original sender."""
+        """Forward a misdirected read request to the leader, which responds directly to the original sender."""
         if self.core.leader not in (0, m.sender):
             self.core.send(MsgReadIndex(self.core.leader, m.sender, 0, m.context))
 

@@ -30,14 +30,14 @@ from knarr.raftstore.raft.types import Entry, EntryKind, Index, MemberId, ReadSt
 
 
 class Leader(RoleState):
-    """State that only a leader has, discarded when it stops leading."""
+    """The Raft leader role, with the state that is discarded when the member stops leading."""
 
     role = Role.LEADER
 
     def __init__(self, core: Core) -> None:
         super().__init__(core)
         self.progress: dict[MemberId, Progress] = {}
-        """One entry for each other member."""
+        """The replication progress of each other member."""
         self.reads = ReadQueue()
         self.transferee: MemberId = 0
         """The target of a leadership transfer, or 0. Proposals are refused during a transfer."""
@@ -48,7 +48,7 @@ class Leader(RoleState):
         self._broadcast_due = False
         self._notice_due = False
         self._sent_commit: Index = core.log.committed
-        """The commit index when entries or a notice of it were last sent to all followers."""
+        """The commit index that was last broadcast to the followers."""
         self._ticks = 0
         self._quorum_ticks = 0
         self._lease_lost = False
@@ -135,7 +135,7 @@ class Leader(RoleState):
         return log.last_index
 
     def on_proposals(self, m: MsgProp) -> None:
-        """Append proposals forwarded by a follower. It is not notified of a rejection; its callers time out."""
+        """Append proposals that a follower forwarded. If they are rejected, the follower's clients simply time out."""
         try:
             index = self.propose(m.proposals)
         except (ProposalDropped, ConfChangeRefused):
@@ -169,7 +169,7 @@ class Leader(RoleState):
             even_empty = False
 
     def _maybe_send_append(self, id: MemberId, progress: Progress, even_empty: bool) -> bool:
-        """Send one message. Returns whether another one may follow."""
+        """Send one AppendEntries message if possible. Return True if it contained entries."""
         if progress.is_paused:
             return False
         core = self.core
@@ -251,7 +251,7 @@ class Leader(RoleState):
         self._maybe_hand_over()
 
     def note_stable(self) -> None:
-        """More of the log is on this member's own disk, which counts towards the majority."""
+        """Count the entries that have reached the leader's own disk toward the quorum, and commit if possible."""
         self._note_stable(self.core.log.stable)
         self._maybe_commit()
 
@@ -259,7 +259,7 @@ class Leader(RoleState):
         self._match[self.core.id] = index
 
     def _maybe_commit(self) -> None:
-        """Commit the entries that a majority has, if the last of them is of this term (Raft §5.4.2, Figure 8)."""
+        """Commit the entries that a majority has stored, if the last one is from this term (Raft §5.4.2, Figure 8)."""
         log = self.core.log
         index = self.core.quorum.committed_index(self._match)
         if index > log.committed and log.term(index) == self.core.term:
@@ -271,11 +271,11 @@ class Leader(RoleState):
 
     @property
     def owes_commit(self) -> bool:
-        """See ``Node.owes_commit``."""
+        """Whether the commit index has advanced since it was last sent to the followers."""
         return bool(self.progress) and self._sent_commit < self.core.log.committed
 
     def announce_commit(self, index: Index) -> None:
-        """See ``Node.announce_commit``."""
+        """Tell the followers that entries up to ``index`` are committed, unless that was already sent."""
         if self._sent_commit < index:
             self._sent_commit = index
             self._notify_on_commit(index)
@@ -287,13 +287,13 @@ class Leader(RoleState):
             progress.awaited_commit = max(progress.awaited_commit, index)
 
     def report_unreachable(self, id: MemberId) -> None:
-        """The transport has lost messages to ``id``. Probe again, since entries in flight may be among them."""
+        """Go back to probing a follower's log, because messages with entries may have been lost."""
         progress = self.progress.get(id)
         if progress is not None and progress.state is ProgressState.REPLICATE:
             progress.become_probe()
 
     def report_snapshot(self, id: MemberId, arrived: bool) -> None:
-        """The transport has delivered the snapshot to ``id``, or has failed to."""
+        """Resume probing a follower's log after a snapshot transfer has succeeded or failed."""
         progress = self.progress.get(id)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             if not arrived:
@@ -322,10 +322,10 @@ class Leader(RoleState):
 
     @property
     def _holds_lease(self) -> bool:
-        """Whether a quorum acknowledged heartbeats so recently that none of its members can have voted for another.
+        """Whether a quorum acknowledged a heartbeat so recently that no other leader can have been elected.
 
-        False for the rest of the term once a transfer was offered: the offer allows votes despite the lease, and it may
-        arrive late.
+        Once a leadership transfer was offered, this is False for the rest of the term. The offer lets members vote
+        despite the lease, and it may arrive late.
         """
         config = self.core.config
         if config.read_option is not ReadOption.LEASE or self._lease_lost or self.reads.confirmed_tick < 0:
@@ -349,7 +349,7 @@ class Leader(RoleState):
             self._serve_read(PendingRead(0, index, m.sender, m.context))
 
     def on_heartbeat_response(self, m: MsgHeartbeatResp) -> None:
-        """Handle a heartbeat response: resend the entries that the follower lacks."""
+        """Handle a heartbeat response by confirming pending reads and resending any entries that the follower lacks."""
         progress = self.progress.get(m.sender)
         if progress is None:
             return
@@ -386,7 +386,7 @@ class Leader(RoleState):
     # -- leadership transfer -------------------------------------------------------------------------------------
 
     def transfer_leadership(self, to: MemberId) -> None:
-        """See ``Node.transfer_leadership``."""
+        """Begin transferring leadership to ``to``, first sending any entries that it lacks."""
         self.transferee = to
         self._quorum_ticks = 0  # the transfer may take one election timeout
         progress = self.progress[to]
@@ -407,7 +407,7 @@ class Leader(RoleState):
     # -- membership ----------------------------------------------------------------------------------------------
 
     def conf_state_changed(self) -> None:
-        """Adapt to a new membership, which the core already uses."""
+        """Update the follower list, the commit index and pending reads after the membership has changed."""
         core = self.core
         self._track_members()
         if self.transferee not in core.quorum.voters:
@@ -417,7 +417,7 @@ class Leader(RoleState):
         self._broadcast_due = bool(self.progress)
 
     def after_applying(self) -> None:
-        """After entries are applied: resign if this member has lost its vote, or leave a joint configuration."""
+        """Step down if this member is no longer a voter. Otherwise end a joint configuration if that is due."""
         if self.core.id not in self.core.quorum.voters:
             self._resign()
         else:
@@ -445,14 +445,14 @@ class Leader(RoleState):
         return Progress(self.core.log.last_index + 1, inflights)
 
     def _maybe_leave_joint(self) -> None:
-        """Propose leaving a joint configuration with ``auto_leave``, once the entry that began it is applied."""
+        """Propose the end of an automatic joint configuration, once the entry that began it has been applied."""
         core = self.core
         if core.conf_state.auto_leave and core.conf_state.joint and core.log.applied >= self.pending_conf_index:
             self.pending_conf_index = self._append([(ConfChange.leave().encode(), EntryKind.CONF_CHANGE)])
             self._notify_on_commit(self.pending_conf_index)
 
     def on_other_leader(self, m: Message) -> None:
-        """A message of another leader in the same term, which Raft rules out."""
+        """Raise InvariantBroken, because Raft never allows two leaders in the same term."""
         check(False, "a term has one leader", term=m.term, leaders=(self.core.id, m.sender))
 
     handlers: ClassVar = {
