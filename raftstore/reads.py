@@ -1,7 +1,7 @@
-"""Pending linearizable reads. Each waits for a leader to ask, for the read index, and until that index is applied.
+"""Tracks a member's pending linearizable reads.
 
-All reads that arrive between two calls of ``request_read_index`` share one request for a read index. Without I/O; the
-results are futures.
+A read waits three times: until a leader is known, until that leader returns a read index, and until this member has
+applied the log up to that index. Reads that arrive together share one read index request.
 """
 
 import heapq
@@ -19,7 +19,7 @@ class Reads:
     """The pending reads of one member."""
 
     def __init__(self, first_context: int, retry_ticks: int) -> None:
-        """``first_context`` must be unique among all members and their earlier runs, so choose it at random."""
+        """Create an empty queue. ``first_context`` starts the request IDs, and should be random to keep them unique."""
         self._context = first_context
         self._retry_ticks = retry_ticks
         self._new: list[Read] = []
@@ -27,11 +27,11 @@ class Reads:
         self._confirmed: list[tuple[Index, int, list[Read]]] = []
 
     def add(self, future: "Future[None]", deadline_tick: int) -> None:
-        """Add a read."""
+        """Queue a read. ``future`` completes when the read may be served, or fails after ``deadline_tick``."""
         self._new.append((future, deadline_tick))
 
     def request_read_index(self, read_index: Callable[[int], Index | None], tick: int) -> None:
-        """Request a read index for all new reads. They stay new if there is no leader to ask."""
+        """Request one read index for all queued reads. If there is no leader, they stay queued."""
         if not self._new:
             return
         self._context = (self._context + 1) & 0xFFFFFFFFFFFFFFFF or 1
@@ -46,13 +46,13 @@ class Reads:
             heapq.heappush(self._confirmed, (index, self._context, reads))
 
     def on_read_index(self, state: ReadState) -> None:
-        """The read index for an earlier request is known."""
+        """Record the read index that the leader returned for an earlier request."""
         requested = self._requested.pop(state.context, None)
         if requested is not None:
             heapq.heappush(self._confirmed, (state.index, state.context, requested[1]))
 
     def applied(self, index: Index) -> None:
-        """Complete the reads whose read index is at most ``index``, which is applied."""
+        """Complete the reads that were waiting for the log to be applied up to ``index``."""
         while self._confirmed and self._confirmed[0][0] <= index:
             for future, _ in heapq.heappop(self._confirmed)[2]:
                 if not future.done():

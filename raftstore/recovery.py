@@ -1,4 +1,4 @@
-"""Start a member from its data directory: lock the directory, and restore the core from the log and the database."""
+"""Locks a member's data directory at startup, and restores its Raft node from the log and the database."""
 
 import fcntl
 import os
@@ -47,9 +47,9 @@ def lock_directory(data_dir: Path, resources: ExitStack) -> Path:
 
 
 def recover(config: Config, wal: Wal, state_machine: StateMachine, snapshot: Callable[[], Snapshot | None]) -> Node:
-    """Restore the core, or create that of a new member. ``snapshot`` is ``Config.snapshot`` of the core.
+    """Restore a member's Raft node from disk, or bootstrap a new one. ``snapshot`` supplies snapshots for followers.
 
-    Raises StorageError if the log and the database do not match or belong to another member. Raises MemberRemoved.
+    Raises MemberRemoved, or StorageError if the log and the database do not match or belong to another member.
     """
     own = wal.identity.member_id
     state, entries = wal.recovered

@@ -15,7 +15,7 @@ from knarr.raftstore.errors import check
 from knarr.raftstore.raft.types import Entry, EntryKind, Index, Term
 
 ENTRY_OVERHEAD_BYTES = 24
-"""Size added to an entry's data wherever the size of entries is counted."""
+"""The fixed overhead that is added to each entry's data length when log sizes are computed."""
 
 _term = attrgetter("term")
 
@@ -25,7 +25,7 @@ def _size(entry: Entry) -> int:
 
 
 class RaftLog:
-    """The entries ``[first_index, last_index]`` and the applied, stable and committed indexes."""
+    """The in-memory Raft log, which tracks how far its entries are on disk (stable), committed and applied."""
 
     def __init__(self, compacted: tuple[Index, Term], entries: Iterable[Entry], commit: Index = 0) -> None:
         """Load a log that was read from disk.
@@ -44,8 +44,7 @@ class RaftLog:
         self._ends = list(accumulate(map(_size, self._entries), initial=0))
         # Invariant: applied <= min(committed, stable) and committed <= last_index.
         self.was_reset = False
-        """The entries on disk do not belong to this log. The next save must record that the log begins after
-        ``applied``."""
+        """Whether the entries on disk are obsolete, so that the next save must restart the log after ``applied``."""
         self.applied: Index = compacted[0]
         self.stable: Index = self.last_index
         self.committed: Index = max(commit, compacted[0])
@@ -53,13 +52,11 @@ class RaftLog:
 
     @classmethod
     def recover(cls, applied: tuple[Index, Term], entries: Sequence[Entry], commit: Index) -> "RaftLog":
-        """The log of a restarted member.
+        """Rebuild the log after a restart from the ``entries`` on disk.
 
-        ``applied`` is the index and term of the last entry in the state machine; ``entries`` are those on disk.
-
-        The entries, without gaps, may begin before or after ``applied``; those that the state machine contains are
-        dropped. If a snapshot was installed just before a crash, the entries on disk may not continue it. They are then
-        discarded.
+        ``applied`` is the index and term of the state machine's last entry. Entries up to that one are dropped. If a
+        snapshot was installed just before a crash, the entries on disk may not continue from it, and then all are
+        dropped.
         """
         index, term = applied
         first = entries[0].index if entries else index + 1
@@ -73,7 +70,7 @@ class RaftLog:
 
     @property
     def first_index(self) -> Index:
-        """Index of the oldest entry that is not compacted; ``last_index + 1`` if there is none."""
+        """The index of the oldest uncompacted entry, or ``last_index + 1`` if the log is empty."""
         return self._before[0] + 1
 
     @property
@@ -133,13 +130,11 @@ class RaftLog:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """The last entry at or before ``index`` with a term of at most ``term``.
+        """Return the index and term of the last entry that could match another log's entry ``(index, term)``.
 
-        The logs cannot agree on any later entry.
-
-        Terms never decrease along a log, so the search is a bisection, and one message skips all entries of terms that
-        the other log does not have (the fast back-off of Raft §5.3). Index and term are 0 if all such entries are
-        compacted.
+        That is the last entry at or before ``index`` whose term is at most ``term``. It lets one message skip whole
+        terms of conflicting entries (Raft §5.3). Terms never decrease along a log, so a binary search finds it. The
+        result is ``(0, 0)`` if all such entries are compacted.
         """
         count = min(index, self.last_index) - self._before[0]
         if count < 0:
@@ -207,20 +202,17 @@ class RaftLog:
     # -- cursors -------------------------------------------------------------------------------------------------
 
     def stable_to(self, index: Index, term: Term) -> None:
-        """This member's disk has all entries up to ``index``.
-
-        Ignored if the entry has been replaced in the meantime.
-        """
+        """Mark the entries up to ``index`` as written to disk, unless that entry has since been replaced."""
         if self.term(index) == term:
             self.stable = max(self.stable, index)
 
     def commit_to(self, index: Index) -> None:
-        """All entries up to ``index`` are committed. The commit index never decreases."""
+        """Advance the commit index to ``index``. It never decreases."""
         check(index <= self.last_index, "only entries that are here can be committed", index=index)
         self.committed = max(self.committed, index)
 
     def applied_to(self, index: Index) -> None:
-        """The state machine has applied all entries up to ``index``."""
+        """Record that the state machine has applied all entries up to ``index``."""
         check(self.applied <= index <= min(self.committed, self.stable), "applied trails committed", index=index)
         self.applied = index
 

@@ -11,7 +11,7 @@ from knarr.raftstore.raft.types import Entry, EntryKind, Index, MemberId, Snapsh
 
 @dataclass(slots=True)
 class Message:
-    """The fields of all messages."""
+    """The base class of all Raft messages."""
 
     to: MemberId
     sender: MemberId
@@ -20,15 +20,14 @@ class Message:
 
 @dataclass(slots=True)
 class MsgVote(Message):
-    """RequestVote (Raft §5.2)."""
+    """A candidate's request for a vote (RequestVote in Raft §5.2)."""
 
     last_index: Index
     last_term: Term
     pre: bool = False
-    """A pre-vote: asks whether the vote would be granted in ``term``, which has not begun (thesis §9.6)."""
+    """Whether this is a pre-vote, which asks for a hypothetical vote without starting the term (thesis §9.6)."""
     transfer: bool = False
-    """The leader itself requested this election by a leadership transfer, so its lease does not prevent it (thesis
-    §3.10)."""
+    """Whether this election is a leadership transfer, so that voters ignore the leader's lease (thesis §3.10)."""
 
 
 @dataclass(slots=True)
@@ -38,35 +37,35 @@ class MsgVoteResp(Message):
     granted: bool
     pre: bool = False
     commit: Index = 0
-    """The sender's commit index, and the term of that entry. A receiver that has the same entry may commit up to it."""
+    """The sender's commit index. A receiver may adopt it if its own entry at that index has ``commit_term``."""
     commit_term: Term = 0
 
 
 @dataclass(slots=True)
 class MsgApp(Message):
-    """AppendEntries (Raft §5.3)."""
+    """The leader's request to append entries to a follower's log (AppendEntries in Raft §5.3)."""
 
     prev_index: Index
     prev_term: Term
     entries: list[Entry]
-    """From ``prev_index + 1`` on, without a gap."""
+    """The consecutive entries to append, starting at ``prev_index + 1``."""
     commit: Index
     silent: bool = False
-    """The message only announces the commit index. The receiver responds only if it lacks the entry at
-    ``prev_index``."""
+    """Whether this message only announces the commit index. If so, the follower responds only to reject it."""
 
 
 @dataclass(slots=True)
 class MsgAppResp(Message):
-    """The response to MsgApp.
+    """A follower's response to AppendEntries.
 
-    The sender has all entries up to ``index`` on disk or, if ``rejected``, no matching entry at ``index``.
+    It confirms that the entries up to ``index`` are on disk. If ``rejected`` is set, it instead reports that the
+    follower has no matching entry at ``index``.
     """
 
     index: Index
     rejected: bool = False
     hint_index: Index = 0
-    """If rejected: the highest index at which, as far as the follower can tell, the logs may agree."""
+    """In a rejection, the highest index at which the follower's log might match the leader's."""
     hint_term: Term = 0
     """The term of the follower's entry at ``hint_index``."""
 
@@ -78,8 +77,7 @@ class MsgHeartbeat(Message):
     commit: Index
     """The leader's commit index, capped at the last entry that the follower is known to have."""
     round: int
-    """Number of the heartbeat round in this term. The response repeats it, which proves that the sender still led after
-    sending it."""
+    """The heartbeat's sequence number in this term. Followers echo it, which confirms leadership for pending reads."""
 
 
 @dataclass(slots=True)
@@ -91,10 +89,10 @@ class MsgHeartbeatResp(Message):
 
 @dataclass(slots=True)
 class MsgSnap(Message):
-    """InstallSnapshot (Raft §7), without the data.
+    """Announces a snapshot to a follower (InstallSnapshot in Raft §7). It carries only the metadata.
 
-    The sending shell streams its state machine's data, at or after ``snapshot.index``, separately. The receiving shell
-    steps this message once all data has arrived, with the metadata of the data it received.
+    The transport streams the data separately, and that data may be newer than ``snapshot.index``. Once it has all
+    arrived, the receiver passes this message to its node, with the metadata of the data that it actually received.
     """
 
     snapshot: Snapshot

@@ -60,10 +60,13 @@ __all__ = ["Config", "Node", "ReadOption", "Ready", "Role"]
 
 
 class Ready(NamedTuple):
-    """Work for the caller, to be done in the order given in the module's docstring."""
+    """A batch of I/O work from the Raft node: state to save, messages to send and entries to apply.
+
+    The module's docstring specifies the order in which to do it.
+    """
 
     hard_state: HardState | None
-    """The hard state, or None if it need not be saved."""
+    """The term, vote and commit index to save, or None if they need not be saved."""
     entries: list[Entry]
     """Entries to write to the log on disk. They replace all entries on disk from the first one's index on."""
     committed: list[Entry]
@@ -77,15 +80,14 @@ class Ready(NamedTuple):
     snapshot: Snapshot | None
     """A snapshot that replaces the state machine's state."""
     log_start: Index | None = None
-    """If set, the log on disk restarts after this index with ``entries``, and all its old entries are void. Save this
-    together with ``entries``."""
+    """If set, discard the log on disk and restart it after this index. Do this in the same write as ``entries``."""
 
 
 class Node(Core):
-    """The consensus core of one member.
+    """One member's Raft state machine, which does no I/O itself.
 
-    The caller may read ``term``, ``role``, ``leader``, ``conf_state`` and ``log`` but not modify them. The exception is
-    ``log.compact``, up to an index that ``Config.snapshot`` covers.
+    Callers may read ``term``, ``role``, ``leader``, ``conf_state`` and ``log``, but must not modify them. They may,
+    however, call ``log.compact`` up to an index that ``Config.snapshot`` covers.
     """
 
     def __init__(
@@ -116,7 +118,7 @@ class Node(Core):
 
     @property
     def progress(self) -> Mapping[MemberId, Progress]:
-        """The leader's record of each other member; empty unless this member leads."""
+        """The replication progress of each other member. It is empty unless this member is the leader."""
         return self.role_state.progress if isinstance(self.role_state, Leader) else {}
 
     @property
@@ -131,9 +133,10 @@ class Node(Core):
         self.role_state.tick()
 
     def campaign(self, transfer: bool = False) -> None:
-        """Start an election now, unless this member leads, has no vote, or has not applied a known membership change.
+        """Start an election now, unless this member is the leader or is not eligible.
 
-        ``transfer`` means that the leader asked for it: there is no pre-vote, and voters ignore the leader's lease.
+        ``transfer`` means that the leader requested the election. The pre-vote is then skipped, and voters ignore the
+        leader's lease.
         """
         if self.role is Role.LEADER or not self.is_promotable():
             return
@@ -160,10 +163,10 @@ class Node(Core):
                 self.role_state.step(message)
 
     def propose(self, commands: Iterable[bytes]) -> Index:
-        """Append commands to the log in this term, or forward them to the leader.
+        """Append commands to the log, or forward them to the leader.
 
-        Returns the index of the last one, or 0 if they were forwarded; then it is not known whether they arrive. Raises
-        NoLeader or ProposalDropped, in which case none was accepted.
+        Return the last command's index, or 0 if the commands were forwarded, in which case they may get lost. If
+        NoLeader or ProposalDropped is raised, no command was accepted.
         """
         return self.role_state.propose([(command, EntryKind.COMMAND) for command in commands])
 
@@ -172,17 +175,22 @@ class Node(Core):
         return self.role_state.propose([(change.encode(), EntryKind.CONF_CHANGE)])
 
     def read_index(self, context: int = 0) -> Index | None:
-        """The index that must be applied before a linearizable read (Raft §8).
+        """Request the log index that must be applied before a linearizable read (Raft §8).
 
-        A single voter or a leader with a lease returns it at once. Otherwise the result is None, and a ReadState with
-        ``context`` follows later. It does not follow if a message is lost or leadership changes: then ask again with a
-        *new* context. With a context of 0 no ReadState follows. The caller chooses the contexts and must never reuse
-        one, not even after a restart. Raises NoLeader if there is a context but no known leader.
+        A sole voter, or a leader with a lease, returns the index immediately. Other members return None, and later
+        produce a ReadState with the given ``context``, unless ``context`` is 0.
+
+        If a message is lost or the leader changes, no ReadState arrives, and the caller must retry with a new context.
+        A context must never be reused, even after a restart. Raises NoLeader if ``context`` is nonzero and no leader is
+        known.
         """
         return self.role_state.read_index(context)
 
     def transfer_leadership(self, to: MemberId) -> None:
-        """Transfer leadership to ``to``; abandoned after an election timeout. Raises NotLeader, BadLeaderTransferee."""
+        """Begin transferring leadership to ``to``. The attempt is abandoned after one election timeout.
+
+        Raises NotLeader or BadLeaderTransferee.
+        """
         if not isinstance(self.role_state, Leader):
             raise NotLeader("only the leader can transfer leadership")
         if to == self.id:
@@ -193,23 +201,23 @@ class Node(Core):
 
     @property
     def owes_commit(self) -> bool:
-        """Whether followers would learn this leader's latest commit index only with the next entries."""
+        """Whether this member is the leader and has a new commit index that it has not sent to its followers."""
         return isinstance(self.role_state, Leader) and self.role_state.owes_commit
 
     def announce_commit(self, index: Index) -> None:
-        """With ``lazy_commit``: notify followers that the entries up to ``index`` are committed, unless they know."""
+        """Tell the followers that entries up to ``index`` are committed. This is needed only with ``lazy_commit``."""
         if isinstance(self.role_state, Leader):
             self.role_state.announce_commit(index)
 
     def report_unreachable(self, id: MemberId) -> None:
-        """The transport has lost messages to ``id``."""
+        """Tell the node that messages to member ``id`` were lost."""
         if isinstance(self.role_state, Leader):
             self.role_state.report_unreachable(id)
         elif id == self.leader and self.config.read_option is ReadOption.SAFE:  # a lease must not be cut short
             self.lost_leader = id
 
     def report_snapshot(self, id: MemberId, arrived: bool) -> None:
-        """The snapshot data for the MsgSnap to ``id`` has arrived, or the transfer has failed."""
+        """Tell the node whether the snapshot data was delivered to member ``id``."""
         if isinstance(self.role_state, Leader):
             self.role_state.report_snapshot(id, arrived)
 
@@ -229,11 +237,11 @@ class Node(Core):
 
     @property
     def hard_state(self) -> HardState:
-        """The current hard state."""
+        """The current term, vote and commit index, which Raft must persist."""
         return HardState(self.term, self.vote, self.log.committed)
 
     def has_ready(self) -> bool:
-        """Whether ``ready`` would return work. A new commit index alone is not worth a write."""
+        """Return whether there is work to do. A changed commit index alone does not trigger a disk write."""
         log = self.log
         return bool(
             log.last_index > log.stable
@@ -280,7 +288,7 @@ class Node(Core):
         return states
 
     def advance(self, ready: Ready) -> None:
-        """Called when the work in ``ready`` is done."""
+        """Tell the node that all work in ``ready`` has been completed."""
         self._ready_in_flight = False
         if ready.snapshot is not None:
             self.pending_snapshot = None
@@ -337,9 +345,9 @@ class Node(Core):
         return self.config.check_quorum and recent
 
     def _on_lower_term(self, m: Message) -> None:
-        """Respond to a message of an older term if its sender would otherwise be stuck.
+        """Handle a message from an older term, responding only if its sender would otherwise be stuck.
 
-        A delayed vote still tells a candidate what is committed, which holds in every term.
+        A candidate still adopts the commit index from a delayed vote response, because commits hold in every term.
         """
         if type(m) is MsgVote and m.pre:
             self.respond_to_vote(m, False, self.term)

@@ -33,7 +33,7 @@ class Inflights:
     __slots__ = ("_bytes", "_bytes_max", "_count_max", "_sent")
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
-        """A ``bytes_max`` of 0 means no limit."""
+        """Create an empty window. A ``bytes_max`` of 0 means that the size is unlimited."""
         self._sent: deque[tuple[Index, int]] = deque()
         self._bytes = 0
         self._count_max = count_max
@@ -44,9 +44,9 @@ class Inflights:
 
     @property
     def full(self) -> bool:
-        """Whether the window is full.
+        """Whether the limit on unacknowledged messages or bytes has been reached.
 
-        One message may exceed the limit of bytes; otherwise a big entry could never be sent.
+        The last message may exceed the byte limit, because a large entry could otherwise never be sent.
         """
         return len(self._sent) >= self._count_max or 0 < self._bytes_max <= self._bytes
 
@@ -56,7 +56,7 @@ class Inflights:
         self._bytes += size_bytes
 
     def free_to(self, index: Index) -> None:
-        """Remove the messages up to ``index``: they are acknowledged."""
+        """Remove the messages that the follower has acknowledged, up to log position ``index``."""
         sent = self._sent
         while sent and sent[0][0] <= index:
             self._bytes -= sent.popleft()[1]
@@ -68,9 +68,10 @@ class Inflights:
 
 
 class Progress:
-    """The leader's record of one follower.
+    """The leader's view of how far one follower has replicated the log.
 
-    Invariant: match < next. In REPLICATE the entries [match + 1, next) are in flight; in PROBE at most one message is.
+    ``match`` is always less than ``next``. In the REPLICATE state, the entries between them are in flight. In the PROBE
+    state, at most one message is in flight.
     """
 
     __slots__ = (
@@ -88,20 +89,20 @@ class Progress:
 
     def __init__(self, next: Index, inflights: Inflights) -> None:
         self.match: Index = 0
-        """The follower is known to have all entries up to this index on disk."""
+        """The highest index up to which the follower is known to have all entries on disk."""
         self.next: Index = next
         """Index of the next entry to send."""
         self.state = ProgressState.PROBE
         self.paused = False
-        """Send nothing more until the follower responds."""
+        """Whether sending entries is paused until the follower responds."""
         self.pending_snapshot: Index = 0
         self.recent_active = True
-        """The follower has responded since the last quorum check."""
+        """Whether the follower has responded since the last quorum check."""
         self.inflights = inflights
         self.sent_commit: Index = 0
         """The highest commit index that the follower has been sent in a MsgApp."""
         self.awaited_commit: Index = 0
-        """Notify the follower immediately when the entries up to this index are committed."""
+        """The index whose commit the follower is waiting for, and must be told about immediately."""
         self.acked_round = 0
         """The latest heartbeat round that the follower acknowledged."""
 
@@ -116,18 +117,18 @@ class Progress:
         return self.state is ProgressState.REPLICATE and self.inflights.full
 
     def become_probe(self) -> None:
-        """Search for where the logs agree, starting right after the last entry known to match."""
+        """Switch to probing for the point where the logs agree, starting after the last known match."""
         last_match = max(self.match, self.pending_snapshot) if self.state is ProgressState.SNAPSHOT else self.match
         self._reset(ProgressState.PROBE)
         self.next = last_match + 1
 
     def become_replicate(self) -> None:
-        """The logs agree up to ``match``: start pipelining."""
+        """Switch to pipelined replication, now that the logs are known to agree up to ``match``."""
         self._reset(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: Index) -> None:
-        """A snapshot at ``index`` is being sent."""
+        """Pause replication while a snapshot at ``index`` is sent to the follower."""
         self._reset(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1

@@ -1,4 +1,4 @@
-"""Majority arithmetic for simple and joint configurations. It knows only ids and numbers."""
+"""Computes Raft quorums for elections and commits, including during joint consensus."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -14,21 +14,21 @@ class Vote(Enum):
 
 
 def majority(voters: Collection[int]) -> int:
-    """The smallest group size at which any two groups of voters share a member."""
+    """Return the number of voters that form a majority."""
     return len(voters) // 2 + 1
 
 
 def committed_index(voters: Collection[int], match: Mapping[int, int]) -> int:
-    """The highest index that a majority of ``voters`` has, according to ``match``.
+    """Return the highest log index that a majority of ``voters`` has stored.
 
-    A voter missing from ``match`` counts as 0.
+    ``match`` maps each voter to its last stored index. A missing voter counts as 0.
     """
     ascending = sorted([match.get(voter, 0) for voter in voters])
     return ascending[len(voters) - majority(voters)]
 
 
 def count_votes(voters: Collection[int], votes: Mapping[int, bool]) -> Vote:
-    """Whether the votes cast so far decide the election."""
+    """Return whether the election is won, lost or still undecided."""
     needed = majority(voters)
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     refused = sum(1 for voter in voters if votes.get(voter) is False)
@@ -39,7 +39,7 @@ def count_votes(voters: Collection[int], votes: Mapping[int, bool]) -> Vote:
 
 @dataclass(frozen=True, slots=True)
 class JointQuorum:
-    """The voters whose majority decides. In a joint configuration both groups need a majority (Raft §6)."""
+    """The set of voters. During joint consensus, a decision needs a majority of both the new and old set (Raft §6)."""
 
     incoming: frozenset[int]
     outgoing: frozenset[int] = frozenset()
@@ -50,17 +50,14 @@ class JointQuorum:
         return self.incoming | self.outgoing
 
     def committed_index(self, match: Mapping[int, int]) -> int:
-        """The highest index that a majority of every group has.
-
-        It is 0 if there are no voters.
-        """
+        """Return the highest log index that a majority of each voter set has stored, or 0 if there are no voters."""
         if not self.incoming:
             return 0
         index = committed_index(self.incoming, match)
         return min(index, committed_index(self.outgoing, match)) if self.outgoing else index
 
     def count_votes(self, votes: Mapping[int, bool]) -> Vote:
-        """The result of an election: won if every group is won, lost if any group is lost."""
+        """Return the election result. Winning requires a majority in both the new and any old voter set."""
         if not self.incoming:
             return Vote.LOST
         counts = {count_votes(group, votes) for group in (self.incoming, self.outgoing) if group}

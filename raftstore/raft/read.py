@@ -14,12 +14,12 @@ from knarr.raftstore.raft.types import Index, MemberId
 
 @dataclass(frozen=True, slots=True)
 class PendingRead:
-    """A read that waits for its heartbeat round."""
+    """A read that is waiting for a round of heartbeats to confirm the leadership."""
 
     round: int
     index: Index
     member: MemberId
-    """The member that asked."""
+    """The member that requested the read."""
     context: int
 
 
@@ -30,24 +30,27 @@ class ReadQueue:
 
     def __init__(self) -> None:
         self.round = 0
-        """The latest round sent."""
+        """The number of the most recently sent heartbeat round."""
         self.confirmed_tick = -1
-        """The leader's tick at which the latest round acknowledged by a quorum was sent; -1 if there is none."""
+        """The tick at which the leader sent the latest heartbeat that a quorum has acknowledged, or -1 if none."""
         self._sent: deque[tuple[int, int]] = deque()
         self._early: list[tuple[MemberId, int]] = []
         self._pending: deque[PendingRead] = deque()
 
     @property
     def waits_for_round(self) -> bool:
-        """Whether a read needs a round that has not been sent."""
+        """Whether a pending read needs a new round of heartbeats."""
         return bool(self._pending) and self._pending[-1].round > self.round
 
     def add_early(self, member: MemberId, context: int) -> None:
-        """Add a read that arrived before the leader committed an entry of its term and so knew the commit index."""
+        """Hold a read until the leader has committed an entry in its term.
+
+        Before that, its commit index may be stale.
+        """
         self._early.append((member, context))
 
     def take_early(self) -> list[tuple[MemberId, int]]:
-        """Remove and return the early reads. The caller now adds them with ``add``."""
+        """Remove and return the reads that were held until the leader's first commit."""
         early, self._early = self._early, []
         return early
 
@@ -56,7 +59,7 @@ class ReadQueue:
         self._pending.append(PendingRead(self.round + 1, index, member, context))
 
     def begin_round(self, tick: int) -> int:
-        """Begin a new round; returns the number for its heartbeats."""
+        """Start a new heartbeat round, and return its number."""
         self.round += 1
         self._sent.append((self.round, tick))
         return self.round

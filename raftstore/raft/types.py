@@ -1,4 +1,4 @@
-"""The types of the Raft paper that the core and its caller share."""
+"""The basic data types of the Raft algorithm, such as log entries and the persistent state."""
 
 from dataclasses import dataclass
 from enum import IntEnum
@@ -8,17 +8,17 @@ Index = int
 """Position in the log, counted from 1. 0 is before the first entry."""
 
 Term = int
-"""Election period. 0 is before the first election."""
+"""A Raft term number. It is 0 before the first election."""
 
 MemberId = int
 """Id of a member, never reused. 0 means no member."""
 
 
 class EntryKind(IntEnum):
-    """The kind of an entry's data. The numbers are on disk and on the wire: never reuse one."""
+    """The type of a log entry. These numbers are stored on disk and sent to peers, so never reuse one."""
 
     COMMAND = 0
-    """A command for the state machine. An empty one is the entry with which a leader begins its term (Raft §8)."""
+    """A command for the state machine. A new leader begins its term with an empty command (Raft §8)."""
     CONF_CHANGE = 1
     """An encoded ``ConfChange``. A member that applies it calls ``Node.apply_conf_change``."""
 
@@ -34,13 +34,14 @@ class Entry:
 
 
 class HardState(NamedTuple):
-    """The state that must be durable before any message or response that relies on it (Raft Figure 2, persistent
-    state)."""
+    """Raft's persistent state, which must be on disk before any message that depends on it is sent (Figure 2)."""
 
     term: Term = 0
     vote: MemberId = 0
     commit: Index = 0
-    """Save it together with the entries it arrived with: elections across two membership changes are safe only then."""
+    """The commit index. It must be saved together with the entries that it arrived with, or else elections during
+    consecutive membership changes are unsafe.
+    """
 
 
 class ConfState(NamedTuple):
@@ -51,17 +52,17 @@ class ConfState(NamedTuple):
 
     voters: frozenset[MemberId] = frozenset()
     learners: frozenset[MemberId] = frozenset()
-    """They receive the log but have no vote."""
+    """The members that receive the log but do not vote."""
     outgoing: frozenset[MemberId] = frozenset()
-    """The voters before the change in progress. Both groups must agree until the joint configuration is left."""
+    """The old voters during joint consensus. Decisions then need a majority of both the old and the new voters."""
     learners_next: frozenset[MemberId] = frozenset()
-    """Outgoing voters that become learners when the joint configuration is left."""
+    """The old voters that become learners when joint consensus ends."""
     auto_leave: bool = False
-    """Whether the leader leaves the joint configuration by itself."""
+    """Whether the leader ends joint consensus automatically."""
 
     @property
     def members(self) -> frozenset[MemberId]:
-        """All members: voters of both groups, and learners."""
+        """All members, including learners and any outgoing voters."""
         return self.voters | self.outgoing | self.learners
 
     @property
@@ -72,12 +73,12 @@ class ConfState(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Metadata of a snapshot of the state machine. The data itself travels outside the core."""
+    """The metadata of a state machine snapshot. The data itself is transferred separately."""
 
     index: Index
     term: Term
     conf_state: ConfState
-    """As of ``index``."""
+    """The cluster membership as of the snapshot's index."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Convert the core's messages to and from ``protos/knarr/raft.proto``. The core does not use this; its callers do."""
+"""Converts Raft messages to and from their protobuf form (``protos/knarr/raft.proto``)."""
 
 from collections.abc import Callable
 from typing import Any
@@ -22,7 +22,7 @@ from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, Snapshot
 
 
 def encode(m: Message) -> pb.Message:
-    """Convert a core message to protobuf."""
+    """Convert a Raft message to protobuf."""
     wire = pb.Message()
     encode_into(wire, m)
     return wire
@@ -40,10 +40,7 @@ def encode_into(wire: pb.Message, m: Message) -> None:
 
 
 def decode(wire: pb.Message) -> Message:
-    """Convert a protobuf message to a core message.
-
-    Raises ValueError if the body is missing or unknown to this version.
-    """
+    """Convert a protobuf message to a Raft message. Raises ValueError if its body is missing or unknown."""
     name = wire.WhichOneof("body")
     if name is None:
         raise ValueError("a message without a body, or with an unknown one")
@@ -64,7 +61,7 @@ def encode_conf_state(conf: ConfState) -> pb.ConfState:
 
 
 def decode_conf_state(wire: pb.ConfState) -> ConfState:
-    """The inverse of ``encode_conf_state``."""
+    """Convert a protobuf ConfState to the Raft membership type."""
     return ConfState(
         frozenset(wire.voters),
         frozenset(wire.learners),
@@ -109,7 +106,7 @@ def _decode_proposals(wire: pb.Proposals) -> tuple[Any, ...]:
 
 
 def _plain(*fields: str) -> tuple[Callable[[Any, Any], None], Callable[[Any], tuple[Any, ...]]]:
-    """Encoder and decoder for a message whose protobuf fields have the same names, in the order of the constructor."""
+    """Return an encoder and a decoder that copy ``fields`` by name. List the fields in constructor order."""
 
     def fill(wire: Any, m: Any) -> None:
         for name in fields:

@@ -11,7 +11,7 @@ log = logging.getLogger(__name__)
 
 
 class Callbacks:
-    """Calls ``on_leader`` and ``on_follower`` in turn, never the same one twice in a row."""
+    """Calls the ``on_leader`` or ``on_follower`` callback whenever the node's role changes."""
 
     def __init__(self, settings: Configuration, address: str) -> None:
         self._settings = settings
@@ -20,7 +20,7 @@ class Callbacks:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def announce(self, leads: bool, known: bool) -> None:
-        """Report whether this node leads. ``known`` is whether any leader is known."""
+        """Schedule a callback if this node's role has changed. ``known`` tells whether any leader is known."""
         if leads == self._reported or (not known and not self._reported):
             return
         self._reported = leads

@@ -1,4 +1,4 @@
-"""The settings, with raftos' names. A node reads them when it is registered, except for the callbacks."""
+"""The raftos-compatible settings. A node reads them when it is registered, but callbacks may be changed later."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,13 +14,15 @@ class Configuration:
     """The settings of this process."""
 
     log_path: str
-    """The parent of the nodes' directories. Never delete the directory of a node that will be started again."""
+    """The directory under which each node stores its data. Never delete the data of a node that will restart."""
     serializer: Serializer
     heartbeat_interval: float
-    """Seconds."""
+    """The time between the leader's heartbeats, in seconds."""
     step_down_missed_heartbeats: int
-    """Heartbeats without responses from a majority after which a leader steps down. It is also the shortest election
-    timeout."""
+    """The number of heartbeats without a majority after which a leader steps down.
+
+    It also sets the minimum election timeout.
+    """
     election_interval_spread: float
     """The longest election timeout, as a multiple of the shortest. Each timeout is random between the two."""
     secret_key: bytes
@@ -35,7 +37,7 @@ class Configuration:
     request_timeout: float
     """Seconds after which a request that no majority confirms fails. Not in raftos, which waits forever."""
     loop: Any
-    """Accepted but unused: a node runs in the event loop that runs ``register``."""
+    """Ignored, and accepted only for compatibility with raftos. A node uses the event loop that runs ``register``."""
     step_down_interval: float
     election_interval: tuple[float, float]
 

@@ -17,7 +17,10 @@ class Undecipherable(ValueError):
 
 
 class BaseCryptor(Protocol):
-    """The interface for the setting ``cryptor``: such an object, or a class that creates one from the configuration."""
+    """The interface for encrypting messages between nodes.
+
+    The ``cryptor`` setting takes an instance, or a class whose constructor accepts the configuration.
+    """
 
     def encrypt(self, data: bytes) -> bytes:
         """Encrypt data to be sent."""
@@ -34,11 +37,11 @@ class Cryptor:
         self._fernet = Fernet(base64.urlsafe_b64encode(kdf.derive(config.secret_key)))
 
     def encrypt(self, data: bytes) -> bytes:
-        """See BaseCryptor."""
+        """Encrypt and authenticate a message."""
         return self._fernet.encrypt(data)
 
     def decrypt(self, data: bytes) -> bytes:
-        """See BaseCryptor."""
+        """Decrypt a message. Raises Undecipherable if it was modified or encrypted with another key."""
         try:
             return self._fernet.decrypt(data)
         except InvalidToken as err:
@@ -46,17 +49,17 @@ class Cryptor:
 
 
 class DummyCryptor:
-    """No encryption, for private networks."""
+    """A cryptor that does not encrypt anything, for use on private networks."""
 
     def __init__(self, config: object = None) -> None:
         pass
 
     def encrypt(self, data: bytes) -> bytes:
-        """See BaseCryptor."""
+        """Return the data unchanged."""
         return data
 
     def decrypt(self, data: bytes) -> bytes:
-        """See BaseCryptor."""
+        """Return the data unchanged."""
         return data
 
 

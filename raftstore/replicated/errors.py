@@ -13,11 +13,11 @@ After its disk has failed, a node fails every request with ``knarr.raftstore.err
 
 
 class ReplicationError(Exception):
-    """Base class of the errors below."""
+    """The base class of this package's errors."""
 
 
 class NotALeaderException(ReplicationError):
-    """This node does not lead, so it wrote nothing. The message names the leader. The class has raftos' name."""
+    """Nothing was written because this node is not the leader. The message identifies the leader, if known."""
 
 
 class OutcomeUnknown(ReplicationError):

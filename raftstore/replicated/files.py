@@ -1,10 +1,10 @@
-"""A node's directory: its log and a checkpoint of its values. All methods block; one thread owns the files.
+"""Manages a node's data directory. All methods block, and only one thread may use them.
 
 ::
 
-    LOCK             held while the node runs
-    checkpoint       all values at one log index, replaced atomically
-    log-<n>/         the log (``knarr.raftstore.wal``); the highest n that has a segment is valid
+    LOCK             locked while the node runs
+    checkpoint       all values as of one log index, replaced atomically
+    log-<n>/         the write-ahead log (only the highest n that contains a segment is valid)
 """
 
 import fcntl
@@ -25,7 +25,7 @@ from knarr.storage.files import make_directory, replace_file, sync_directory
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """All values at one log index."""
+    """A serialized copy of all replicated values as of one log index."""
 
     index: Index = 0
     term: int = 0
@@ -36,10 +36,7 @@ class Files:
     """The open files of one node."""
 
     def __init__(self, directory: Path, owner: Identity, resources: ExitStack) -> None:
-        """Open the directory or create it.
-
-        ``resources`` closes the files. Raises StorageError, which suggests a remedy.
-        """
+        """Open or create the directory, and register its files with ``resources`` for closing. Raises StorageError."""
         self._directory = directory
         self._owner = owner
         try:
@@ -63,9 +60,9 @@ class Files:
         return self._wal.recovered
 
     def append(self, state: HardState | None, entries: Sequence[Entry], begin_after: Index | None = None) -> None:
-        """Write to the log, durable on return.
+        """Append to the log and sync it to disk.
 
-        ``begin_after`` restarts the log after that index and voids old entries.
+        If ``begin_after`` is given, the old entries are discarded, and the log restarts after that index.
         """
         if begin_after is not None:
             self._reset_log(state or HardState(), begin_after)
@@ -73,7 +70,7 @@ class Files:
             self._wal.append(state, entries)
 
     def save(self, checkpoint: Checkpoint) -> None:
-        """Replace the checkpoint, durable on return."""
+        """Replace the checkpoint file and sync it to disk."""
         path = self._directory / "checkpoint"
         head = pb.Snapshot(index=checkpoint.index, term=checkpoint.term).SerializeToString()
         try:
@@ -100,10 +97,7 @@ class Files:
         return Checkpoint(head.index, head.term, data[4 + size :])
 
     def _last_generation(self) -> int:
-        """Find the number n of the valid log, and delete all others.
-
-        Logs with a lower n are void. The creation of a log without a segment was interrupted.
-        """
+        """Return the number of the current ``log-<n>`` directory, and delete obsolete or incomplete ones."""
         generations = [0]
         for path in self._directory.glob("log-*"):
             if any(path.glob("*.wal")):

@@ -16,12 +16,12 @@ _REQUIRED = object()
 
 
 class Replicated:
-    """A value that can be replaced."""
+    """A replicated value that is read and written as a whole."""
 
     DEFAULT_VALUE: ClassVar[Any] = None
 
     def __init__(self, name: str, default: object = _UNSET) -> None:
-        """``default`` is the value until something is written."""
+        """Refer to the replicated value ``name``. Reads return ``default`` until something is written."""
         self.name = name
         self._default = self.DEFAULT_VALUE if isinstance(default, str) and default == _UNSET else default
 

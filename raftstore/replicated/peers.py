@@ -22,13 +22,13 @@ from knarr.raftstore.wal.wal import Identity
 log = logging.getLogger(__name__)
 
 FRAME_BYTES_MAX = 256 << 20
-"""The largest frame, and so the approximate limit for a snapshot."""
+"""The maximum size of a frame, which also limits the size of a snapshot."""
 
 WAITING_MAX = 4096
-"""Unsent messages to one node; more are dropped."""
+"""The maximum number of unsent messages to one node. Further messages are dropped."""
 
 RECONNECT_S = (0.05, 1.0)
-"""The first and the longest pause before a new connection attempt."""
+"""The initial and maximum delay between connection attempts."""
 
 Address = tuple[str, int]
 Receive = Callable[[Message, bytes], None]
@@ -82,7 +82,7 @@ class Peers:
         return len(body).to_bytes(4, "big") + body
 
     def handshake_request(self, to: MemberId) -> pb.StepRequest:
-        """The head of a connection's first frame."""
+        """Return the first message of a connection, which identifies the sender and the receiver."""
         cluster, member = self._identity
         return pb.StepRequest(sender=pb.Identity(cluster_id=cluster, member_id=member), to=to)
 
