@@ -1,4 +1,4 @@
-"""The nodes of this process and their leader: the functions of raftos' public API."""
+"""The raftos-compatible functions that start and stop this process's nodes and look up the leader."""
 
 import asyncio
 import logging
@@ -75,11 +75,10 @@ async def wait_until_leader(node_id: str) -> None:
 
 
 async def active_replica() -> Replica:
-    """The node that handles this process's requests: the leader if it runs here, otherwise any. Waits for ``register``.
+    """Return the node that should handle this process's requests, waiting for ``register`` if needed.
 
-    Other nodes may know of a leader before it is ready to lead. Only the leader's own node can wait for that.
-
-    Raises NotRegistered if nothing was registered within ``request_timeout``.
+    The leader is preferred if it runs in this process. Other nodes may learn of a leader before it is ready, and only
+    the leader's own node can wait for that. Raises NotRegistered if no node is registered within ``request_timeout``.
     """
     try:
         async with asyncio.timeout(config.request_timeout):

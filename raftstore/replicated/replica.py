@@ -1,7 +1,7 @@
-"""One node: connects the consensus core to the disk, the clock, the peers and the named values. Compare ``member.py``.
+"""Runs one node of a replicated-values cluster, by connecting Raft to the disk, a timer and the network.
 
-There are two threads: the event loop, to which all state belongs, and one that owns the files. An acknowledged write is
-durable on a majority and applied on this node.
+The event loop owns all state, and a separate thread owns the files. A write is acknowledged once it is on disk on a
+majority of nodes and has been applied on this one.
 """
 
 import asyncio
@@ -37,27 +37,30 @@ from knarr.raftstore.wal.wal import Identity
 log = logging.getLogger(__name__)
 
 TICKS_PER_HEARTBEAT = 5
-"""More than one, so that random election timeouts can differ by less than a heartbeat."""
+"""The number of Raft ticks per heartbeat. Several ticks let election timeouts differ by less than a heartbeat."""
 
 CHECKPOINT_BYTES = 8 << 20
 """Size of the applied entries after which the next checkpoint is written."""
 
 RETAINED_ENTRIES = 1000
-"""Applied entries kept in memory, so that slightly lagging nodes need no snapshot."""
+"""The number of applied entries to keep in memory, so that a node that lags slightly needs no snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
 class _SnapshotWithData(Snapshot):
-    """A snapshot with its data, which the core passes through unchanged."""
+    """Snapshot metadata together with the serialized values, which Raft passes along without reading them."""
 
     values: bytes
 
 
 class Replica:
-    """A node, which runs from ``start`` until ``stop``."""
+    """One node of a replicated-values cluster. It runs from ``start`` until ``stop``."""
 
     def __init__(self, address: str, cluster: Sequence[str], settings: Configuration) -> None:
-        """``cluster`` has the addresses of the other nodes, optionally with ``address``. Raises Misconfigured."""
+        """Create a node. ``cluster`` lists the other nodes' addresses, and may include its own.
+
+        Raises Misconfigured.
+        """
         self.address = address
         addresses = sorted({address, *cluster})
         self._names: dict[MemberId, str] = {_member_id(name): name for name in addresses}
@@ -122,7 +125,7 @@ class Replica:
             raise self._failure()
 
     def stop(self) -> None:
-        """Start stopping the node; ``stopped`` waits for the end."""
+        """Ask the node to stop, without waiting. Await ``stopped`` to wait for it."""
         if self._task is not None:
             self._task.cancel()
 
@@ -158,7 +161,7 @@ class Replica:
         self.on_change()
 
     def _failure(self) -> BaseException:
-        """The reason why the node does not run."""
+        """Return the exception that stopped the node, or NotRegistered if it stopped normally."""
         err: BaseException | None = None
         if self._task is not None and self._task.done() and not self._task.cancelled():
             err = self._task.exception()
@@ -194,10 +197,10 @@ class Replica:
     # -- for the driver ------------------------------------------------------------------------------------------
 
     def feed(self) -> None:
-        """See DriverHost. Does nothing, since requests go to the core at once."""
+        """Do nothing, because this class passes requests to Raft immediately instead of queuing them."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See DriverHost."""
+        """Send Raft messages to other nodes, attaching the data to snapshot messages."""
         for message in messages:
             if isinstance(message, MsgSnap) and isinstance(message.snapshot, _SnapshotWithData):
                 self._peers.send(message, message.snapshot.values)
@@ -205,18 +208,18 @@ class Replica:
                 self._peers.send(message)
 
     def serve_reads(self, states: Sequence[ReadState]) -> None:
-        """See DriverHost."""
+        """Pass each confirmed read index to the read that is waiting for it."""
         for state in states:
             future = self._pending_reads.get(state.context)
             if future is not None and not future.done():
                 future.set_result(state.index)
 
     def save(self, ready: Ready) -> Awaitable[None]:
-        """See DriverHost."""
+        """Write new entries and Raft state to the log, on the file thread."""
         return self._in_thread(self._files.append, ready.hard_state, ready.entries, ready.log_start)
 
     async def install(self, snapshot: Snapshot) -> None:
-        """See DriverHost."""
+        """Save a received snapshot as the checkpoint, and load its values."""
         assert isinstance(snapshot, _SnapshotWithData)
         async with self._checkpoint_lock:
             await self._in_thread(self._files.save, Checkpoint(snapshot.index, snapshot.term, snapshot.values))
@@ -225,7 +228,7 @@ class Replica:
         self._note_applied()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """See DriverHost."""
+        """Apply committed entries, and complete the reads and writes that were waiting for them."""
         for entry in entries:
             self._applied = (entry.index, entry.term)
             self._bytes_since_checkpoint += len(entry.data)
@@ -237,7 +240,7 @@ class Replica:
             self._checkpoint_due.set()
 
     def note_leader(self) -> None:
-        """See DriverHost. Wakes the requests that wait for a leader."""
+        """If the leader has changed, wake the requests that are waiting for one, and run the callbacks."""
         leader = self.leading if self._core.leader == self.id else self._core.leader
         if leader == self._seen_leader:
             return
@@ -369,7 +372,7 @@ class Replica:
                 return
 
     async def _read_index(self) -> Index | None:
-        """The index that must be applied before the read; None if the request was lost and must be repeated."""
+        """Return the index that must be applied before a read, or None if the request has to be retried."""
         context = self._new_id()
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._pending_reads[context] = future

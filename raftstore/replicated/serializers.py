@@ -15,7 +15,7 @@ class Serializer(Protocol):
 
 
 class JSONSerializer:
-    """Uses JSON, which is readable. The keys of dictionaries become strings."""
+    """Serializes values as JSON. Dictionary keys are converted to strings."""
 
     @staticmethod
     def pack(data: object) -> bytes:

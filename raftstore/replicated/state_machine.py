@@ -1,7 +1,7 @@
-"""The replicated state: named values, and the commands that change them. Pure, with the same result on every node.
+"""The replicated named values, and the deterministic commands that change them.
 
-A command contains the operation (``append`` 3) and not its result, so that concurrent writers do not overwrite each
-other's changes.
+A command contains an operation, such as "append 3", instead of the resulting value, so that concurrent writers do not
+overwrite each other's changes.
 """
 
 from collections.abc import Callable
@@ -13,7 +13,7 @@ _ID_BYTES = 8
 
 
 class Command(NamedTuple):
-    """One write."""
+    """An operation, such as ``set`` or ``append``, on a named replicated value."""
 
     operation: str
     name: str
@@ -23,9 +23,9 @@ class Command(NamedTuple):
 
 
 def encode(id: int, command: Command, serializer: Serializer) -> bytes:
-    """Encode a command for the log.
+    """Encode a command as a log entry, prefixed with the ``id`` by which its proposer recognizes it.
 
-    Its proposer recognizes it by ``id``. Raises TypeError or ValueError like ``pack``.
+    Raises TypeError or ValueError if the command cannot be serialized.
     """
     return id.to_bytes(_ID_BYTES, "big") + serializer.pack(list(command))
 
@@ -36,7 +36,7 @@ def id_of(data: bytes) -> int:
 
 
 class StateMachine:
-    """The values by name."""
+    """Holds the replicated values by name, and applies commands to them."""
 
     def __init__(self, serializer: Serializer) -> None:
         self._serializer = serializer

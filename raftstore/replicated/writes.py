@@ -12,19 +12,19 @@ from knarr.raftstore.replicated.errors import NotALeaderException
 @dataclass(frozen=True, slots=True)
 class _Write:
     index: Index
-    """Log index of the write; 0 if it was forwarded."""
+    """The write's log index, or 0 if it was forwarded to the leader."""
     future: "asyncio.Future[Any]"
 
 
 class Writes:
-    """Pending writes by the id in their entry and, if this node leads, by their log index."""
+    """Tracks a node's pending writes by command ID. On the leader, it also tracks them by log index."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, _Write] = {}
         self._proposed: dict[Index, int] = {}
 
     def add(self, id: int, index: Index) -> "asyncio.Future[Any]":
-        """A future for the result of the entry ``id``, proposed at ``index``, or forwarded if that is 0."""
+        """Register a pending write, and return a future for its result. ``index`` is 0 for a forwarded write."""
         future = asyncio.get_running_loop().create_future()
         self._waiting[id] = _Write(index, future)
         if index:
@@ -36,7 +36,7 @@ class Writes:
         self._waiting.pop(id, None)
 
     def note_applied(self, entry: Entry, outcome: object) -> None:
-        """Complete the write that belongs to an applied entry, and fail a write that the entry has replaced."""
+        """Complete the write in an applied entry, and fail any other write that was proposed at the same index."""
         write = self._waiting.pop(state_machine.id_of(entry.data), None) if entry.data else None
         if write is not None:
             self._proposed.pop(write.index, None)

@@ -1,1 +1,1 @@
-"""The etcd v3 services, one file each."""
+"""The gRPC and HTTP servers that implement etcd's v3 API."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Auth(rpc.AuthServicer):
-    """Changes go through the log. Queries are served by this member, linearizably."""
+    """etcd's Auth service. Changes are replicated through Raft, and queries are linearizable local reads."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -35,7 +35,7 @@ class Auth(rpc.AuthServicer):
 
     @unary
     async def Authenticate(self, request: pb.AuthenticateRequest, context: Context) -> pb.AuthenticateResponse:
-        """Return a token for a name and a password. Repeats the check if users change while it computes the hash."""
+        """Check a user's password and return a token. The check is repeated if users or roles change meanwhile."""
         await self._member.linearize()
         while True:
             revision = self._auth.revision
@@ -147,7 +147,7 @@ class Auth(rpc.AuthServicer):
 
     @unary
     async def RoleDelete(self, request: pb.AuthRoleDeleteRequest, context: Context) -> pb.AuthRoleDeleteResponse:
-        """Delete a role, also from the users that have it."""
+        """Delete a role and revoke it from all users."""
         response: pb.AuthRoleDeleteResponse = await self._propose(Kind.ROLE_DELETE, request, context)
         return response
 

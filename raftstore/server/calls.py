@@ -28,7 +28,7 @@ def requires_leader(context: grpc.aio.ServicerContext) -> bool:
 
 
 def require_leader(context: grpc.aio.ServicerContext) -> None:
-    """Called when there is no leader. Raises NoLeader if the caller does not want to wait for one."""
+    """Raise NoLeader if the client asked not to wait for a leader. Call this only when there is none."""
     if requires_leader(context):
         raise NoLeader("this member knows no leader")
 
@@ -60,7 +60,7 @@ Method = Callable[[S, Any, grpc.aio.ServicerContext], Awaitable[Any]]
 
 
 def unary(method: Method[S]) -> Method[S]:
-    """Decorator for an rpc: if it raises an EtcdError, the call ends with that error's gRPC code and text."""
+    """Decorate a unary RPC handler so that an EtcdError ends the call with the matching gRPC status."""
 
     @wraps(method)
     async def call(self: S, request: Message, context: grpc.aio.ServicerContext) -> object:
@@ -77,9 +77,9 @@ def unary(method: Method[S]) -> Method[S]:
 
 
 def with_fast_path(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
-    """Give an rpc a fast path, ``handle``, on the native server (``knarr.rpc.http2.fast_path``).
+    """Add ``handle`` to an RPC handler as a synchronous fast path (see ``knarr.rpc.http2.fast_path``).
 
-    If ``handle`` raises an EtcdError, the call ends with that error's gRPC code and text.
+    If ``handle`` raises an EtcdError, the call ends with the matching gRPC status.
     """
 
     def attempt(self: S, request: Message, encoded: bytes, call: UnaryCall) -> bool:
@@ -97,7 +97,7 @@ def with_fast_path(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callab
 
 
 def write(kind: Kind, check: Callable[[Any], None]) -> Method[Service]:
-    """Create an rpc that checks its request, has the cluster apply it, and returns the outcome."""
+    """Create an RPC handler that validates its request, replicates it through Raft, and returns the result."""
 
     def submit(self: S, request: Message, encoded: bytes, call: UnaryCall) -> bool:
         def on_result(outcome: Message | EtcdError) -> None:

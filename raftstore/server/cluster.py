@@ -16,7 +16,7 @@ R = TypeVar("R", bound=Message)
 
 
 class Cluster(rpc.ClusterServicer):
-    """This member serves MemberList. The leader makes the changes."""
+    """etcd's Cluster service. It lists members locally, and forwards membership changes to the leader."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -25,7 +25,7 @@ class Cluster(rpc.ClusterServicer):
     async def MemberList(
         self, request: pb.MemberListRequest, context: grpc.aio.ServicerContext
     ) -> pb.MemberListResponse:
-        """All members."""
+        """List the cluster's members."""
         if request.linearizable:
             await self._member.linearize()
         self._member.state_machine.auth.check_known(identify(self._member, context))

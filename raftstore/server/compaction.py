@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 
 
 async def compact_repeatedly(member: Member) -> None:
-    """Compact at regular intervals until canceled. Without a policy, do nothing until canceled."""
+    """Compact the history periodically until canceled. If automatic compaction is disabled, just wait."""
     policy = member.config.compaction()
     if policy is None:
         await asyncio.Event().wait()

@@ -28,7 +28,7 @@ _STARTUP_TIMEOUT_S = 5.0
 
 
 async def compare_repeatedly(member: Member, interval_s: float = HASH_COMPARE_INTERVAL_S) -> None:
-    """Compare at regular intervals while this member leads. Runs until canceled."""
+    """Compare the members' data hashes periodically while this member is the leader. Runs until canceled."""
     while True:
         await asyncio.sleep(interval_s)
         if member.leads and len(member.node.conf_state.members) > 1:

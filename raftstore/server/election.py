@@ -25,9 +25,9 @@ class Election(rpc.ElectionServicer):
 
     @unary
     async def Campaign(self, request: pb.CampaignRequest, context: grpc.aio.ServicerContext) -> pb.CampaignResponse:
-        """Wait until the caller leads.
+        """Enter an election, and wait until the caller has won it.
 
-        A repeated campaign with the same lease keeps its place and updates the value.
+        Campaigning again with the same lease keeps the caller's place in the queue, and updates its value.
         """
         queue = Queue(self._member, context, request.name)
         lease = await queue.lease(request.lease)
@@ -79,7 +79,7 @@ class Election(rpc.ElectionServicer):
 
     @unary
     async def Resign(self, request: pb.ResignRequest, context: grpc.aio.ServicerContext) -> pb.ResignResponse:
-        """Give up leadership. Succeeds also if the caller does not lead any more."""
+        """Give up leadership of an election. This succeeds even if the caller is no longer the leader."""
         leader = _leader_of(request)
         response = await leave(Queue(self._member, context, leader.name), leader.key, leader.rev)
         return pb.ResignResponse(header=response.header)

@@ -82,7 +82,7 @@ WIRE: dict[type[EtcdError], tuple[StatusCode, str]] = {
 _BY_TEXT: dict[str, type[EtcdError]] = {text: kind for kind, (_, text) in WIRE.items()}
 
 _MESSAGE_TOO_LARGE = "message larger than max"
-"""Part of gRPC's own error for a size limit. Its code, RESOURCE_EXHAUSTED, also stands for other limits."""
+"""The text that identifies gRPC's message size error. Its status, RESOURCE_EXHAUSTED, is also used for other limits."""
 
 _BY_CODE: dict[StatusCode, type[EtcdError]] = {
     StatusCode.INVALID_ARGUMENT: errors.InvalidRequest,
@@ -110,7 +110,7 @@ def to_wire(err: EtcdError) -> tuple[StatusCode, str]:
 
 
 def from_wire(code: StatusCode, text: str) -> EtcdError:
-    """The error that a client raises for a gRPC status: found by text, or by code if the text is not in the table."""
+    """Convert a gRPC status to an EtcdError, matching on the message first and on the status code otherwise."""
     if text == "context deadline exceeded":  # etcd noticed the client's deadline first, and reports it as UNKNOWN
         return errors.RequestTimeout(text)
     if _MESSAGE_TOO_LARGE in text:

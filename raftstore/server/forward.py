@@ -65,7 +65,10 @@ async def serve_forwarded(member: Member, method: str, request: bytes) -> bytes:
 
 
 async def hash_of(member: Member, revision: int) -> Report:
-    """The hash of this member's data up to ``revision`` (0: current). Raises FutureRevision, Compacted."""
+    """Return the hash of this member's data up to ``revision``, where 0 means the latest.
+
+    Raises FutureRevision or Compacted.
+    """
     await member.checkpoints.finish_compaction()
     store = member.store
     store.check_revision(revision)

@@ -40,10 +40,10 @@ _HTTP_STATUS = {
     grpc.StatusCode.UNIMPLEMENTED: 501,
     grpc.StatusCode.UNAVAILABLE: 503,
 }
-"""All other codes become 500."""
+"""The HTTP status for each gRPC status code. Codes that are not listed become 500."""
 
 _INLINE_BYTES_MAX = 64 * 1024
-"""Larger responses are converted to JSON in a thread, so that the event loop can still send heartbeats."""
+"""The largest response that is converted to JSON on the event loop. Larger ones would delay Raft heartbeats."""
 
 _METADATA_PREFIX = "grpc-metadata-"
 
@@ -63,7 +63,7 @@ class Gateway:
     """Maps request paths to rpcs and calls their handlers."""
 
     def __init__(self, find: Callable[[str], Any], message_bytes_max: int) -> None:
-        """``find`` returns the handler for ``/service/method``."""
+        """Create the gateway. ``find`` must return the gRPC handler for a path such as ``/service/method``."""
         self._find = find
         self._message_bytes_max = message_bytes_max
 
@@ -117,7 +117,7 @@ class _Exchange:
         return await self._start_stream()
 
     async def refuse(self, refused: Aborted) -> web.StreamResponse:
-        """Send an error in etcd's format. In a started stream it is the last line."""
+        """Send an error in etcd's JSON format. If a stream has already started, the error becomes its last line."""
         code = refused.code.value[0]
         text = refused.text
         status = HTTPStatus(_HTTP_STATUS.get(refused.code, 500))
@@ -145,7 +145,7 @@ class _Exchange:
     # -- grpc.aio.ServicerContext --------------------------------------------------------------------------------
 
     def invocation_metadata(self) -> list[tuple[str, str]]:
-        """The token, and the headers that the client marked as gRPC metadata."""
+        """Return the Authorization header and any ``Grpc-Metadata-*`` headers as gRPC metadata."""
         headers = [(name.lower(), value) for name, value in self._request.headers.items()]
         return [
             (name.removeprefix(_METADATA_PREFIX), value)
@@ -154,7 +154,7 @@ class _Exchange:
         ]
 
     def auth_context(self) -> dict[str, list[bytes]]:
-        """Empty: as in etcd, the name in a client certificate is not used for the gateway."""
+        """Return no TLS identity. As in etcd, the JSON gateway does not identify users by their certificates."""
         return {}
 
     async def abort(

@@ -1,4 +1,4 @@
-"""The rpc for each path of etcd's JSON gateway, below ``/v3/``, from its OpenAPI description."""
+"""Maps the paths under ``/v3/`` in etcd's JSON gateway to gRPC methods. Source: etcd's OpenAPI description."""
 
 RPCS = {
     "kv/range": "etcdserverpb.KV/Range",

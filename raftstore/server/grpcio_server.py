@@ -1,4 +1,4 @@
-"""grpcio's server, the reference for the native one. ``--front-end grpcio`` runs the same handlers on it."""
+"""Runs the store's handlers on grpcio (``--front-end grpcio``), for comparison with knarr's own gRPC server."""
 
 import grpc
 
@@ -26,7 +26,7 @@ class ReferenceTLS(TLS):
     """The TLS files in the form that grpcio's server needs."""
 
     def server_credentials(self) -> grpc.ServerCredentials:
-        """See TLS."""
+        """Return grpcio server credentials that reload the certificate files when they change."""
 
         def read() -> grpc.ServerCertificateConfiguration:
             pair = (self.key.read_bytes(), self.cert.read_bytes())
