@@ -341,7 +341,10 @@ class End:
         peer.unwritable = True
         peer.pending = None
         self._drop_pipe()
-        peer.pump(1)
+        if peer.done:  # its end of file was already read, so no later read would close the connection
+            self.connection.close()
+        else:
+            peer.pump(1)
 
     def _drop_pipe(self) -> None:
         if self.pipe is not None:

@@ -225,3 +225,19 @@ def test_timers_run_in_order_and_cancelled_ones_never():
     reactor.run()
     reactor.close()
     assert calls == ["at once", "first", "second"]
+
+
+def test_a_client_that_keeps_sending_to_a_closed_backend_is_disconnected(stack):
+    server = backend(stack)
+    running = Running(stack)
+    is_idle = threading.Event()
+    running.path.on_idle = is_idle.set
+    address = running.listen(server)
+    running.start()
+    client = connect(stack, address)
+    accept(stack, server).close()
+    assert client.recv(1) == b""
+    with pytest.raises(ConnectionError):
+        while True:
+            client.sendall(bytes(4096))
+    assert is_idle.wait(20)
