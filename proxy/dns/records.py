@@ -133,8 +133,9 @@ def _pod(name: str, dashed: str, kind: int) -> LookupResult:
 
     The pod does not have to exist, as with CoreDNS's ``pods insecure`` option.
     """
+    is_ipv4 = dashed.count("-") == 3 and "--" not in dashed
     try:
-        address = ipaddress.ip_address(dashed.replace("-", "." if dashed.count("-") == 3 else ":"))
+        address = ipaddress.ip_address(dashed.replace("-", "." if is_ipv4 else ":"))
     except ValueError:
         return NO_NAME
     return LookupResult(_addresses(name, kind, [str(address)]))

@@ -132,6 +132,7 @@ def lookup(name: str, kind: str = "A") -> list[str] | str | None:
             ],
         ),
         ("10-244-0-5.default.pod.cluster.local", "A", ["10.244.0.5"]),
+        ("fd00-1--5.default.pod.cluster.local", "AAAA", ["fd00:1::5"]),
         ("ten.default.pod.cluster.local", "A", "no such name"),
         ("default.svc.cluster.local", "A", []),
         ("other.svc.cluster.local", "A", "no such name"),
