@@ -41,29 +41,32 @@ class HealthPorts:
         for old in [old for old, port in self._ports.items() if port.service == service and old != number]:
             self._ports.pop(old).serving.cancel()
         if number in self._ports:
+            self._ports[number].service = service  # the port may have moved here from another Service
             self._ports[number].pods = pods
         elif number:
-            self._ports[number] = Port(service, pods, asyncio.create_task(self._serve(service, number)))
+            self._ports[number] = Port(service, pods, asyncio.create_task(self._serve(number)))
 
-    async def _serve(self, service: str, number: int) -> None:
+    async def _serve(self, number: int) -> None:
         async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     await reader.readuntil(b"\r\n\r\n")
-                    writer.write(response(service, self._ports[number].pods))
+                    port = self._ports[number]
+                    writer.write(response(port.service, port.pods))
                     await writer.drain()
             except (TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 pass  # the client disconnected or does not speak HTTP, or the port was closed in the meantime
             finally:
                 writer.close()
 
-        async with await asyncio.start_server(respond, sock=await self._listen(service, number)) as server:
+        async with await asyncio.start_server(respond, sock=await self._listen(number)) as server:
             await server.serve_forever()
 
-    async def _listen(self, service: str, number: int) -> socket.socket:
+    async def _listen(self, number: int) -> socket.socket:
         """Return the listening socket, as soon as the port is free."""
         has_failed = False
         while True:
+            service = self._ports[number].service
             try:
                 sock = listen(ANY_ADDRESS, number)
             except OSError as err:

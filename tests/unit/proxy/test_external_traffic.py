@@ -1,6 +1,8 @@
 """externalTrafficPolicy Local: pods see the client's address, and load balancers learn which hosts have pods."""
 
+import asyncio
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,7 +14,7 @@ from google.protobuf import text_format
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.services import count_ready, plan_listeners, plan_outside
-from knarr.proxy.userspace.health_ports import response
+from knarr.proxy.userspace.health_ports import HealthPorts, response
 
 WEB = """
 metadata { namespace: "default" name: "web" }
@@ -207,3 +209,24 @@ def test_load_balancers_count_ready_pods_only() -> None:
         endpoint.conditions.serving = True
         endpoint.conditions.terminating = True
     assert count_ready(web, [pods], None, {"a"}) == 0
+
+
+async def test_a_health_port_that_moves_to_another_service_stays_open(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as sock:
+        address = sock.getsockname()
+        monkeypatch.setattr("knarr.proxy.userspace.health_ports.listen", lambda *_: sock)
+        ports = HealthPorts()
+        ports.replace("default/old", 30000, 1)
+        await asyncio.sleep(0)
+        ports.replace("default/new", 30000, 2)  # changes are applied in the order of the Services' names
+        ports.replace("default/old", 0, 0)
+        reader, writer = await asyncio.open_connection(*address)
+        writer.write(b"GET /healthz HTTP/1.1\r\n\r\n")
+        async with asyncio.timeout(20):
+            received = await reader.read()
+        writer.close()
+        serving = ports._ports[30000].serving
+        ports.replace("default/new", 0, 0)
+        await asyncio.wait([serving])
+    assert b'"name": "new"' in received
+    assert b'"localEndpoints": 2' in received
