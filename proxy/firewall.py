@@ -25,7 +25,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Reques
 
 log = logging.getLogger(__name__)
 
-POD = "10.244.0.2"
+SAMPLE_POD_IP = "10.244.0.2"
 """An example pod address, used to check whether the host's firewall would let pod traffic through."""
 
 
@@ -123,6 +123,10 @@ class ServiceFilter:
         services = [network.partition("/")[0] for network in self._services] or [packets.EXTERNAL]
         bridges = kernel.pod_bridges()
         uplink = kernel.uplink()
-        samples = (packets.service_packets(bridge, POD, address, uplink) for bridge in bridges for address in services)
+        samples = (
+            packets.service_packets(bridge, SAMPLE_POD_IP, address, uplink)
+            for bridge in bridges
+            for address in services
+        )
         self._firewall.open([packet for group in samples for packet in group])
         return existing

@@ -38,18 +38,18 @@ class FirstConnections:
         self._client = client
         self._node = node
         self._slices_at = slices_at
-        self._old: frozenset[str] | None = None
+        self._existing_uids: frozenset[str] | None = None
         self._reported: OrderedDict[str, None] = OrderedDict()
         self._queue: deque[core.Event] = deque()
         self._wake = asyncio.Event()
 
     def begin(self, slices: Iterable[EndpointSlice]) -> None:
         """Start tracking connections. The pods in ``slices`` are ignored, because they are older than this proxy."""
-        self._old = frozenset(endpoint.targetRef.uid for item in slices for endpoint in item.endpoints)
+        self._existing_uids = frozenset(endpoint.targetRef.uid for item in slices for endpoint in item.endpoints)
 
     def note(self, address: str, time_s: float = 0) -> None:
         """Record a connection, possibly the first, to the pod at ``address``. ``time_s`` defaults to now."""
-        if self._old is None:
+        if self._existing_uids is None:
             return
         targets = (
             endpoint.targetRef
@@ -60,7 +60,7 @@ class FirstConnections:
         pod = next((target for target in targets if target.kind == "Pod" and target.uid), None)
         if pod is None and not time_s:  # the backend is known from Endpoints, which may come before the slices
             asyncio.get_running_loop().call_later(LOOKUP_RETRY_S, self.note, address, time.time())
-        if pod is None or pod.uid in self._old or pod.uid in self._reported or len(self._queue) >= QUEUE_MAX:
+        if pod is None or pod.uid in self._existing_uids or pod.uid in self._reported or len(self._queue) >= QUEUE_MAX:
             return
         self._reported[pod.uid] = None
         if len(self._reported) > REPORTED_MAX:

@@ -168,7 +168,7 @@ class ServiceWatch:
                 if self._enforcer.refresh():
                     self._enforcer.filter_bridges(self._executors.kernel.clients)
                     self._plan_all()
-                await self._step()
+                await self._sync_changed_services()
                 self._keep_published()
                 self._keep_localhost()
                 self._executors.keep()
@@ -268,7 +268,7 @@ class ServiceWatch:
         self._dirty.update(key_of(obj) for obj in (old, new) if obj is not None)
         self._wake.set()
 
-    async def _step(self) -> None:
+    async def _sync_changed_services(self) -> None:
         dirty = sorted(self._dirty)
         self._dirty = set()
         for count, key in enumerate(dirty, 1):

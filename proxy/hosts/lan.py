@@ -49,8 +49,8 @@ class LanAddresses:
         self._owned: set[str] = set()
         self._machines: list[str] = []
         self._node_hosts: Mapping[str, str] = {}  # node -> host
-        self._holders: dict[str, dict[str, Collection[str]]] = {}  # service -> address -> nodes with its pods
-        self._neighbors = Heartbeats(network or cluster, self._devices, self._on_peers_changed)
+        self._eligible_nodes: dict[str, dict[str, Collection[str]]] = {}  # service -> address -> nodes with its pods
+        self._heartbeats = Heartbeats(network or cluster, self._devices, self._on_peers_changed)
         self._lost: frozenset[str] = frozenset()
         self._requests: dict[str, tuple[bytes, float]] = {}  # address -> its last requester, and the time
         self._announce_until = 0.0
@@ -77,33 +77,33 @@ class LanAddresses:
         ``addresses`` maps each address to the eligible nodes. An empty mapping removes the restriction.
         """
         in_range = {address: nodes for address, nodes in addresses.items() if self._is_in_range(address)}
-        if in_range != self._holders.get(service, {}):
-            self._holders[service] = in_range
+        if in_range != self._eligible_nodes.get(service, {}):
+            self._eligible_nodes[service] = in_range
             self._reconcile()
         if not in_range:
-            self._holders.pop(service, None)
+            self._eligible_nodes.pop(service, None)
 
     def follow(self, machines: Iterable[str], node_hosts: Mapping[str, str] | None = None) -> None:
         """Set the addresses of the ready hosts. ``node_hosts`` maps each node's name to its host's address."""
         self._machines = sorted(set(machines))
         self._node_hosts = node_hosts or {}
-        if not (self._neighbors.local_host and self._is_local(self._neighbors.local_host)):
-            self._neighbors.local_host = next(filter(self._is_local, sorted(set(self._node_hosts.values()))), "")
+        if not (self._heartbeats.local_host and self._is_local(self._heartbeats.local_host)):
+            self._heartbeats.local_host = next(filter(self._is_local, sorted(set(self._node_hosts.values()))), "")
         if len(set(self._node_hosts.values()) - {""}) > 1:
             self._has_peers.set()
-        self._neighbors.expect(self._machines)
+        self._heartbeats.expect(self._machines)
         self._on_peers_changed()
 
     async def run(self) -> None:
         """Exchange heartbeats and announce addresses. When canceled, release this host's addresses to its peers."""
         if self._network is None:
             await self._has_peers.wait()
-            return await self._neighbors.run()
+            return await self._heartbeats.run()
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._announce_again(), name="announcements")
                 tasks.create_task(arp.respond(self._on_arp_request), name="ARP")
-                return await self._neighbors.run()
+                return await self._heartbeats.run()
         finally:
             self._machines = []
             self._reconcile()
@@ -111,7 +111,7 @@ class LanAddresses:
     async def _announce_again(self) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
-            if self._neighbors.view.isolated or time.monotonic() < self._announce_until:
+            if self._heartbeats.view.isolated or time.monotonic() < self._announce_until:
                 for address in sorted(self._owned):
                     arp.announce(address)
 
@@ -121,7 +121,7 @@ class LanAddresses:
         If this host has lost all its peers and a client repeats a request, the previous owner is evidently gone. In
         that case, first try to take over the address.
         """
-        if requester and self._neighbors.view.is_cut_off and address in self._desired - self._owned:
+        if requester and self._heartbeats.view.is_cut_off and address in self._desired - self._owned:
             before, at = self._requests.get(address, (b"", 0.0))
             self._requests[address] = requester, time.monotonic()
             if before == requester and time.monotonic() - at < SILENCE_S:
@@ -132,12 +132,12 @@ class LanAddresses:
         return self._network is not None and ip_address(address) in self._network
 
     def _devices(self) -> list[str]:
-        address = str(self._network[0]) if self._network is not None else self._neighbors.local_host
+        address = str(self._network[0]) if self._network is not None else self._heartbeats.local_host
         return arp.devices_of(address) if address else []
 
     def _on_peers_changed(self) -> None:
         """Reassign the Service addresses after the set of live hosts has changed."""
-        view = self._neighbors.view
+        view = self._heartbeats.view
         recovered = self._lost - view.lost
         self._lost = view.lost
         before = set(self._owned)
@@ -156,7 +156,7 @@ class LanAddresses:
     def _candidates(self, address: str) -> list[str]:
         """The hosts that may own an address."""
         candidates = [machine for machine in self._machines if machine not in self._lost]
-        for holders in self._holders.values():
+        for holders in self._eligible_nodes.values():
             if address in holders:
                 hosts = {self._node_hosts.get(node) for node in holders[address]}
                 candidates = [machine for machine in candidates if machine in hosts]
@@ -170,7 +170,7 @@ class LanAddresses:
         """
         owners = {address: owner_of(address, self._candidates(address)) for address in self._desired}
         owned = {address for address, machine in owners.items() if machine and self._is_local(machine)}
-        if self._neighbors.view.is_cut_off:
+        if self._heartbeats.view.is_cut_off:
             owned &= {*self._owned, *abandoned}
         for address in self._owned - owned:
             self._routes.remove(address)

@@ -18,11 +18,11 @@ from knarr.control.api.networking.route_patterns import compile_route_pattern
 
 log = logging.getLogger("knarr.proxy.ingress")
 
-MATCH_S = 0.02
+MATCH_TIMEOUT_S = 0.02
 """The CPU time limit of one match, in seconds. Reasonable expressions take microseconds."""
 STEPS_MAX = 10**7
 """The maximum cost of one RE2 match, estimated as the compiled expression's size times the text's length."""
-SHORT = 256
+UNTIMED_LENGTH_MAX = 256
 """The longest path that is matched against a simple regular expression without a timeout.
 
 With at most two repetitions that are not nested, such a match takes no more than a few milliseconds.
@@ -66,11 +66,13 @@ class Pattern:
             if self._re2_size * len(path) > STEPS_MAX:
                 raise MatchTimeout
             return self._match(path if path.isascii() else path.encode(errors="replace").decode())  # it needs UTF-8
-        if (self._is_quick and len(path) <= SHORT) or threading.current_thread() is not threading.main_thread():
+        if (
+            self._is_quick and len(path) <= UNTIMED_LENGTH_MAX
+        ) or threading.current_thread() is not threading.main_thread():
             return self._match(path)  # signals only reach the main thread
         before = signal.signal(signal.SIGVTALRM, _stop)
         try:
-            signal.setitimer(signal.ITIMER_VIRTUAL, MATCH_S)
+            signal.setitimer(signal.ITIMER_VIRTUAL, MATCH_TIMEOUT_S)
             match = self._match(path)
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         finally:

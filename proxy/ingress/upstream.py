@@ -220,7 +220,7 @@ class Pool:
         self._idle: dict[Address, list[Upstream]] = defaultdict(list)
 
     @cached_property
-    def _shared(self) -> "Http2Pool":
+    def _http2(self) -> "Http2Pool":
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
         from knarr.proxy.ingress.http2_upstream import Http2Pool
 
@@ -232,7 +232,7 @@ class Pool:
         An idle HTTP/1.1 connection may be stale, so it is only used if the request can be retried (``may_repeat``).
         """
         if address[2] in HTTP2:
-            return self._shared.take(address)
+            return self._http2.take(address)
         idle = self._idle.get(address) if may_repeat else None
         return idle.pop() if idle else None
 
@@ -255,7 +255,7 @@ class Pool:
     async def connect(self, address: Address) -> "Upstream | Call":
         """Open a new connection. Raises OSError, TimeoutError."""
         if address[2] in HTTP2:
-            return await self._shared.connect(address)
+            return await self._http2.connect(address)
         upstream: Upstream = await _open(address, lambda: Upstream(self, address))
         return upstream
 
@@ -263,8 +263,8 @@ class Pool:
         """Close all idle connections."""
         for upstream in [item for idle in self._idle.values() for item in idle]:
             upstream.transport.close()
-        if "_shared" in self.__dict__:
-            self._shared.close()
+        if "_http2" in self.__dict__:
+            self._http2.close()
 
 
 async def _open(address: Address, protocol: Any) -> Any:

@@ -93,7 +93,7 @@ SRCNAT = 100
 REFUSED_S = 5.0
 """How many seconds a client's retries go to the userspace proxy after a pod has refused its connection."""
 
-COUNTED_S = 86_400.0
+COUNTER_TTL_S = 86_400.0
 """The idle timeout of a pod's connection counter, in seconds. It removes the counters of deleted pods."""
 
 BACKENDS = tuple(f"backends{number}" for number in range(16))
@@ -108,7 +108,7 @@ NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, HAIRPIN, REFUSED
     "fresh", "affinity", *BACKENDS,
 )  # fmt: skip
 NUMBERS = {name: at for at, name in enumerate(NAMES, 1)}
-SLOTS = 256
+AFFINITY_BUCKETS = 256
 """The number of hash buckets for external clients with session affinity. Each bucket maps to one pod."""
 
 MULTICAST = "224.0.0.0/4"
@@ -171,7 +171,7 @@ class ListenerRules:
             yield from self._affinity_rules()
             return
         if listener.affinity_s:
-            turn = [nft.load_ipv4("source", nft.R2), nft.hash_of(nft.R2, 4, SLOTS, nft.R2)]
+            turn = [nft.load_ipv4("source", nft.R2), nft.hash_of(nft.R2, 4, AFFINITY_BUCKETS, nft.R2)]
         else:
             turn = [nft.numgen(len(listener.backends), nft.R2, listener.policy is Policy.RANDOM)]
         turn.append(nft.load(struct.pack("=I", self.number), nft.R3))
@@ -223,7 +223,7 @@ class ListenerRules:
         backends = self.listener.backends
         if self.listener.affinity_s and backends:
             by_name = {f"{backend.address}:{backend.port}": backend for backend in backends}
-            return [by_name[owner_of(str(slot), by_name)] for slot in range(SLOTS)]
+            return [by_name[owner_of(str(slot), by_name)] for slot in range(AFFINITY_BUCKETS)]
         # Rotate the list, so that not all hosts send their first connection to the same pod.
         first = self.number % (len(backends) or 1)
         return [*backends[first:], *backends[:first]]
@@ -364,7 +364,7 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
 def _accept_rules(clients: Iterable[str], filters_bridges: bool) -> Iterator[list[bytes]]:
     """Yield the rules that count a connection and choose its source address."""
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
-    counted = nft.update_set(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
+    counted = nft.update_set(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTER_TTL_S, is_counted=True)
     yield [*nft.load_original_destination(nft.R0), *pod, counted]
     if not filters_bridges:
         for cidr in clients:

@@ -98,7 +98,7 @@ class Enforcer:
         self._blocked_clients.pop(service, None)
         if self._isolation is None:
             return listeners
-        guarded = [_close(listener, self._isolation) for listener in listeners]
+        guarded = [_apply_policies(listener, self._isolation) for listener in listeners]
         if closed := [entry for listener in guarded for entry in _blocked_clients(listener)]:
             self._blocked_clients[service] = closed
         return guarded
@@ -135,7 +135,7 @@ class Enforcer:
         return self._filter.keep(self._isolation, closed)
 
 
-def _close(listener: Listener, isolation: Isolation) -> Listener:
+def _apply_policies(listener: Listener, isolation: Isolation) -> Listener:
     if ":" in listener.address:
         return listener
 

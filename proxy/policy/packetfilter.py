@@ -48,14 +48,14 @@ class PacketFilter:
         try:
             with Netlink(NETLINK_NETFILTER) as kernel:
                 kernel.request(*desired)
-                self._cut(kernel, isolation, closed)
+                self._terminate_forbidden(kernel, isolation, closed)
         except NetlinkError as err:
             log.error("network policies are not enforced", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
             return False
         self._written = desired
         return True
 
-    def _cut(self, kernel: Netlink, isolation: Isolation, closed: Sequence[Closed]) -> None:
+    def _terminate_forbidden(self, kernel: Netlink, isolation: Isolation, closed: Sequence[Closed]) -> None:
         """Mark forbidden connections in conntrack so they are dropped, and clear entries that are allowed again."""
         mark = cut_mark(self.table)
         changed = [

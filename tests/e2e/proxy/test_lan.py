@@ -44,7 +44,7 @@ class Machine:
 
     def heard(self) -> list[str]:
         """Return the hosts whose heartbeats arrive here, and that receive heartbeats from all others."""
-        heard = dict(self.addresses._neighbors._detector._received)
+        heard = dict(self.addresses._heartbeats._detector._received)
         return [sender for sender, (_, theirs) in heard.items() if len(theirs) == len(self._node_hosts) - 1]
 
     def held(self) -> set[str]:
