@@ -1,9 +1,10 @@
-"""Snapshot files: a copy of a member's database, from which new members can be created.
+"""Reads, writes and restores snapshot files, which are backups of a member's database.
 
-A file is an LMDB database followed by its SHA-256, as ``etcdctl snapshot save`` writes what a member streams. A
-restored member starts a new cluster with new ids, an empty log and new members. Its revision jumps ahead, and all
-earlier revisions count as compacted. A client that remembers revisions of the old cluster therefore has to list
-again. Without the jump, revisions would be used twice, and such a client could miss changes.
+A file is an LMDB database followed by its SHA-256 checksum, which is what ``etcdctl snapshot save`` produces.
+
+Restoring creates a new cluster with new IDs and an empty log. Its revision jumps ahead, and all earlier revisions count
+as compacted, which forces clients of the old cluster to list again. Without the jump, revisions would be reused, and
+those clients could miss changes.
 """
 
 import hashlib
@@ -32,7 +33,7 @@ from knarr.raftstore.wal.wal import Identity, Wal
 from knarr.storage.files import sync_directory
 
 BUMP_REVISION = 1_000_000_000
-"""How far the revision jumps: more than the old cluster can have written after the snapshot."""
+"""The amount that a restore adds to the revision. It must exceed the writes made since the snapshot."""
 
 _DIGEST_BYTES = hashlib.sha256().digest_size
 _PAGE_BYTES = 512  # etcdctl requires the database size to be a multiple of this
@@ -42,7 +43,10 @@ _MAP_HEADROOM_BYTES = 64 << 20
 _FIRST_INDEX = 2  # index 1 stands for the snapshot, so that members that join later must get a snapshot first
 
 Edit = Callable[[bytes, bytes], tuple[bytes, bytes] | None]
-"""Gets a key and its value, and returns those to restore in their place, or None. A new key must be unused."""
+"""A callback that rewrites a key and value during a restore, or returns None to drop them.
+
+If it changes the key, the new key must not exist yet.
+"""
 
 
 @dataclass(frozen=True)
@@ -137,7 +141,7 @@ def restore(
 
 
 def pairs(path: Path, scratch: Path) -> list[KeyValue]:
-    """The keys and values in a snapshot, in order of keys. ``scratch`` is as for ``status``. Raises StorageError."""
+    """Return a snapshot's key-value pairs, sorted by key. ``scratch`` is an empty directory. Raises StorageError."""
     backend = Backend(scratch, _extract(path, scratch, True) + _MAP_HEADROOM_BYTES)
     try:
         return list(StateMachine(backend, SimpleTokens(lambda: 0.0)).store.live())
@@ -146,8 +150,10 @@ def pairs(path: Path, scratch: Path) -> list[KeyValue]:
 
 
 def write(path: Path, scratch: Path, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-    """Write a snapshot with the keys and values ``pairs`` in another store. ``scratch`` is an empty directory. Raises
-    StorageError, OSError."""
+    """Create a snapshot file from key-value pairs.
+
+    ``scratch`` is an empty directory. Raises StorageError or OSError.
+    """
     size = sum(len(key) + len(value) for key, value in pairs)
     backend = Backend(scratch, 4 * size + _MAP_HEADROOM_BYTES)
     try:
@@ -162,9 +168,10 @@ def write(path: Path, scratch: Path, pairs: Sequence[tuple[bytes, bytes]]) -> No
 
 
 def salvage(data_dir: Path, path: Path, scratch: Path) -> None:
-    """Write a snapshot of a stopped member, with its whole log applied. ``scratch`` is an empty directory.
+    """Create a snapshot file from a stopped member's data directory. ``scratch`` is an empty directory.
 
-    The member may not know that its last entries were committed, so they all count. Raises StorageError, OSError.
+    All log entries are applied, because the member may not have learned that its last ones were committed. Raises
+    StorageError or OSError.
     """
     with ExitStack() as resources:
         directory = lock_directory(data_dir, resources)
@@ -247,7 +254,7 @@ def _extract(path: Path, directory: Path, check_digest: bool) -> int:
 
 
 def contents(path: Path) -> Snapshot:
-    """The metadata of a member's database in a single file. Raises StorageError."""
+    """Read the applied index, term and membership from a database file. Raises StorageError."""
     try:
         with lmdb.open(str(path), subdir=False, readonly=True, lock=False, max_dbs=2) as env, env.begin() as txn:
             facts = env.open_db(b"facts", txn, create=False)

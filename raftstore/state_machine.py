@@ -35,7 +35,7 @@ class StateMachine:
     """The state of the store: keys, leases, alarms, users, roles and members."""
 
     def __init__(self, backend: Backend, tokens: Tokens) -> None:
-        """Load the state of the last checkpoint. Tokens that applied logins create are added to ``tokens``."""
+        """Load the state from the last checkpoint. Login commands will store their tokens in ``tokens``."""
         self.backend = backend
         self._tokens = tokens
         self.store = Store(backend)
@@ -78,10 +78,10 @@ class StateMachine:
     def apply(
         self, index: int, term: int, kind: Kind, request: Message, caller: Identity = ANONYMOUS
     ) -> tuple[Any, list[Event]]:
-        """Apply the command of the entry at ``index``, which ``caller`` requested.
+        """Apply the command in log entry ``index`` on behalf of ``caller``.
 
-        Returns the events, and the response or the error, which are the same on every member. The caller adds the
-        member's part of the response header.
+        Return the response or error, and the resulting events. Both are the same on every member, so the
+        member-specific header fields are left unset.
         """
         self.applied_index, self.applied_term = index, term
         write = Write(self.store)
@@ -162,7 +162,7 @@ class StateMachine:
         return pb.AlarmResponse(alarms=[_alarm_member(alarm)])
 
     def alarm_members(self, member: int = 0, alarm: int = pb.NONE) -> list[pb.AlarmMember]:
-        """The raised alarms. ``member`` 0 and ``alarm`` NONE match all."""
+        """Return the active alarms, optionally filtered by member and by alarm type."""
         return [
             _alarm_member(raised)
             for raised in sorted(self.alarms)

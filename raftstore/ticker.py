@@ -1,4 +1,4 @@
-"""Generate the core's ticks from the system clock."""
+"""Generates the ticks that drive Raft's heartbeat and election timers."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,13 +16,13 @@ class Ticker:
         late_max: int,
         is_idle: Callable[[], bool] = lambda: False,
     ) -> None:
-        """After a delay of the process, at most ``late_max`` overdue ticks are delivered, and the rest is dropped.
+        """Create a ticker that delivers at most ``late_max`` overdue ticks after the process was stalled.
 
-        With 1, a delayed member does not mistake its own delay for silence of the others. With lease reads the leader
-        needs all ticks, or it would underestimate the age of its lease.
+        With a limit of 1, a stalled member does not mistake its own delay for silence from the others. With lease
+        reads, the leader needs the missed ticks, or it would underestimate the age of its lease.
 
-        While ``is_idle`` returns True, there are no ticks, so an idle store does not wake up. Call :meth:`resume`
-        when its result may have changed.
+        Ticking pauses while ``is_idle`` returns True, so that an idle store does not wake up. Call :meth:`resume` when
+        that result may have changed.
         """
         self._interval_s = interval_s
         self._tick = tick

@@ -1,4 +1,4 @@
-"""Checks of requests that need no state, made before a request becomes a log entry. Pure."""
+"""Validates requests before they are added to the Raft log. This module is pure (it does no I/O)."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ _SORT_TARGETS = set(pb.RangeRequest.SortTarget.values())
 
 
 def check_range(request: pb.RangeRequest) -> None:
-    """Raise EmptyKey or InvalidSortOption."""
+    """Validate a range request. Raises EmptyKey or InvalidSortOption."""
     if not request.key:
         raise EmptyKey("a range needs a key")
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -28,7 +28,7 @@ def check_range(request: pb.RangeRequest) -> None:
 
 
 def check_put(request: pb.PutRequest) -> None:
-    """Raise EmptyKey, ValueProvided or LeaseProvided."""
+    """Validate a put request. Raises EmptyKey, ValueProvided or LeaseProvided."""
     if not request.key:
         raise EmptyKey("a put needs a key")
     if request.ignore_value and request.value:
@@ -38,13 +38,13 @@ def check_put(request: pb.PutRequest) -> None:
 
 
 def check_delete(request: pb.DeleteRangeRequest) -> None:
-    """Raise EmptyKey."""
+    """Validate a delete request. Raises EmptyKey."""
     if not request.key:
         raise EmptyKey("a deletion needs a key")
 
 
 def check_txn(request: pb.TxnRequest, ops_max: int = TXN_OPS_MAX) -> None:
-    """Raise TooManyOps, DuplicateKey, or the error of any operation."""
+    """Validate a transaction. Raises TooManyOps, DuplicateKey, or the error for an invalid operation."""
     _check_operations(request, ops_max)
     _check_claims(request.success)
     _check_claims(request.failure)
@@ -112,10 +112,11 @@ def _collect_puts(ops: Sequence[pb.RequestOp], keys: set[bytes]) -> None:
 
 
 def _claims(ops: Sequence[pb.RequestOp], keys: Sequence[bytes]) -> tuple[int, int]:
-    """Which of the sorted ``keys`` a branch puts, and which it deletes, as two bit sets. Raises DuplicateKey.
+    """Return two bit masks over the sorted ``keys``, for the keys that ``ops`` put and those that they delete.
 
-    Both branches of one nested transaction may put the same key, since only one of them runs. As in etcd, a deletion
-    conflicts with puts of its own branch and of transactions nested after it, but not before it.
+    Raises DuplicateKey on a conflict. Both branches of a nested transaction may put the same key, since only one runs.
+    As in etcd, a deletion conflicts with puts in its own branch and in later nested transactions, but not in earlier
+    ones.
     """
     puts = deletes = 0
     for op in ops:
@@ -137,7 +138,7 @@ def _claims(ops: Sequence[pb.RequestOp], keys: Sequence[bytes]) -> tuple[int, in
 
 
 def _deleted_keys(delete: pb.DeleteRangeRequest, keys: Sequence[bytes]) -> int:
-    """Which of ``keys`` the deletion covers. As in etcd, ``\\0`` is an ordinary range end here, so it covers none."""
+    """Return a bit mask of the ``keys`` that a deletion covers. As in etcd, an unbounded range covers none here."""
     start = bisect_left(keys, delete.key)
     end = bisect_left(keys, delete.range_end or delete.key + b"\0")
     return (1 << end) - (1 << start) if start < end else 0

@@ -21,7 +21,7 @@ _CLUSTER_VERSION = ETCD_VERSION.rpartition(".")[0]
 
 @asynccontextmanager
 async def serving_http(member: Member, url: str, clients: http2.Server | None) -> AsyncIterator[None]:
-    """Serve the pages on ``url`` for the duration of the block. For ``clients`` see :class:`Pages`."""
+    """Serve the metrics, health and version endpoints on ``url`` for the duration of the block."""
     runner = web.ServerRunner(web.Server(Pages(member, clients).handle_request, access_log=None))
     await runner.setup()
     try:
@@ -33,9 +33,9 @@ async def serving_http(member: Member, url: str, clients: http2.Server | None) -
 
 
 class Pages:
-    """The HTTP pages, one method each.
+    """The HTTP handlers for /metrics, /health, /livez, /readyz and /version.
 
-    ``clients`` is the server whose calls appear in the metrics, or None if it does not count them.
+    ``clients`` is the gRPC server whose calls are reported in the metrics, or None to omit those metrics.
     """
 
     def __init__(self, member: Member, clients: http2.Server | None) -> None:
@@ -59,14 +59,17 @@ class Pages:
         return await page(request)
 
     async def health(self, request: web.BaseRequest) -> web.Response:
-        """etcd's health status. ``?exclude=NOSPACE`` ignores an alarm, ``?serializable=true`` needs no leader."""
+        """Report health as etcd does.
+
+        ``?exclude=NOSPACE`` ignores that alarm, and ``?serializable=true`` skips the check for a leader.
+        """
         reason = self._alarm(request.query.getall("exclude", [])) or self._member.disk_full_retrier.disk_full_message
         if not reason:
             reason = await self._unready_reason(request.query.get("serializable") == "true")
         return web.json_response({"health": "false" if reason else "true", "reason": reason}, status=_status(reason))
 
     async def livez(self, request: web.BaseRequest) -> web.Response:
-        """Whether this process responds."""
+        """Respond with "ok" to show that the process is alive."""
         return web.Response(text="ok\n")
 
     async def readyz(self, request: web.BaseRequest) -> web.Response:

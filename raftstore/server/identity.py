@@ -10,7 +10,10 @@ _COMMON_NAME = "x509_common_name"
 
 
 def identify(member: Member, context: grpc.aio.ServicerContext) -> Identity:
-    """The caller's identity; ANONYMOUS if it gives none or authentication is off. Raises Unauthenticated."""
+    """Return the caller's identity, or ANONYMOUS if it sent no credentials or authentication is off.
+
+    Raises Unauthenticated for an invalid token.
+    """
     auth = member.state_machine.auth
     if not auth.enabled:
         return ANONYMOUS

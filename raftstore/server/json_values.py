@@ -24,7 +24,7 @@ class JsonValues:
         """Nesting depth of objects and arrays."""
         self._in_string = False
         self._cut = b""
-        """A backslash at the end of the last piece, whose escaped character has not arrived yet."""
+        """A trailing backslash from the previous chunk, kept until the character that it escapes arrives."""
 
     def __len__(self) -> int:
         """Number of bytes received but not decoded yet."""

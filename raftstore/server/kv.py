@@ -25,13 +25,13 @@ _CHUNK_BYTES = 512 * 1024
 
 @unimplemented
 class KV(rpc.KVServicer):
-    """Reads use this member's store. Writes go through the log."""
+    """etcd's KV service. Reads are served from this member's store, and writes are replicated through Raft."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
 
     def _read_fast_path(self, request: pb.RangeRequest, encoded: bytes, call: UnaryCall) -> bool:
-        """Serve a range that is short and need not wait for other members."""
+        """Serve a small read immediately if it need not wait for other members. Return whether it was served."""
         member = self._member
         validate.check_range(request)
         if not request.serializable and not member.is_current():
@@ -45,7 +45,7 @@ class KV(rpc.KVServicer):
     @with_fast_path(_read_fast_path)
     @unary
     async def Range(self, request: pb.RangeRequest, context: grpc.aio.ServicerContext) -> pb.RangeResponse | Pieces:
-        """Read keys, linearizable unless ``serializable``."""
+        """Read a range of keys. The read is linearizable unless the request sets ``serializable``."""
         validate.check_range(request)
         if not request.serializable:
             await self._member.linearize()
@@ -68,7 +68,7 @@ class KV(rpc.KVServicer):
         return Pieces(pieces) if isinstance(context, Call) else pb.RangeResponse.FromString(b"".join(pieces))
 
     async def _read_in_slices(self, request: pb.RangeRequest) -> tuple[int, list[bytes]]:
-        """See ``read_slices``. Other requests are served between slices."""
+        """Read a large range in steps, letting other requests run in between. Return its revision and chunks."""
         slices = read_slices(self._member.store, request)
         while True:
             try:
@@ -132,7 +132,7 @@ class KV(rpc.KVServicer):
 
 
 def chunks(header: pb.ResponseHeader, pieces: Iterable[bytes]) -> Iterator[pb.RangeStreamResponse]:
-    """Split the response that consists of ``pieces``. The last chunk has ``header``, ``more`` and ``count``."""
+    """Split an encoded range response into stream messages. The last one carries ``header``, ``more`` and ``count``."""
     chunk = pb.RangeResponse()
     size = 0
     first = True

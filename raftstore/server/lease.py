@@ -19,7 +19,7 @@ from knarr.raftstore.server.stream_guards import while_running
 
 
 class Lease(rpc.LeaseServicer):
-    """Grants and revocations go through the log. The leader tracks expiry."""
+    """etcd's Lease service. Grants and revocations are replicated through Raft, and the leader tracks expiry."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -101,7 +101,7 @@ class Lease(rpc.LeaseServicer):
 
 
 def free_lease_id(member: Member) -> int:
-    """A random positive id that no lease has."""
+    """Return a random positive lease ID that is not in use."""
     while True:
         id = random.getrandbits(63)
         if id and not member.lessor.exists(id):

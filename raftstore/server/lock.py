@@ -1,4 +1,4 @@
-"""v3lockpb.Lock: locks built on ordinary keys. The server only waits on behalf of the caller."""
+"""etcd's Lock service. Locks are stored as ordinary keys, and the server waits for them on the client's behalf."""
 
 import asyncio
 
@@ -35,7 +35,7 @@ class Lock(rpc.LockServicer):
 
     @unary
     async def Unlock(self, request: pb.UnlockRequest, context: grpc.aio.ServicerContext) -> pb.UnlockResponse:
-        """Delete the lock's key. Succeeds also if the key does not exist."""
+        """Release a lock by deleting its key. This succeeds even if the key does not exist."""
         delete = rpc_pb2.DeleteRangeRequest(key=request.key)
         response = await self._member.propose(Kind.DELETE_RANGE, delete, identify(self._member, context))
         return pb.UnlockResponse(header=response.header)

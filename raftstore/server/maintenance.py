@@ -20,7 +20,7 @@ from knarr.raftstore.server.identity import identify
 from knarr.rpc.serving import unimplemented
 
 ETCD_VERSION = "3.6.0"
-"""The etcd release with which the server is compatible. Clients choose features by it."""
+"""The etcd version that this server reports. Clients use it to decide which features are available."""
 
 
 _PIECE_BYTES = 32 * 1024
@@ -29,7 +29,7 @@ _VERSION = re.compile(r"\d+\.\d+(\.\d+)?")
 
 @unimplemented
 class Maintenance(rpc.MaintenanceServicer):
-    """Maintenance of one member."""
+    """etcd's Maintenance service, for status, alarms, hashes, snapshots and leadership transfer."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -104,7 +104,7 @@ class Maintenance(rpc.MaintenanceServicer):
     async def Snapshot(
         self, request: pb.SnapshotRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[pb.SnapshotResponse]:
-        """Stream the database with everything applied so far in pieces, followed by its SHA-256."""
+        """Stream an up-to-date copy of the database in chunks, followed by its SHA-256 checksum."""
         try:
             self._check_admin(context)
             await self._member.checkpoints.write()
@@ -119,7 +119,7 @@ class Maintenance(rpc.MaintenanceServicer):
 
     @unary
     async def Downgrade(self, request: pb.DowngradeRequest, context: grpc.aio.ServicerContext) -> pb.DowngradeResponse:
-        """Refuse every target with etcd's errors, since there is no older version of this store."""
+        """Reject every downgrade request with the matching etcd error, because this store has no downgrade procedure."""
         self._check_admin(context)
         if request.action == pb.DowngradeRequest.CANCEL:
             raise NoDowngrade("no downgrade is in progress")
@@ -134,7 +134,7 @@ class Maintenance(rpc.MaintenanceServicer):
     async def MoveLeader(
         self, request: pb.MoveLeaderRequest, context: grpc.aio.ServicerContext
     ) -> pb.MoveLeaderResponse:
-        """Transfer leadership. The response is sent when the new leader leads."""
+        """Transfer leadership to another member, and respond once that member has taken over."""
         self._check_admin(context)
         member = self._member
         if not member.leads:

@@ -113,7 +113,7 @@ class Raft(rpc.RaftServicer):
 
 
 def _rejection_reason(member: Member, sender: pb.Identity, to: int) -> str:
-    """Return the reason to reject a sender: wrong cluster, removed member or wrong receiver. Empty if there is none."""
+    """Return why a peer's request must be rejected, such as a wrong cluster ID, or an empty string to accept it."""
     if sender.cluster_id != member.cluster_id:
         return (
             f"cluster ID mismatch: the member {sender.member_id:x} belongs to cluster {sender.cluster_id:x}, "
@@ -125,7 +125,7 @@ def _rejection_reason(member: Member, sender: pb.Identity, to: int) -> str:
 
 
 async def _receive(requests: AsyncIterator[pb.SnapshotRequest], path: Path, size: int) -> None:
-    """Write the received data to a new file, durable on return. Raises OSError, also if size or checksum are wrong."""
+    """Write a streamed snapshot to a file and sync it. Raises OSError if that fails or the data is damaged."""
     digest = hashlib.sha256()
     sent = b""
     with path.open("wb") as file:

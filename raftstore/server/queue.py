@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 LEASE_TTL_S = 60
-"""TTL of the lease that the server grants if the caller gives none. Nothing renews it."""
+"""The TTL of the lease that is created when a client supplies none. This lease is never renewed."""
 
 
 class Queue:
-    """The queue with one name, as used by one call."""
+    """A named queue of lock waiters or election candidates, accessed with one caller's permissions."""
 
     def __init__(self, member: Member, context: grpc.aio.ServicerContext, name: bytes) -> None:
         self._member = member
@@ -42,7 +42,10 @@ class Queue:
         return await self._member.propose(kind, request, identify(self._member, self._context))
 
     async def enter(self, lease: int, value: bytes = b"") -> tuple[bytes, KeyValue | None, pb.TxnResponse]:
-        """Write the waiter's key unless it exists. Returns the key, the existing pair or None, and the response."""
+        """Join the queue by creating the caller's key, unless it exists.
+
+        Return the key, its existing KeyValue or None, and the transaction's response.
+        """
         key = b"%s%x" % (self.prefix, lease)
         missing = pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=0)
         put = pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))
@@ -68,7 +71,7 @@ class Queue:
             raise SessionExpired("mutex: session is expired")
 
     def first(self) -> KeyValue | None:
-        """The oldest pair in the queue, or None. Checks the caller's permission to read it."""
+        """Return the KeyValue at the head of the queue, or None. The caller must have permission to read it."""
         oldest = self._range(sort_order=pb.RangeRequest.ASCEND)
         return oldest[0] if oldest else None
 
@@ -102,30 +105,26 @@ class Queue:
 
 
 class _ChangeSignal:
-    """A Sink that only signals that something has changed."""
+    """A watch sink that discards events, and only signals that something has changed."""
 
     def __init__(self) -> None:
         self.wakeup = asyncio.Event()
 
     def full(self) -> bool:
-        """See Sink."""
         return False
 
     def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
-        """See Sink."""
         self.wakeup.set()
 
     def lag(self, watcher: Watcher) -> None:
-        """See Sink."""
         self.wakeup.set()
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """See Sink."""
         self.wakeup.set()
 
 
 async def leave(queue: Queue, key: bytes, create_revision: int) -> pb.TxnResponse:
-    """Delete the waiter's key, unless it has been deleted and created again."""
+    """Leave the queue by deleting the caller's key, unless the key has been recreated since."""
     unchanged = pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=create_revision)
     delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
     response: pb.TxnResponse = await queue.propose(Kind.TXN, pb.TxnRequest(compare=[unchanged], success=[delete]))

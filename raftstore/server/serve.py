@@ -117,10 +117,7 @@ def _check_free(url: str) -> None:
 
 
 def client_server(member: Member) -> Any:
-    """Create the configured server, native or grpcio's, with all etcd services of ``member``.
-
-    It does not listen yet.
-    """
+    """Create a gRPC server with all of the member's etcd services. It is not yet listening."""
     server = _front_end(member)
     rpc_pb2_grpc.add_KVServicer_to_server(KV(member), server)
     add_watch(member, server)

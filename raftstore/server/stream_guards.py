@@ -8,12 +8,12 @@ from knarr.raftstore.errors import NoLeader, Stopped
 from knarr.raftstore.member import Member
 
 _TIMEOUTS = 3
-"""Election timeouts without a leader after which a stream ends, as in etcd."""
+"""The number of election timeouts without a leader after which a stream is ended, as in etcd."""
 
 
 @asynccontextmanager
 async def while_running(member: Member) -> AsyncIterator[None]:
-    """Run the block, and raise Stopped from it when the member stops, so that the client can use another member."""
+    """Interrupt the block with Stopped when the member stops serving, so that the client can try another member."""
     if member.draining:
         raise Stopped("the member is stopping")
     body = asyncio.current_task()
@@ -32,7 +32,7 @@ async def while_running(member: Member) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def while_leader_known(member: Member) -> AsyncIterator[None]:
-    """Run the block, and raise NoLeader from it after some election timeouts without a leader."""
+    """Interrupt the block with NoLeader if the member has no leader for several election timeouts."""
     body = asyncio.current_task()
     assert body is not None
     lost = False

@@ -34,7 +34,7 @@ _FRAGMENT = pb.WatchResponse(fragment=True).SerializeToString()
 
 
 def add_watch(member: Member, server: grpc.aio.Server) -> None:
-    """Add the service to ``server``. The handler returns encoded responses."""
+    """Register etcd's Watch service on ``server``. Its handler sends responses that are already serialized."""
 
     async def serve(requests: AsyncIterator[pb.WatchRequest], context: grpc.aio.ServicerContext) -> None:
         try:
@@ -61,10 +61,10 @@ def add_watch(member: Member, server: grpc.aio.Server) -> None:
 
 
 class WatchStream:
-    """The server side of one Watch call, and the Sink of its watchers."""
+    """The server side of one Watch call. It manages the call's watchers and sends their events."""
 
     def __init__(self, member: Member, identity: Callable[[], Identity] = lambda: ANONYMOUS) -> None:
-        """``identity`` returns the client's identity. It raises Unauthenticated for an unknown token."""
+        """Create the stream. ``identity`` must return the client's identity, or raise Unauthenticated."""
         self._member = member
         self._identity = identity
         self._hub = member.watches
@@ -76,14 +76,16 @@ class WatchStream:
         self._progress_requested = False
         self._wake = asyncio.Event()
         self._has_space = asyncio.Event()
-        """Set when responses have been sent. The reader waits for it while the queue is full."""
+        """An event that is set when a response has been sent. Request handling waits for it while the queue is full."""
         self._send_nowait: Callable[[bytes], bool] = lambda data: False
-        """Sends a response immediately if the connection allows it, without waking the writer task. With a hundred
-        streams each event would otherwise wake a hundred tasks. The grpcio server does not have this."""
+        """A function that tries to send a response immediately, and returns whether it did.
+
+        This avoids waking one writer task per stream for each event. With grpcio's server, it always returns False.
+        """
         self._next_id = 0
 
     async def serve(self, requests: AsyncIterator[pb.WatchRequest], context: grpc.aio.ServicerContext) -> None:
-        """Serve the stream until the client disconnects. A client that only ends its requests keeps its watches."""
+        """Serve the stream until the client disconnects. Watches continue if the client merely stops sending."""
         self._send_nowait = getattr(context, "write_nowait", self._send_nowait)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -153,11 +155,11 @@ class WatchStream:
     # -- Sink ----------------------------------------------------------------------------------------------------
 
     def full(self) -> bool:
-        """See Sink."""
+        """Return whether the queue of unsent responses has reached its size limit."""
         return self._outbox_bytes >= WATCH_OUTBOX_BYTES_MAX
 
     def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
-        """See Sink."""
+        """Queue a response with events for a watcher, split into fragments if the watcher requested that."""
         self._quiet.discard(watcher.id)
         if not watcher.fragment:
             response = events.responses.get(watcher.id)
@@ -175,12 +177,12 @@ class WatchStream:
         return pb.WatchResponse(header=self._member.header(), watch_id=watcher.id).SerializeToString()
 
     def lag(self, watcher: Watcher) -> None:
-        """See Sink."""
+        """Schedule a watcher that has fallen behind to catch up from history."""
         self._lagging.append(watcher)
         self._wake.set()
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """See Sink. The header has revision 0, as in etcd."""
+        """Tell the client that a watch was canceled by a compaction. As in etcd, the header's revision is 0."""
         self._watchers.pop(watcher.id, None)
         response = pb.WatchResponse(
             header=self._member.header(0), watch_id=watcher.id, canceled=True, compact_revision=compact_revision
@@ -226,9 +228,9 @@ class WatchStream:
     # -- progress ------------------------------------------------------------------------------------------------
 
     def _respond_to_progress_request(self) -> None:
-        """Respond to a progress request.
+        """Respond to a progress request with the current revision.
 
-        No watcher lags here, so all events up to the current revision precede the response.
+        This is called only when no watcher is behind, so all events up to that revision precede the response.
         """
         self._progress_requested = False
         started = all(watcher.next_revision <= self._revision + 1 for watcher in self._watchers.values())
