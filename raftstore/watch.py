@@ -16,7 +16,7 @@ from knarr.raftstore.mvcc.store import Event, Store
 
 
 class Sink(Protocol):
-    """The output of the watchers of one stream."""
+    """The destination for the events of all watchers on one stream."""
 
     def full(self) -> bool:
         """Whether the sink cannot take more events now."""
@@ -25,16 +25,16 @@ class Sink(Protocol):
         """Queue events after all those delivered before."""
 
     def lag(self, watcher: "Watcher") -> None:
-        """The watcher lags: call ``catch_up`` for it once there is space."""
+        """Called when a watcher is behind. The sink must call ``catch_up`` for it once there is room."""
 
     def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
-        """The watcher's next revision is compacted, and the watcher has been removed."""
+        """Called when a watcher was removed because the revision that it needs has been compacted."""
 
 
 class EncodedEvents:
-    """Encoded events, shared by all watchers that receive the same ones.
+    """Serialized events that are shared by all watchers that receive them.
 
-    With 1,000 watchers, this delivers four times as many events per second as a response encoded for each.
+    With 1,000 watchers, this is four times as fast as encoding a response for each watcher.
     """
 
     def __init__(self, events: Sequence[Event], prev_kv: bool) -> None:
@@ -43,8 +43,10 @@ class EncodedEvents:
         self.joined = b"".join(self.pieces)
         """All events as the ``events`` field of a WatchResponse."""
         self.responses: dict[int, bytes] = {}
-        """Complete responses by watch id. Most streams use the same watch ids, so they can share a response. Its header
-        is valid for all of them, since the events are delivered within one iteration of the event loop."""
+        """A cache of complete responses by watch ID, which streams with the same watch ID can share.
+
+        The cached header is valid for all of them, because the events are delivered in a single event loop iteration.
+        """
 
 
 def _encode(event: Event, prev_kv: bool) -> bytes:
@@ -71,7 +73,7 @@ class Watcher:
         self.sink = sink
 
     def select(self, events: Sequence[Event]) -> Sequence[Event]:
-        """Select the events to deliver, from events in the watched range."""
+        """Filter events by this watcher's start revision and event types. They must already be in its key range."""
         if self.wants_puts and self.wants_deletes and self.next_revision <= events[0].kv.mod_revision:
             return events
         return [
@@ -83,7 +85,7 @@ class Watcher:
 
 
 def _end_of(request: WatchCreateRequest) -> bytes | None:
-    """The exclusive end of the watched range; None means no end."""
+    """Return the exclusive end of the watched key range, or None if it is unbounded."""
     if request.range_end == b"\0":
         return None
     return request.range_end or (request.key or b"\0") + b"\0"
@@ -95,7 +97,7 @@ def is_empty_range(request: WatchCreateRequest) -> bool:
 
 
 class _Group:
-    """All current watchers of one range."""
+    """The up-to-date watchers of one key range."""
 
     def __init__(self, start: bytes, end: bytes | None) -> None:
         self.start = start
@@ -104,7 +106,7 @@ class _Group:
 
 
 class WatchHub:
-    """The current watchers, grouped by range, so that a write costs time per range and not per watcher."""
+    """Dispatches events to watchers. They are grouped by key range, so that each range is matched only once."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -112,19 +114,19 @@ class WatchHub:
         self._ranges: dict[tuple[bytes, bytes | None], _Group] = {}
 
     def count(self) -> int:
-        """Number of current watchers."""
+        """Return the number of watchers, not counting those that are catching up from history."""
         groups = (*self._keys.values(), *self._ranges.values())
         return sum(len(group.watchers) for group in groups)
 
     def add(self, watcher: Watcher) -> None:
-        """Start a watcher. It is current if it starts at a future revision, and lags otherwise."""
+        """Register a watcher for new events. If it first needs past events, ask its sink to catch it up instead."""
         if watcher.next_revision > self._store.revision:
             self._join(watcher)
         else:
             watcher.sink.lag(watcher)
 
     def remove(self, watcher: Watcher) -> None:
-        """Stop a watcher. Does nothing for a lagging one, which the hub does not keep."""
+        """Unregister a watcher. This does nothing for a watcher that is catching up, since it is not registered."""
         groups, name = self._group_slot(watcher)
         group = groups.get(name)
         if group is not None:
@@ -154,10 +156,7 @@ class WatchHub:
             self.add(watcher)
 
     def catch_up(self, watcher: Watcher) -> None:
-        """Replay one step of history to a lagging watcher.
-
-        Afterwards it is current, still lags, or has been canceled by a compaction.
-        """
+        """Deliver one batch of past events to a watcher that is behind, or cancel it if they were compacted."""
         store = self._store
         if watcher.next_revision < store.compact_revision:
             watcher.sink.compacted(watcher, store.compact_revision)

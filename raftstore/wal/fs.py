@@ -1,4 +1,4 @@
-"""File system access of the log. All of it goes through this interface, so that tests can simulate a power loss."""
+"""The file system interface of the write-ahead log. Tests replace it to simulate power failures."""
 
 import os
 from pathlib import Path
@@ -9,19 +9,19 @@ from knarr.storage.files import remove_durably, sync_directory
 
 
 class File(Protocol):
-    """An open file. All calls block; all raise OSError."""
+    """An open file. All methods block, and may raise OSError."""
 
     def read(self) -> bytes:
         """Return the whole content."""
 
     def write(self, data: bytes, offset: int) -> None:
-        """Write all of ``data``; durable only after ``sync``."""
+        """Write all of ``data`` at ``offset``. It is not durable until ``sync`` is called."""
 
     def write_durably(self, data: bytes, offset: int) -> None:
-        """Write all of ``data``, durable on return. After a failure it is unknown how much was written."""
+        """Write all of ``data`` and sync it to disk. After a failure, it is unknown how much was written."""
 
     def sync(self) -> None:
-        """Make content and size durable. After a failure the state of all data since the last ``sync`` is unknown."""
+        """Flush the file to disk. After a failure, the state of everything written since the last sync is unknown."""
 
     def resize(self, used_bytes: int, size_bytes: int) -> None:
         """Truncate the file to ``used_bytes``, then reserve space up to ``size_bytes``, which reads as zeros."""
@@ -31,19 +31,19 @@ class File(Protocol):
 
 
 class FS(Protocol):
-    """A file system. All calls block; all raise OSError."""
+    """A file system. All methods block, and may raise OSError."""
 
     def list(self, directory: Path) -> list[str]:
         """The names in a directory, sorted."""
 
     def open(self, path: Path, create: bool = False) -> File:
-        """Open for reading and writing; ``create`` starts with an empty file."""
+        """Open a file for reading and writing. If ``create`` is set, create or truncate it."""
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename a file within one directory, durable on return."""
+        """Rename a file within its directory, and sync the change to disk."""
 
     def remove(self, path: Path) -> None:
-        """Remove a file, if it exists, durable on return."""
+        """Remove a file if it exists, and sync the change to disk."""
 
 
 _FILL_BYTES = 256 << 10
@@ -93,41 +93,44 @@ class _UnsyncedFile(_OSFile):
         self.write(data, offset)
 
     def sync(self) -> None:
-        """Leave the data in the page cache."""
+        """Do nothing, so the data stays in the page cache until the kernel writes it."""
 
 
 class OSFS:
     """The real file system."""
 
     def list(self, directory: Path) -> list[str]:
-        """See FS."""
+        """Return the sorted names in a directory."""
         return sorted(path.name for path in directory.iterdir())
 
     def open(self, path: Path, create: bool = False) -> File:
-        """See FS."""
+        """Open a file for reading and writing. If ``create`` is set, create or truncate it."""
         return _OSFile(path, os.O_CREAT | os.O_TRUNC if create else 0)
 
     def rename(self, old: Path, new: Path) -> None:
-        """See FS."""
+        """Rename a file and sync its directory."""
         old.rename(new)
         sync_directory(new.parent)
 
     def remove(self, path: Path) -> None:
-        """See FS."""
+        """Remove a file if it exists, and sync its directory."""
         remove_durably(path)
 
 
 class UnsyncedFS(OSFS):
-    """The real file system, for ``--unsafe-no-fsync``: writes survive the process, but not a crash of the host."""
+    """A file system that never syncs, for ``--unsafe-no-fsync``.
+
+    Writes survive a process crash but not a host crash.
+    """
 
     def open(self, path: Path, create: bool = False) -> File:
-        """See FS."""
+        """Open a file whose writes are never synced."""
         return _UnsyncedFile(path, os.O_CREAT | os.O_TRUNC if create else 0)
 
     def rename(self, old: Path, new: Path) -> None:
-        """See FS."""
+        """Rename a file without syncing its directory."""
         old.rename(new)
 
     def remove(self, path: Path) -> None:
-        """See FS."""
+        """Remove a file if it exists, without syncing its directory."""
         path.unlink(missing_ok=True)

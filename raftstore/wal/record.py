@@ -34,17 +34,17 @@ _BATCH = Struct("<I")
 _ALIGN = 8
 FORMAT_VERSION = 3
 _UNSEEDED_VERSION = 2
-"""The older version whose segment heads have no seed (zeros in its place) and no ``batch_before``."""
+"""The previous log format, whose segment headers have no checksum seed and no ``batch_before`` field."""
 
 
 class Kind(IntEnum):
-    """The kind of a record. The numbers are on disk: never reuse one."""
+    """The type of a log record. These numbers are stored on disk, so never reuse one."""
 
     SEGMENT = 1
     HARD_STATE = 2
     ENTRY = 3
     LOG_START = 4
-    """The log restarts after an index: all entries before this record are void."""
+    """A record that discards all earlier entries, and restarts the log after a given index."""
 
 
 class Record(NamedTuple):
@@ -58,7 +58,7 @@ class Record(NamedTuple):
 
 
 class SegmentHead(NamedTuple):
-    """Payload of a segment's first record: the log's owner, the segment's number, and the state at its beginning."""
+    """The header of a log segment, with its owner, its sequence number, and the Raft state when it was created."""
 
     cluster_id: int
     member_id: int
@@ -66,7 +66,7 @@ class SegmentHead(NamedTuple):
     hard_state: HardState = HardState()
     seed: int = 0
     batch_before: int = 0
-    """Number of the last batch in the previous segment; 0 if unknown."""
+    """The number of the last write batch in the previous segment, or 0 if it is unknown."""
 
 
 def encode_batch(batch: int, items: Sequence[tuple[Kind, bytes]], seed: int = 0) -> bytes:
@@ -94,20 +94,20 @@ def decode_record(data: memoryview, offset: int, seed: int) -> Record | None:
 
 
 class Scan(NamedTuple):
-    """The content of a segment."""
+    """The result of scanning a log segment."""
 
     records: list[Record]
     """The records of all complete batches."""
     end: int
     """Offset of the end of the last complete batch."""
     batch: int
-    """Number of the last complete batch; 0 if there is none."""
+    """The number of the last complete write batch, or 0 if there is none."""
     decayed: bool
-    """Whether a batch that the disk had confirmed is corrupt."""
+    """Whether data is corrupt even though it had been successfully synced to disk."""
 
 
 def scan_segment(data: memoryview) -> Scan:
-    """Read a segment up to its first invalid record, and find out whether that record is corrupt."""
+    """Read a segment up to its first invalid record, and determine whether that is corruption or a torn write."""
     records: list[Record] = []
     offset = end = batch = complete = seed = 0
     while (record := decode_record(data, offset, seed)) is not None:
@@ -125,7 +125,7 @@ def scan_segment(data: memoryview) -> Scan:
 
 
 def _salvage(data: memoryview, offset: int, seed: int) -> Iterator[Record]:
-    """Valid records anywhere after ``offset``."""
+    """Yield any valid records that can be found after the invalid data at ``offset``."""
     while (offset := _next_nonzero(data, offset + _ALIGN)) < len(data):
         record = decode_record(data, offset, seed)
         if record is not None:
@@ -147,12 +147,12 @@ def _next_nonzero(data: memoryview, offset: int) -> int:
 
 
 def entry_payload(entry: Entry) -> bytes:
-    """Encode an entry: index, term, kind, data."""
+    """Encode a Raft entry as the payload of a log record."""
     return _ENTRY.pack(entry.index, entry.term, entry.kind) + entry.data
 
 
 def parse_entry(payload: memoryview) -> Entry:
-    """The inverse of ``entry_payload``."""
+    """Decode a Raft entry from the payload of a log record."""
     index, term, kind = _ENTRY.unpack_from(payload)
     return Entry(index, term, bytes(payload[_ENTRY.size :]), EntryKind(kind))
 
@@ -163,29 +163,29 @@ def start_payload(index: Index) -> bytes:
 
 
 def parse_start(payload: memoryview) -> Index:
-    """The inverse of ``start_payload``."""
+    """Decode the index after which the log restarts."""
     index: Index = _INDEX.unpack_from(payload)[0]
     return index
 
 
 def state_payload(state: HardState) -> bytes:
-    """Encode a hard state: term, vote, commit."""
+    """Encode Raft's term, vote and commit index."""
     return _STATE.pack(*state)
 
 
 def parse_state(payload: memoryview) -> HardState:
-    """The inverse of ``state_payload``."""
+    """Decode Raft's term, vote and commit index."""
     return HardState(*_STATE.unpack_from(payload))
 
 
 def head_payload(head: SegmentHead) -> bytes:
-    """Encode a segment head: format version, seed, cluster, member, sequence, hard state, last batch before."""
+    """Encode a segment header in the current format version."""
     identity = _SEGMENT.pack(FORMAT_VERSION, head.seed, head.cluster_id, head.member_id, head.sequence)
     return identity + state_payload(head.hard_state) + _BATCH.pack(head.batch_before)
 
 
 def parse_head(payload: memoryview) -> SegmentHead:
-    """The inverse of ``head_payload``. Raises ValueError for an unsupported format version."""
+    """Decode a segment header. Raises ValueError for an unsupported format version."""
     version, seed, cluster_id, member_id, sequence = _SEGMENT.unpack_from(payload)
     if version not in (_UNSEEDED_VERSION, FORMAT_VERSION):
         raise ValueError(

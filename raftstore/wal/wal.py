@@ -1,8 +1,8 @@
-"""The segmented log: append a batch with one synchronous write, read everything at start, remove old segments.
+"""The write-ahead log, stored as a series of segment files named ``<sequence>-<first index>.wal``.
 
-A segment is a file ``<sequence>-<first index>.wal``. It is created under a temporary name, preallocated and
-synced before it gets its final name, so that every existing segment is complete. All methods block; one thread
-owns the log.
+Each batch is appended with one synchronous write, and the whole log is read at startup. A new segment is preallocated
+and synced under a temporary name before it is renamed, so no segment is ever half-created. All methods block, and only
+one thread may use the log at a time.
 """
 
 import errno
@@ -52,7 +52,7 @@ class Recovered(NamedTuple):
 
     hard_state: HardState
     entries: list[Entry]
-    """Entries without gaps. A later entry with the same index has replaced the earlier one and all after it."""
+    """The consecutive log entries, excluding any that were later overwritten."""
 
 
 @dataclass(frozen=True)
@@ -60,12 +60,11 @@ class _Segment:
     path: Path
     sequence: int
     first_index: Index
-    """When the segment began, earlier segments had only entries below this index. Its entries may replace some of
-    those."""
+    """The next log index when this segment was created. The segment may also overwrite entries below that index."""
 
 
 class Wal:
-    """An open log."""
+    """An open write-ahead log."""
 
     def __init__(
         self,
@@ -101,12 +100,11 @@ class Wal:
     # -- writing -------------------------------------------------------------------------------------------------
 
     def append(self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None = None) -> None:
-        """Write one batch, durable on return.
+        """Append one batch to the log and sync it to disk.
 
-        ``log_start`` voids all earlier entries and restarts the log after that index.
+        If ``log_start`` is given, all earlier entries are discarded, and the log restarts after that index.
 
-        Raises DiskFull, after which the same batch may be written again once there is space. After any other
-        StorageError the log must not be used again.
+        After DiskFull, the same batch may be retried. After any other StorageError, the log must not be used again.
         """
         items = [(Kind.ENTRY, entry_payload(entry)) for entry in entries]
         if hard_state is not None:
@@ -260,7 +258,7 @@ class Wal:
             self.last_index = entry.index
 
     def _resume(self, file: File) -> None:
-        """Cut off an interrupted write at the end, make the rest durable, and continue after it."""
+        """Truncate any torn write at the end of the last segment, sync the segment, and use it for further appends."""
         file.resize(self._offset, max(self._segment_bytes, self._offset))
         file.sync()
         self._file = file
