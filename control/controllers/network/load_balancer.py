@@ -14,6 +14,9 @@ log = logging.getLogger(__name__)
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
+OWN_MANAGERS = ("kube-controller-manager", "knarr-addons")
+"""The field managers of the processes in which this controller runs."""
+
 
 @dataclass(frozen=True)
 class Assignment:
@@ -40,6 +43,18 @@ def plan_address(service: core.Service, taken: Iterable[str], network: Network) 
         return Assignment(held[0])
     free = next((str(address) for address in network.hosts() if str(address) not in used), None)
     return Assignment(free, "" if free else f"no address is left in {network}")
+
+
+def other_manager(service: core.Service, network: Network) -> str:
+    """Return the field manager of another controller that has set the Service's address, or "" if there is none. Pure.
+
+    An address outside ``network`` is no proof by itself, because knarr's range may have changed.
+    """
+    entries = service.status.loadBalancer.ingress
+    if not entries or (len(entries) == 1 and _is_in_network(entries[0].ip, network)):
+        return ""
+    writers = (entry.manager for entry in service.metadata.managedFields if b'"f:ingress"' in entry.fieldsV1.Raw)
+    return next((manager for manager in writers if manager not in OWN_MANAGERS), "")
 
 
 def _assign_requested(requested: str, used: set[str], network: Network) -> Assignment:
@@ -77,6 +92,8 @@ class ServiceLBController(Controller):
         self.services.add_handler(self._on_change)
         # Addresses that were assigned and that the watch may not show yet.
         self._assigned: dict[str, str] = {}
+        # The keys of the Services from which another controller has removed knarr's address.
+        self._cleared: set[str] = set()
         self._claims = None if is_alone else AddressClaims(self.client)
 
     def _on_change(self, old: core.Service | None, new: core.Service | None) -> None:
@@ -84,7 +101,23 @@ class ServiceLBController(Controller):
             self._assigned.pop(meta.key(old), None)
             if _load_balancer_index(old):
                 self._retry_waiting()
+        if old is not None:
+            self._track_clearing(old, new)
         self.enqueue_object(old, new)
+
+    def _track_clearing(self, old: core.Service, new: core.Service | None) -> None:
+        """Remember if someone else has removed an address that this controller would have kept.
+
+        MetalLB does so while it has no address to offer. If knarr assigned another, the two would never stop.
+        """
+        key = meta.key(old)
+        is_same = new is not None and new.metadata.uid == old.metadata.uid
+        if new is None or not is_same or new.spec.type != "LoadBalancer" or new.status.loadBalancer.ingress:
+            self._cleared.discard(key)
+        elif old.status.loadBalancer.ingress and old.spec == new.spec:
+            kept = plan_address(old, self._taken_addresses(key), self.network).address
+            if kept == old.status.loadBalancer.ingress[0].ip:
+                self._cleared.add(key)
 
     def _retry_waiting(self) -> None:
         for service in self.services.by_index("balanced", ""):
@@ -96,6 +129,12 @@ class ServiceLBController(Controller):
         controller's."""
         service = self.services.get(key)
         if service is None or service.spec.loadBalancerClass or not _load_balancer_index(service):
+            return
+        if manager := other_manager(service, self.network):
+            await self._hand_over(service, f"{manager} has set its address")
+            return
+        if key in self._cleared:
+            await self._hand_over(service, "another controller has removed its address")
             return
         taken = self._taken_addresses(key)
         plan = plan_address(service, taken, self.network)
@@ -110,6 +149,13 @@ class ServiceLBController(Controller):
             for address in held:
                 if address != plan.address and self._claims:
                     await self._claims.release(service, address)
+
+    async def _hand_over(self, service: core.Service, cause: str) -> None:
+        """Release the address that knarr had assigned to a Service which another controller now manages."""
+        self.recorder.normal(service, "LoadBalancerHandedOver", f"knarr does not manage this load balancer: {cause}")
+        address = self._assigned.pop(meta.key(service), None)
+        if address and self._claims:
+            await self._claims.release(service, address)
 
     def _taken_addresses(self, key: str) -> set[str]:
         others = {meta.key(other): other for other in self.services.by_index("balanced", "") if meta.key(other) != key}

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from support.controller_pods import mark_running
 from support.waiting import until_async
 
@@ -135,3 +136,28 @@ async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_unt
     await client.patch(networking.Ingress, "ours", {"metadata": {"annotations": prefixed}}, namespace="default")
     await until_async(lambda: has_event("NotServed", "Secret users does not exist"), retry_on=errors.NotFound)
     await until_async(lambda: has_event("UnsupportedAnnotation", "enable-cors"), retry_on=errors.NotFound)
+
+
+@pytest.mark.parametrize("theirs", [[{"ip": "192.0.2.200"}], [{"hostname": "lb.test"}], []])
+async def test_a_load_balancer_is_left_to_the_controller_that_changes_its_status(
+    client: Client, controllers: Environment, theirs: list[dict[str, str]]
+) -> None:
+    async def ingress(name: str) -> list[core.LoadBalancerIngress]:
+        return list((await client.get(core.Service, name, "default")).status.loadBalancer.ingress)
+
+    async def create(name: str) -> None:
+        spec = {"type": "LoadBalancer", "ports": [{"port": 80}]}
+        await client.create(core.Service(metadata={"name": name, "namespace": "default"}, spec=spec))
+        await until_async(lambda: ingress(name))
+
+    async def set_status(name: str, entries: list[dict[str, str]], manager: str) -> None:
+        patch = {"status": {"loadBalancer": {"ingress": entries}}}
+        await client.patch(core.Service, name, patch, "default", subresource="status", field_manager=manager)
+
+    await create("web")
+    await create("moved")
+    await set_status("web", theirs, "metallb")
+    await set_status("moved", [{"ip": "192.0.2.1"}], "kube-controller-manager")  # as from an earlier range of knarr
+    await create("later")  # the controller has one worker, so it has now seen both changes
+    assert [entry.ip or entry.hostname for entry in await ingress("web")] == [v for e in theirs for v in e.values()]
+    assert (await ingress("moved"))[0].ip.startswith("10.98.")
