@@ -92,7 +92,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(scope="session")
 def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
-    """A running ``knarr.Cluster`` that serves the Kubernetes HTTP API, separate from the ``knarr`` fixture's cluster."""
+    """A running ``knarr.Cluster`` with the Kubernetes HTTP API, separate from the ``knarr`` fixture's cluster."""
     from knarr.ctl.testkit.keeper import Keeper
 
     config = request.config

@@ -1,7 +1,7 @@
-"""Automatic compaction: decides from the time and the current revision what to compact. Pure, without I/O.
+"""Decides which revisions to compact automatically, given the time and the current revision.
 
 ``--auto-compaction-mode periodic --auto-compaction-retention 1h`` keeps an hour of history. The mode ``revision`` keeps
-the given number of revisions. A retention of 0 keeps everything.
+the given number of revisions. A retention of 0 keeps everything. This module is pure (it does no I/O).
 """
 
 from collections import deque

@@ -123,7 +123,7 @@ def process_of(inodes: set[int]) -> int:
 
 
 def _module_of(pid: int) -> str:
-    """Return the module that a process runs with ``python -m``, such as ``knarr.control kubelet``, or an empty string."""
+    """Return a process's ``python -m`` module, such as ``knarr.control kubelet``, or an empty string."""
     with suppress(OSError, ValueError):
         words = procfs.command_line(pid)
         name, *arguments = words[words.index("-m") + 1 :]

@@ -57,7 +57,7 @@ class ReloadingChannel:
         await asyncio.gather(*self._closing)
 
     def __getattr__(self, name: str) -> Any:
-        """Delegate to the current grpcio channel. RPC methods select the channel anew for each call."""
+        """Delegate to the current grpcio channel. RPC methods select the channel again for each call."""
         return partial(self._bind, name) if name in CALL_KINDS else getattr(self._channel, name)
 
     def _bind(self, kind: str, *method: object, **codecs: object) -> Callable[..., Any]:

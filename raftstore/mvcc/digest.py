@@ -27,5 +27,5 @@ def minus(digest: int, rev: Rev, record: bytes) -> int:
 
 
 def fold(digest: int) -> int:
-    """The checksum folded to the 32 bits of etcd's responses."""
+    """Fold the 64-bit checksum into the 32 bits that etcd's API returns."""
     return (digest ^ digest >> 32) & 0xFFFFFFFF

@@ -50,7 +50,7 @@ class KeyIndex:
         self._aged.add(key)
 
     def get(self, key: bytes, at: int | None = None) -> Rev | None:
-        """Return the key's revision as of store revision ``at`` (by default the latest), or None if it did not exist."""
+        """Return the key's revision as of ``at`` (by default the latest), or None if the key did not exist."""
         revs = self._revs.get(key)
         return None if revs is None else _visible(revs, at)
 
@@ -66,7 +66,7 @@ class KeyIndex:
         return [rev for rev in revs if rev is not None]
 
     def since(self, start: bytes, end: bytes | None, at: int, limit: int) -> list[Rev] | None:
-        """Return the sorted revisions of the keys in ``[start, end)`` since ``at``, or None if they exceed ``limit``."""
+        """Return the sorted revisions of keys in ``[start, end)`` since ``at``, or None if they exceed ``limit``."""
         first = pack(at)
         changes: list[Rev] = []
         for key in self._sorted.range(start, end):

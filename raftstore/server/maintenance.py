@@ -119,7 +119,7 @@ class Maintenance(rpc.MaintenanceServicer):
 
     @unary
     async def Downgrade(self, request: pb.DowngradeRequest, context: grpc.aio.ServicerContext) -> pb.DowngradeResponse:
-        """Reject every downgrade request with the matching etcd error, because this store has no downgrade procedure."""
+        """Reject every downgrade request with the matching etcd error, because this store cannot be downgraded."""
         self._check_admin(context)
         if request.action == pb.DowngradeRequest.CANCEL:
             raise NoDowngrade("no downgrade is in progress")

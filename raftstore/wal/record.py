@@ -1,4 +1,4 @@
-"""Encode and decode log records. Pure functions without I/O.
+"""Encodes and decodes the records of the write-ahead log.
 
 Layout, little-endian, each record padded with zeros to a multiple of 8 bytes::
 
@@ -12,7 +12,7 @@ write. If a record of a later batch follows a bad record, the disk had confirmed
 follows, the write of the bad record was interrupted. Its batch was never acknowledged and is dropped as a whole.
 
 Data written by a client could imitate a record of a later batch. Therefore each segment has a random seed, which is the
-initial value of the checksums of all its records but the first.
+initial value of the checksums of all its records but the first. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator, Sequence

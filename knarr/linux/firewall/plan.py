@@ -147,7 +147,7 @@ def _packets_entering(table: Table, chain: Chain, packets: Iterable[Packet]) -> 
 def _reconcile_chain(
     table: Table, chain: Chain, others: Sequence[Rule], position: int | None, comment: str
 ) -> Iterator[Insert | Delete]:
-    """Yield the steps that place knarr's accept rule before ``others[position]``, or remove it if ``position`` is None."""
+    """Yield steps that put knarr's accept rule before ``others[position]``, or remove it if ``position`` is None."""
     own_rules = [rule for rule in chain.rules if rule.comment == comment]
     if len(own_rules) == 1 and position == sum(
         not is_knarr_rule(rule) for rule in chain.rules[: chain.rules.index(own_rules[0])]

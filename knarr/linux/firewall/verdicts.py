@@ -102,7 +102,7 @@ Attributes = Mapping[int, bytes]
 
 
 def _register_offset(register: bytes) -> int:
-    """Return a register's byte offset. nftables addresses the same memory as four 16-byte or sixteen 4-byte registers."""
+    """Return a register's byte offset. nftables treats the same memory as four 16-byte or sixteen 4-byte registers."""
     index = number(register)
     return 16 * index if index < 8 else 4 * (index - 4)
 
