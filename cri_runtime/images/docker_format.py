@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from knarr.cri_runtime.images.errors import ImageInputError
@@ -15,24 +16,29 @@ if TYPE_CHECKING:
 async def filter_images(
     images: Sequence["Image"],
     filters: Mapping[str, Sequence[str]],
-    find: Callable[[str], Awaitable["Image"]],
+    inspect: Callable[[str], Awaitable["InspectResponse"]],
     until_s: float | None = None,
 ) -> list["Image"]:
     """The images that match all filters and were created before ``until_s``. Raises ImageInputError.
 
-    The filter ``reference`` removes the names that do not match from the messages. ``find`` looks up the images of
-    ``before`` and ``since``.
+    The filter ``reference`` removes the names that do not match from the messages. ``inspect`` looks up an image,
+    for ``before`` and ``since``.
     """
-    ends = [(await find(name)).created_s for name in filters.get("before", ())] + ([] if until_s is None else [until_s])
-    starts = [(await find(name)).created_s for name in filters.get("since", ())]
+    ends = [_created_s(await inspect(name)) for name in filters.get("before", ())]
+    ends += [] if until_s is None else [until_s]
+    starts = [_created_s(await inspect(name)) for name in filters.get("since", ())]
+    created: dict[str, float] = {}
+    for image in images:  # a message has only whole seconds, but a script can create several images in a second
+        is_close = any(abs(image.created_s - bound) < 1 for bound in (*starts, *ends))
+        created[image.id] = _created_s(await inspect(image.id)) if is_close else image.created_s
     dangling = {_parse_bool(value) for value in filters.get("dangling", ())}
     patterns = [_regex(pattern) for pattern in filters.get("reference", ())]
 
     def is_match(image: "Image") -> bool:
         labels = {text for name, value in dict(image.labels).items() for text in (name, f"{name}={value}")}
         return (
-            all(image.created_s < end for end in ends)
-            and all(image.created_s > start for start in starts)
+            all(created[image.id] < end for end in ends)
+            and all(created[image.id] > start for start in starts)
             and dangling <= {not image.repo_tags}
             and labels.issuperset(filters.get("label", ()))
             and not ("label!" in filters and labels.issuperset(filters["label!"]))
@@ -40,6 +46,13 @@ async def filter_images(
         )
 
     return [*filter(is_match, images)]
+
+
+def _created_s(response: "InspectResponse") -> float:
+    try:
+        return datetime.fromisoformat(json.loads(response.config)["created"]).timestamp()
+    except (ValueError, KeyError, TypeError):
+        return response.image.created_s
 
 
 def _parse_bool(value: str) -> bool:

@@ -26,13 +26,13 @@ async def filter_images(images: "ImagesStub", candidates: Sequence["Image"], fil
             fail(f"invalid filter '{text}': expected KEY=VALUE, where KEY is one of {', '.join(KEYS)}")
         parsed.setdefault(key, []).append(value)
 
-    async def find(name: str) -> "Image":
+    async def inspect(name: str) -> "pb.InspectResponse":
         response: pb.InspectResponse = await images.Inspect(pb.InspectRequest(image=name))
-        return response.image
+        return response
 
     try:
         return await docker_format.filter_images(
-            candidates, parsed, find, min(map(parse_since, parsed.get("until", ())), default=None)
+            candidates, parsed, inspect, min(map(parse_since, parsed.get("until", ())), default=None)
         )
     except ImageInputError as err:
         fail(str(err))

@@ -40,7 +40,7 @@ async def _filter_images(
 ) -> list[pb.Image]:
     values = {name: filters.get(name) for name in names if name in filters}
     try:
-        return await filter_images(images, values, partial(find, engine), filters.until() / 1e9)
+        return await filter_images(images, values, partial(inspect, engine), filters.until() / 1e9)
     except ImageInputError as err:
         raise BadRequest(str(err)) from None
 
