@@ -32,7 +32,9 @@ class SizeReader:
 def _size(value: object) -> tuple[int, int] | None:
     if not isinstance(value, dict):
         return None
-    width, height = value.get("Width"), value.get("Height")
+    # Go matches JSON fields in any case, and Kubernetes' JavaScript client sends them in lower case.
+    fields = {name.lower(): number for name, number in value.items()}
+    width, height = fields.get("width"), fields.get("height")
     if not (isinstance(width, int) and isinstance(height, int)):
         return None
     return (width, height) if 0 < width < 65536 and 0 < height < 65536 else None

@@ -54,3 +54,8 @@ def test_old_protocols_report_success_with_an_empty_message() -> None:
 @pytest.mark.parametrize("message", [b"", b"0***"])
 def test_a_text_message_that_is_not_base64_is_skipped(message: bytes) -> None:
     assert ChannelProtocol(4, text=True).decode(message) is None
+
+
+def test_the_fields_of_a_size_may_be_in_any_case() -> None:
+    """Kubernetes' JavaScript client sends them in lower case."""
+    assert SizeReader().feed(b'{"height":24,"width":80}{"WIDTH":100,"Height":30}') == [(80, 24), (100, 30)]
