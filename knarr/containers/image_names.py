@@ -56,7 +56,9 @@ def repository_of(name: str) -> str:
 
 def familiar(name: str) -> str:
     """Shorten a full image name to the form that users type, such as ``nginx`` for ``docker.io/library/nginx``."""
-    return name.removeprefix(f"{DOCKER_HUB}/").removeprefix(OFFICIAL)
+    path = name.removeprefix(f"{DOCKER_HUB}/")
+    # "library/team/app" must keep its prefix, because "team/app" is a different repository.
+    return path.removeprefix(OFFICIAL) if path.count("/") == 1 else path
 
 
 def encode_auth(username: str, password: str) -> str:

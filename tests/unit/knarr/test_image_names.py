@@ -2,7 +2,7 @@
 
 import pytest
 
-from knarr.containers.image_names import base_name, decode_auth, encode_auth, repository_of, split_name
+from knarr.containers.image_names import base_name, decode_auth, encode_auth, familiar, repository_of, split_name
 
 
 @pytest.mark.parametrize(
@@ -32,3 +32,9 @@ def test_a_password_may_contain_colons() -> None:
     assert decode_auth(encode_auth("me", "a:b")) == ("me", "a:b")
     with pytest.raises(ValueError, match="base64"):
         decode_auth("bWU6!YQ==", strict=True)
+
+
+@pytest.mark.parametrize(("path", "short"), [("library/app:1", "app:1"), ("library/team/app:1", "library/team/app:1")])
+def test_a_short_name_refers_to_the_same_repository(path: str, short: str) -> None:
+    assert familiar(f"docker.io/{path}") == short
+    assert repository_of(short) == repository_of(f"docker.io/{path}")
