@@ -97,6 +97,7 @@ def _lookup(lowers: Sequence[Path], path: str) -> bool:
     parts = path.strip("/").split("/")
     for layer in lowers:
         current = layer
+        hides_lower_layers = False
         for depth, part in enumerate(parts):
             current = current / part
             try:
@@ -109,8 +110,7 @@ def _lookup(lowers: Sequence[Path], path: str) -> bool:
                 return True
             if not stat.S_ISDIR(info.st_mode):
                 return False
-        else:
-            continue
-        if current.parent != layer and _is_opaque(str(current.parent)):
+            hides_lower_layers = hides_lower_layers or _is_opaque(str(current))
+        if hides_lower_layers:
             return False
     return False

@@ -42,3 +42,15 @@ def test_directories_created_for_a_mount_are_not_changes() -> None:
     ]
     assert visible(differences, {"/deep/er/x", "/srv/f"}) == [("C", "/srv"), ("A", "/srv/own")]
     assert visible([("C", "/a"), ("D", "/a/gone"), ("A", "/a/mnt")], {"/a/mnt"}) == [("C", "/a"), ("D", "/a/gone")]
+
+
+@pytest.mark.root
+def test_an_opaque_directory_in_the_image_hides_lower_files_at_any_depth(tmp_path: Path) -> None:
+    for path in ("base/app/lib/old", "top/app/lib/new", "upper/app/lib/old", "upper/app/lib/new"):
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text("")
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    os.setxattr(tmp_path / "top/app", "trusted.overlay.opaque", b"y")
+    differences = list(changes(tmp_path / "upper", [tmp_path / "top", tmp_path / "base"]))
+    assert differences == [("C", "/app"), ("C", "/app/lib"), ("C", "/app/lib/new"), ("A", "/app/lib/old")]
