@@ -53,8 +53,9 @@ class Connection:
     """A TLS connection that provides only the socket methods that the blocking gRPC client needs."""
 
     def __init__(self, context: Any, plain: _socket.socket, server_name: str) -> None:
+        connect_timeout_s = plain.gettimeout()
         self._socket = _Socket(plain.family, plain.type, plain.proto, fileno=plain.detach())
-        self._socket.settimeout(_socket.getdefaulttimeout())
+        self._socket.settimeout(connect_timeout_s)
         self._tls = context._wrap_socket(self._socket, False, server_name)
         try:
             self._tls.do_handshake()

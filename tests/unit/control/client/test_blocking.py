@@ -1,6 +1,7 @@
 """The blocking client handles the same situations as the asynchronous client, and reports the same errors."""
 
 import asyncio
+import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Coroutine
@@ -177,3 +178,18 @@ def test_a_blocking_client_does_not_load_ssl(authority: Any) -> None:
         "Client('127.0.0.1:1', TLS(*map(Path, sys.argv[1:])), blocking=True); sys.exit('ssl' in sys.modules)"
     )
     subprocess.run([sys.executable, "-c", program, tls.cert, tls.key, tls.ca], timeout=60, check=True)
+
+
+async def test_the_connect_timeout_covers_the_tls_handshake(authority: Any) -> None:
+    """The kernel accepts connections for a paused server, which then never responds."""
+    tls = authority.issue("admin")
+    files = Files(str(tls.cert), str(tls.key), str(tls.ca))
+    methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
+
+    async def fetch(port: int) -> None:
+        with Service(f"127.0.0.1:{port}", methods, files, connect_timeout_s=0.1) as service:
+            await service.Resources(pb.ResourcesRequest())
+
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(CallFailed, match="timed out") as caught:
+        await asyncio.wait_for(asyncio.to_thread(run_blocking, fetch(silent.getsockname()[1])), 20)
+    assert caught.value.is_unsent
