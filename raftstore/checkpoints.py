@@ -159,8 +159,8 @@ def _compact_log(node: Node, index: Index) -> None:
     """Drop log entries up to ``index``, except for recent ones that lagging members may still need."""
     raft_log = node.log
     if len(node.conf_state.members) > 1:
-        index = min(index, raft_log.applied - limits.CATCH_UP_ENTRIES)
-        first = raft_log.first_index
-        while first <= index and raft_log.size_bytes(index + 1, raft_log.applied + 1) > limits.CATCH_UP_BYTES:
-            index += max((raft_log.applied - index) // 2, 1)
+        last_dropped = max(raft_log.applied - limits.CATCH_UP_ENTRIES, raft_log.first_index - 1)
+        while raft_log.size_bytes(last_dropped + 1, raft_log.applied + 1) > limits.CATCH_UP_BYTES:
+            last_dropped += max((raft_log.applied - last_dropped) // 2, 1)
+        index = min(index, last_dropped)
     raft_log.compact(min(index, raft_log.applied))
