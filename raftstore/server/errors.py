@@ -7,6 +7,7 @@ from grpc import StatusCode
 
 from knarr.raftstore import errors
 from knarr.raftstore.errors import EtcdError
+from knarr.raftstore.raft.errors import ConfChangeRefused
 
 WIRE: dict[type[EtcdError], tuple[StatusCode, str]] = {
     errors.EmptyKey: (StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),
@@ -100,13 +101,15 @@ _BY_CODE: dict[StatusCode, type[EtcdError]] = {
 
 
 def to_wire(err: EtcdError) -> tuple[StatusCode, str]:
-    """The gRPC code and text of ``err``.
+    """Return the gRPC status code and message for an error.
 
-    Errors that are not in the table become UNKNOWN with their own text, as in etcd.
+    A subclass gets the status of its base class. Unmapped errors become UNKNOWN with their own text, as in etcd.
     """
     if isinstance(err, errors.Unimplemented):
         return StatusCode.UNIMPLEMENTED, str(err)
-    return WIRE.get(type(err), (StatusCode.UNKNOWN, str(err)))
+    if isinstance(err, ConfChangeRefused):
+        return StatusCode.FAILED_PRECONDITION, str(err)
+    return next((WIRE[kind] for kind in type(err).__mro__ if kind in WIRE), (StatusCode.UNKNOWN, str(err)))
 
 
 def from_wire(code: StatusCode, text: str) -> EtcdError:
