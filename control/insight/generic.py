@@ -21,6 +21,7 @@ from knarr.control.insight.formatting import (
     object_arg,
     sentence,
 )
+from knarr.control.insight.real_kind import why_ignored
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -133,7 +134,7 @@ def why_node(node: core.Node, cluster: ClusterView) -> pb.WhyResponse:
         return build_response(
             node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps
         )
-    return build_response(node, f"{name} is ready.", last_report, is_problem=False)
+    return why_ignored(node, cluster) or build_response(node, f"{name} is ready.", last_report, is_problem=False)
 
 
 def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterable[str]) -> pb.WhyResponse:

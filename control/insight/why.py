@@ -12,6 +12,7 @@ from knarr.control.insight.formatting import because, builtin_kind
 from knarr.control.insight.gatewayapi import gateway_kind
 from knarr.control.insight.one_shots import why_completed
 from knarr.control.insight.pods import why_pod
+from knarr.control.insight.real_kind import add_differences
 from knarr.control.insight.scheduling import Placement
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
@@ -53,6 +54,7 @@ def why(
         response.reasons.extend(services.recent_connections(obj, cluster))
     elif gateway_kind(obj) == "Gateway":
         routes.add_routes(response, obj, cluster)
+    add_differences(response, obj, cluster)
     response.reasons.extend(describe_checks(response))
     return response
 

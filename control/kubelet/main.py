@@ -39,6 +39,7 @@ from knarr.control.kubelet.devices.dra import Devices
 from knarr.control.kubelet.kubelet import Kubelet
 from knarr.control.kubelet.node.apiservers import follow
 from knarr.control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
+from knarr.control.kubelet.node.kind_differences import DifferenceReporter
 from knarr.control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
 from knarr.control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter, allocatable_of
 from knarr.control.kubelet.probing.http import Http
@@ -167,6 +168,10 @@ async def serve(args: argparse.Namespace) -> None:
                     tasks.create_task(run_rotation(shared.client, args.node_name, certificate), name="rotation")
                 if args.apiservers_file:
                     tasks.create_task(follow(shared.client, args.apiservers_file), name="apiservers")
+                if components and args.node_files:  # the cluster was created by 'ctl kind'
+                    files = _node_files(args, args.root_dir.absolute())
+                    differences = DifferenceReporter(shared.client, shared.recorder, args.node_name, files, settings)
+                    tasks.create_task(differences.run(kubelet.pods, service_informer), name="kind-differences")
                 tasks.create_task(WorkloadImages(shared.client, shared.runtime).run(), name="workload-images")
                 tasks.create_task(kubelet.run(service_informer), name="kubelet")
 

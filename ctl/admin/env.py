@@ -25,17 +25,17 @@ TESTCONTAINERS = {"TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1", "TESTCONTAINERS_C
 def env(
     context: Context,
     docker: bool = cli.option("--docker", help="Print only Docker's variables, as for a shell's profile."),
-    kind: bool = cli.option("--kind", help="Print only the variables with which scripts run 'ctl kind' as kind."),
+    kind: bool = cli.option(
+        "--kind",
+        help="Print only the variables with which scripts run 'ctl kind' as kind. With --docker, start the engine.",
+    ),
 ) -> None:
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""
     if kind:
-        from knarr.ctl.admin.kind.scripts import write_scripts
-
-        directory = write_scripts()
-        cli.echo(f'export PATH={shlex.quote(str(directory))}:"$PATH"')
-        cli.echo(f"export KIND={shlex.quote(str(directory / 'kind'))}")
+        _print_kind_variables()
         if not docker:
             return
+        _start_engine(context.layout)
     context.note_other_state_dir()
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
     if rootless_user():
@@ -49,6 +49,30 @@ def env(
     # An empty value would not do: Ansible rejects it in DOCKER_TLS. fish has 'set -e' in place of 'unset'.
     for name in cleared:
         cli.echo(f"command -v unset >/dev/null && unset {name} || set -e {name}")
+
+
+def _print_kind_variables() -> None:
+    from knarr.ctl.admin.kind.scripts import LINK_TARGETS, write_scripts
+
+    directory = write_scripts()
+    cli.echo(f'export PATH={shlex.quote(str(directory))}:"$PATH"')
+    # KIND is not exported, because many Makefiles install their own kind at $(KIND). The second half is for fish.
+    path = shlex.quote(str(directory / LINK_TARGETS / "kind"))
+    assignment = shlex.quote(f"unset KIND; KIND={path}")
+    cli.echo(f"command -v unset >/dev/null && eval {assignment} || set -gu KIND {path}")
+
+
+def _start_engine(layout: Layout) -> None:
+    """Start the engine for a script that builds images or downloads the real kind. ``ctl kind`` works without it."""
+    from knarr.ctl.lib.errors import CtlError, Failure
+    from knarr.ctl.local.host.runtime import ensure_runtime
+
+    try:
+        ensure_runtime(layout)
+    except Failure:  # another process has printed the cause
+        cli.echo("Warning: cannot start the engine, so docker commands will fail", err=True)
+    except (CtlError, OSError) as err:
+        cli.echo(f"Warning: cannot start the engine, so docker commands will fail: {err}", err=True)
 
 
 def _cluster_variables(layout: Layout) -> dict[str, str]:

@@ -37,6 +37,7 @@ nodes:
   extraMounts:
   - {hostPath: ./my data, containerPath: /mnt/given, readOnly: true}
   - {hostPath: ./results, containerPath: /mnt/results}
+  - {hostPath: /var/run/docker.sock, containerPath: /engine.sock}
 """
 SECOND = """\
 kind: Cluster
@@ -106,6 +107,7 @@ class Host(Computer):
 def host(request):
     with Host(request.param == "root") as host:
         try:
+            host.sh("docker version")  # 'ctl env --kind --docker' has started the engine
             host.sh("ctl image from-host busybox --tag box:1; mkdir 'my data'; echo given >'my data/file'")
             host.created = host.shell("kind create cluster --wait 5m --config=-", input=CONFIG)
             host.sh("kind load docker-image box:1")
@@ -119,6 +121,8 @@ def test_names_labels_taints_and_ranges_are_those_of_the_configuration(host):
     assert host.created.stdout == ""
     assert "Control plane: knarr's own" in host.created.stderr
     assert "WARNING" not in host.created.stderr
+    assert ("cannot reach the addresses of nodes" in host.created.stderr) != host.is_root
+    assert "real kind" not in host.sh("ctl --cluster kind why node/kind-worker")
     listed = host.sh("kind get clusters; kind get nodes; kubectl config current-context")
     assert listed.split() == ["kind", "kind-control-plane", "kind-worker", "kind-kind"]
     plane, worker = json.loads(host.sh("kubectl get nodes -o json"))["items"]
@@ -256,8 +260,8 @@ REGISTRY = """
     mkdir -p saved www/v2/app/manifests www/v2/app/blobs; docker save box:1 | tar -x -C saved; echo >www/v2/index.html
     for blob in saved/blobs/sha256/*; do cp $blob www/v2/app/blobs/sha256:${blob##*/}; done
     cp www/v2/app/blobs/$(grep -o 'sha256:[0-9a-f]*' saved/index.json | head -n 1) www/v2/app/manifests/1
-    docker run -d --name mirror -p 127.0.0.1:5011:5000 -v $PWD/www:/www box:1 busybox httpd -f -p 5000 -h /www
-    docker network connect kind mirror
+    docker run -d --name mirror.test -p 127.0.0.1:5011:5000 -v $PWD/www:/www box:1 busybox httpd -f -p 5000 -h /www
+    docker network connect kind mirror.test
 """
 
 
@@ -266,10 +270,12 @@ def test_a_registry_is_reached_by_its_containers_name_and_a_restart_applies_its_
     try:
         host.wait_for_response("127.0.0.1:5011/v2/app/manifests/1", (host.home / "www/v2/app/manifests/1").read_text())
         hosts_file = "mkdir -p /etc/containerd/certs.d/a.test; cat >/etc/containerd/certs.d/a.test/hosts.toml"
-        host.sh(f"docker exec -i kind-worker sh -c '{hosts_file}'", input='[host."http://mirror:5000"]')
+        host.sh(f"docker exec -i kind-worker sh -c '{hosts_file}'", input='[host."http://mirror.test:5000"]')
         host.sh("docker exec kind-worker crictl pull a.test/app:1")
 
-        mirror = '[plugins."io.containerd.grpc.v1.cri".registry.mirrors."b.test"]\nendpoint = ["http://mirror:5000"]\n'
+        mirror = (
+            '[plugins."io.containerd.grpc.v1.cri".registry.mirrors."b.test"]\nendpoint = ["http://mirror.test:5000"]\n'
+        )
         restart = "cat >>/etc/containerd/config.toml; systemctl daemon-reload; systemctl restart containerd kubelet"
         pid_file = host.home / "clusters/kind/run/kubelet-2.pid"
         kubelet = pid_file.read_text()
@@ -278,7 +284,89 @@ def test_a_registry_is_reached_by_its_containers_name_and_a_restart_applies_its_
         assert pid_file.read_text() != kubelet
         assert "ctl env --docker" in host.shell("docker exec kind-worker systemctl stop kubelet", check=False).stderr
     finally:
-        host.sh("docker rm -f mirror")
+        host.sh("docker rm -f mirror.test")
+
+
+def test_the_api_server_responds_at_the_nodes_address_and_name(host):
+    for server in ("10.32.0.254", "kind-control-plane"):
+        flags = f"--cacert /etc/kubernetes/pki/ca.crt --connect-to ::10.32.0.254: https://{server}:6443/readyz"
+        assert host.sh(f"docker exec kind-worker curl -sS --max-time 60 {flags}") == "ok"
+    inspected = host.shell("docker inspect -f '{{.NetworkSettings.Networks.kind.IPAddress}}' kind-control-plane")
+    assert ("real kind" in inspected.stderr) != host.is_root
+    if host.is_root:
+        assert host.sh(f"kubectl --server https://{inspected.stdout.strip()}:6443 get --raw /readyz") == "ok"
+        host.sh("docker run --rm --network kind box:1 busybox nc -w 30 kind-control-plane 6443 -e busybox true")
+
+
+def test_pods_reach_the_containers_of_the_network_kind_and_of_no_other(host):
+    assert host.sh("docker network prune -f") == ""
+    assert "kind-worker" in host.shell("docker network rm kind", check=False).stderr
+    server = "box:1 busybox httpd -f -h /etc"
+    host.sh(f"docker run -d --name db.test --hostname db --network kind {server}")
+    try:
+        if not host.is_root:
+            host.output_of("client", "worker", "busybox nslookup -type=a db.test.", [])
+            until(lambda: "has looked up db.test" in host.sh("kubectl get events"), timeout_s=120)
+            return
+        host.sh(f"docker network create private; docker run -d --name hidden --network private {server}")
+        addresses = "docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' db.test hidden"
+        member, hidden = host.sh(addresses).split()
+        host.wait_for_response(f"{member}/hostname", "db")
+        until(lambda: host.get(f"{hidden}/hostname"), timeout_s=120)
+        connect = "busybox nc -w 2 {} 80 -e busybox true 2>/dev/null || echo blocked"
+        script = f"until busybox wget -qO- db.test/hostname 2>/dev/null; do :; done; {connect.format(hidden)}"
+        assert host.output_of("client", "worker", script, []).split() == ["db", "blocked"]
+        assert host.sh(f"docker run --rm box:1 {connect.format(member)}") == "blocked"
+    finally:
+        host.sh("docker rm -f db.test hidden")
+
+
+def test_a_node_has_a_process_an_image_and_the_engines_socket(host):
+    pid, image = host.sh("docker inspect -f '{{.State.Pid}} {{.Config.Image}}' kind-worker").split()
+    assert re.fullmatch(r"kindest/node:v1\.\d+\.\d+", image)
+    assert json.loads(host.sh("docker inspect kind-worker"))[0]["State"]["Pid"] == int(pid)
+    entered = ["nsenter", "-t", pid, "-m", "-n", "-p", "sh", "-c", "cat /etc/hostname; ip -o -4 address show eth0"]
+    assert re.match(r"kind-worker\n.* 10\.32\.1\.254/", subprocess.check_output(entered, text=True))
+    assert host.sh("docker exec kind-worker curl -sS --unix-socket /engine.sock http://docker/_ping") == "OK"
+
+
+def test_the_cluster_has_kubeadms_objects(host):
+    host.sh("kubectl -n kube-system get clusterrole/system:coredns sa/coredns sa/kube-proxy configmap/kubelet-config")
+    assert "podSubnet: 10.32.0.0/20" in host.sh("kubectl -n kube-system get configmap kubeadm-config -o yaml")
+    assert "certificate-authority-data" in host.sh("kubectl -n kube-public get configmap cluster-info -o yaml")
+
+
+def test_what_a_node_ignores_is_reported_by_the_command_by_events_and_by_why(host):
+    copied = host.shell("docker cp 'my data/file' kind-worker:/etc/cni/net.d/00-own.conflist").stderr
+    assert "00-own.conflist has no effect" in copied and "ctl env --docker" in copied
+    script = "mount -t tmpfs none /srv; sed -i s/absent/x/ /etc/containerd/config.toml"
+    piped = host.shell("docker exec -i kind-worker sh", input=script).stderr
+    assert "'mount -t tmpfs none /srv' lasts only" in piped and "has changed nothing" in piped
+    harmless = host.shell("docker exec kind-worker sh -c 'ip route; sysctl -w net.ipv4.ip_forward=1'").stderr
+    assert harmless == "Note: sysctl changes network settings only for pods with hostNetwork\n"
+
+    pod = {
+        "nodeSelector": {"absent": "label"},
+        "containers": [{"name": "c", "image": "box:1"}],
+        "volumes": [{"name": "v", "hostPath": {"path": "/etc/cni/net.d"}}],
+    }
+    spec = {"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}}, "spec": pod}}
+    agent = json.dumps({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "agent"}, "spec": spec})
+    assert "calls no CNI plugin" in host.shell("kubectl create --dry-run=server -f -", input=agent).stderr
+    assert host.shell("kubectl create --dry-run=server -f -", input=agent.replace("/etc/cni", "/data")).stderr == ""
+    service = "kubectl -n kube-system create service clusterip metrics --clusterip=None --tcp=10259"
+    assert "cannot be reached" in host.shell(service).stderr
+
+    host.output_of("installer", "worker", "echo >/0/kubernetes/manifests/extra.yaml", ["/etc"])
+    expected = ("00-own.conflist", "extra.yaml", "kube-scheduler at port 10259", "ctl env --docker")
+    for command in ("kubectl get events", "ctl --cluster kind why node/kind-worker"):
+
+        def is_complete(command=command):
+            output = " ".join(host.sh(command, check=False).split())
+            return all(words in output for words in expected)
+
+        until(is_complete, timeout_s=120)
+    assert "kube-system/coredns" in host.sh("ctl --cluster kind why node/kind-control-plane", check=False)
 
 
 def test_logs_are_exported(host):
@@ -296,6 +384,9 @@ def test_a_second_cluster_has_the_same_node_port_and_its_deletion_touches_no_oth
     host.expose("second", SECOND_NAME)
     host.wait_for_response("127.0.0.1:8081", "second")
     assert host.get("127.0.0.1:30080") == "web"
+    if host.is_root:
+        connect = "busybox nc -w 30 kind-control-plane 6443 -e busybox echo && echo connected"
+        assert host.sh(f"kubectl exec second -- {connect}") == "connected"
 
     host.sh(f"for attempt in 1 2; do KIND_CLUSTER_NAME={SECOND_NAME} kind delete cluster; done")
     assert host.sh("kind get clusters; kubectl config get-contexts -o name").split() == ["kind", "kind-kind"]

@@ -176,9 +176,13 @@ def delete_clusters(
 
 
 def _delete(name: str, kubeconfig: str | None) -> None:
-    from knarr.ctl.admin.kind.lifecycle import delete
+    from knarr.containers.kind import differences
+    from knarr.ctl.admin.kind.lifecycle import delete, differences_of
 
     with _failing_as(f'failed to delete cluster "{name}"'):
+        # A script that fails often deletes its cluster, and with it the events that explain the failure.
+        if (existing := named_clusters.find(name)) and (texts := differences_of(existing)):
+            _info(differences.warning(texts))
         if cluster := delete(name, kubeconfig):
             _info(f"Deleted nodes: {_quoted([node.name for node in nodes(cluster.settings)])}")
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
+from knarr.containers.kind.boundary import describe_runtime_setting, is_harmless, setting_paths
 from knarr.containers.node_files import REGISTRY_HOSTS
-from knarr.ctl.admin.kind.kubeadm_patches import remaining_keys
 from knarr.ctl.lib.errors import CtlError
 
 PLUGINS = ("io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images")
@@ -26,6 +26,8 @@ class Registries:
         self._host_path = host_path
         self._tables = dict(tables or {})
         self.warnings: list[str] = []
+        self.breaking: list[str] = []
+        """Those of the warnings that will probably break a script."""
 
     def read(self, key: str, text: str) -> None:
         """Add the settings of a patch or a file, whose name in messages is ``key``. Raises CtlError."""
@@ -38,7 +40,11 @@ class Registries:
             raise CtlError(f"{key} is not valid: {err}") from err
         except (AttributeError, TypeError) as err:
             raise CtlError(f"{key} is not valid: a setting of a registry has the wrong type") from err
-        self.warnings += [f"{key}: {path} has no effect: the runtime is knarr's" for path in remaining_keys(body)]
+        for setting in setting_paths(body):
+            warning = describe_runtime_setting(key, setting)
+            self.warnings.append(warning)
+            if not is_harmless(setting):
+                self.breaking.append(warning)
 
     def render(self) -> str:
         """The text of the file; empty if it would have no settings."""

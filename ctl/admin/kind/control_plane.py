@@ -12,6 +12,8 @@ from knarr.ctl.local.upstream.binaries import NEWEST, OLDEST, Binaries, Version
 from knarr.installation.release import KUBERNETES_MINOR
 
 KUBERNETES_VARIABLE = "KNARR_KIND_KUBERNETES"
+LAST_REMOVALS = (1, 26)
+"""The last version of Kubernetes that removed APIs which many manifests used."""
 
 Report = Callable[[str], None]
 
@@ -30,12 +32,14 @@ def choose_control_plane(plan: Plan, info: Report, warn: Report) -> list[str]:
     requested = Version.parse(plan.version)
     is_unsupported = requested is not None and not OLDEST <= requested[:2] <= NEWEST
     has_version = requested is not None and not is_unsupported
+    if requested is not None and not LAST_REMOVALS <= requested[:2] <= NEWEST:
+        plan.breaking.append(f"image {plan.image}: the cluster lacks some APIs of Kubernetes {plan.version}")
     try:
         binaries = resolve_binaries(chosen or (plan.version if has_version else nearest_version(requested)))
     except CtlError as err:
         if not is_unsupported or chosen or plan.kubernetes_key:
             remedy = f"{KUBERNETES_VARIABLE} takes the values of --kubernetes, and overrides the node image."
-            raise CtlError(f"{reason} needs Kubernetes' own control plane: {err}\n{remedy}") from err
+            raise CtlError(f"{reason} needs Kubernetes' own control plane: {err}\n{remedy}\n{REAL_KIND}") from err
         cause = str(err).partition("\n")[0]
         warn(_substitution(plan, f"knarr's own control plane, with the API of {KUBERNETES_MINOR} ({cause})"))
         return []
@@ -53,7 +57,7 @@ def _substitution(plan: Plan, running: str) -> str:
     supported = "{}.{} to {}.{}".format(*OLDEST, *NEWEST)
     return (
         f"the image {plan.image} requests Kubernetes {plan.version}, but knarr's nodes support {supported}: "
-        f"the cluster runs {running}.\n{REAL_KIND}"
+        f"the cluster runs {running}"
     )
 
 

@@ -5,19 +5,24 @@ of named clusters, and leaves every other command line to the real program DOCKE
 """
 
 import os
+import signal
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import NoReturn
 
 from knarr.containers.kind import NETWORK, REAL_KIND
-from knarr.ctl.admin.kind import node_containers, node_programs
+from knarr.ctl.admin.kind import node_audit, node_containers, node_programs
 from knarr.ctl.admin.kind.node_shell import find_node, run_on_node
 from knarr.ctl.lib.errors import CtlError, report
+from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.ctl.local.state.nodes import Node
+from knarr.ctl.local.state.kind_network import engine_of
+from knarr.ctl.local.state.nodes import Node, nodes
 
 WITH_VALUE = ("-e", "--env", "-w", "--workdir", "-u", "--user", "--env-file", "--detach-keys")
 SUPPORTED = {"i", "interactive", "t", "tty", "privileged", "e", "env", "w", "workdir", "u", "user"}
@@ -74,6 +79,8 @@ def run(docker: str, words: Sequence[str]) -> int:
         for path in paths:
             if len(paths) == 2 and ":" in path and (found := find_node(path.partition(":")[0])):
                 return _copy(*found, paths, follows_links=bool({"-L", "--follow-link"} & {*arguments}))
+    elif command in ("run", "create"):
+        words = [*words[: len(words) - len(arguments)], *_network_flags(arguments), *arguments]
     elif command in ("ps", "ls", "list"):
         if node_containers.print_list(arguments):
             return 0
@@ -88,7 +95,37 @@ def run(docker: str, words: Sequence[str]) -> int:
     _run_docker(docker, words)
 
 
+def _network_flags(arguments: Sequence[str]) -> list[str]:
+    """Return the flags with which a new container in the network ``kind`` resolves the nodes. Raises CtlError.
+
+    Only Docker's own daemon needs them, because knarr's engine knows the nodes.
+    """
+    words = [part for word in arguments for part in word.split("=", 1)]
+    networks = [value for flag, value in pairwise(words) if flag in ("--net", "--network")]
+    for network in networks:
+        if network.startswith("container:") and (found := find_node(network.removeprefix("container:"))):
+            raise CtlError(_not_a_container(*found))
+    flags = []
+    for cluster in named_clusters.find_all() if NETWORK in networks else ():
+        if cluster.layout.rootless.exists():
+            _report_unreachable(cluster, " ".join(arguments))
+        elif engine_of(cluster) is None:
+            flags += [f"--add-host={node.name}:{node.ip}" for node in nodes(cluster.settings)]
+    return flags
+
+
+def _report_unreachable(cluster: LocalCluster, command_line: str) -> None:
+    """Most containers in the network are registries, which need not reach a node. Others usually name the node."""
+    text = f"without root, a container cannot reach the nodes of the cluster {cluster.settings.cluster_name}"
+    named = [node for node in nodes(cluster.settings) if node.name in command_line or node.ip in command_line]
+    if named:
+        node_audit.report(cluster, named[0], [text])
+    else:
+        cli.echo(f"Note: {text}", err=True)
+
+
 def _run_docker(docker: str, words: Sequence[str]) -> NoReturn:
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, and docker would inherit that
     os.execve(docker, [docker, *words], os.environ)
 
 
@@ -102,9 +139,9 @@ def _not_a_container(cluster: LocalCluster, node: Node) -> str:
 
 def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
     if unsupported := [name for name, _ in request.options if name not in SUPPORTED]:
-        raise CtlError(f"'docker exec' on a node of knarr does not support the option {unsupported[0]}: omit it")
+        raise CtlError(f"'docker exec' on a node of knarr does not support the option {unsupported[0]}.\n{REAL_KIND}")
     if not {*request.values("u", "user")} <= {"root", "0", "0:0", "root:root"}:
-        raise CtlError("'docker exec' on a node of knarr runs commands only as root: omit --user")
+        raise CtlError("'docker exec' on a node of knarr runs commands only as root.\n{REAL_KIND}")
     if not request.argv:
         raise CtlError("'docker exec' requires at least 2 arguments: a node and a command")
     if request.argv[0] == "crictl":
@@ -119,9 +156,12 @@ def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
     reads_input = bool(request.values("i", "interactive"))
     with inside(cluster.layout, "docker exec"):
         node_programs.install_systemctl(cluster, node)
+        audit = node_audit.Audit(cluster, node)
+        variables |= audit.variables
         code = run_on_node(
             cluster, node, request.argv, variables=variables, directory=directory, reads_input=reads_input
         )
+        audit.finish(request.argv, code)
         node_programs.restart_requested_units(cluster, node)
     return code
 
@@ -141,7 +181,11 @@ def _copy(cluster: LocalCluster, node: Node, paths: Sequence[str], follows_links
     operands = [f"{{shared}}/{path.name}{suffix}", remote]
     flags = ["-R", "-H" if follows_links else "-P", "--preserve=mode,timestamps", "--"]
     argv = ["cp", *flags, *(operands if is_upload else reversed(operands))]
-    return run_on_node(cluster, node, argv, shared=path.parent)
+    with inside(cluster.layout, "docker cp"):
+        audit = node_audit.Audit(cluster, node)
+        code = run_on_node(cluster, node, argv, shared=path.parent)
+        audit.finish(["cp", remote], code)
+    return code
 
 
 def main() -> None:

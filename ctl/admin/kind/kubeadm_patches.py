@@ -3,7 +3,7 @@
 Each reader takes the keys that it supports out of a patch. All that remain are reported.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import PurePosixPath
@@ -163,15 +163,6 @@ def take_cluster_requests(patch: Patch, requests: ClusterRequests) -> None:
     if not isinstance(names, list):
         raise CtlError(f"{patch.key}: certSANs must be a list")
     requests.names += map(_text, names)
-
-
-def remaining_keys(value: object, path: str = "") -> Iterator[str]:
-    """The paths of the values that no reader has taken."""
-    if not isinstance(value, dict):
-        yield path
-        return
-    for key, item in value.items():
-        yield from remaining_keys(item, f"{path}.{key}" if path else str(key))
 
 
 def _section(patch: Patch, parent: Document, key: str) -> Document:

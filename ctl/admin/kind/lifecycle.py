@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any
 
-from knarr.containers.kind import REAL_KIND
+from knarr.containers.kind import NETWORK, REAL_KIND, differences
 from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.ctl.admin.down import down
@@ -35,8 +35,10 @@ from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import AddressTaken
+from knarr.ctl.local.state.kind_network import engine_of, withdraw_nodes
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.lock import claim
+from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
 from knarr.ctl.local.state.resolution import free_network, node_address
@@ -76,14 +78,18 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
             raise CtlError(f'node(s) already exist for a cluster with the name "{name}"')
         check_unused(layout)
         contexts.check_replaceable(name, kubeconfig, output.warn)
-        plan = translate(config, layout, _inspect_host(layout))
+        docker_socket = docker_cli.daemon_socket()
+        plan = translate(config, layout, _inspect_host(layout, docker_socket))
+        _create_mount_sources(plan)
         output.info(f'Creating cluster "{name}" ...')
         for warning in plan.warnings:
-            output.warn(warning)
-        if plan.needs_real_kind:
-            output.info(REAL_KIND)
+            if warning not in plan.breaking:
+                output.warn(warning)
         flags = [*plan.flags, *choose_control_plane(plan, output.info, output.warn), "--rest", "--no-kubeconfig"]
-        settings = _place(name, layout, plan)
+        if plan.breaking:
+            output.info(differences.warning(plan.breaking))
+        settings = _place(name, layout, plan, docker_socket)
+        _describe_network(LocalCluster(layout, settings), output)
         with docker_cli.creating_network(output.warn), inside(layout, "ctl kind create cluster"):
             try:
                 _prepare(layout, settings, plan)
@@ -99,7 +105,37 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
                 raise
 
 
-def _inspect_host(layout: Layout) -> Host:
+def _create_mount_sources(plan: Plan) -> None:
+    """Create the host paths that are missing, as Docker does for bind mounts. Raises CtlError."""
+    for path in plan.directories:
+        try:
+            if not path.exists():
+                path.mkdir(parents=True)
+        except OSError as err:
+            raise CtlError(
+                f"extraMounts: cannot create the hostPath {path}: {err.strerror}. Create it yourself, for example "
+                f"with 'sudo mkdir -p {shlex.quote(str(path))}', or choose another path"
+            ) from err
+
+
+def _describe_network(cluster: LocalCluster, output: Output) -> None:
+    """Mention the limits of the nodes' network. They become warnings only when a script runs into one."""
+    if os.geteuid() != 0:
+        output.info(
+            " • Without root, the host, containers and other clusters cannot reach the addresses of nodes and load "
+            "balancers, and pods cannot reach containers. Mapped ports work"
+        )
+    elif Path(cluster.settings.docker_socket).is_socket() and engine_of(cluster) is None:
+        output.info(f" • Docker's firewall may keep pods from reaching the containers in the network {NETWORK}")
+
+
+def differences_of(cluster: LocalCluster) -> list[str]:
+    """Return everything that the cluster's nodes have ignored and that has probably broken the script."""
+    directories = (node.files(cluster.layout).kubelet for node in nodes(cluster.settings))
+    return [text for directory in directories for text in differences.read(directory)]
+
+
+def _inspect_host(layout: Layout, docker_socket: str) -> Host:
     is_root = os.geteuid() == 0
     taken = topology.host_networks()
     lowest_port = 0 if is_root else int(LOWEST_PORT.read_text())
@@ -108,7 +144,8 @@ def _inspect_host(layout: Layout) -> Host:
         with suppress(OSError, CtlError):
             other = read_settings(Layout(directory))
             taken |= dict.fromkeys(map(IPv4Network, other.ranges), f"the cluster in {directory}")
-    return Host(Path.cwd(), _free_port, _read_yaml, own_address, taken, lowest_port)
+    running_socket = docker_socket if os.access(docker_socket, os.F_OK) else ""
+    return Host(Path.cwd(), _free_port, _read_yaml, own_address, taken, lowest_port, running_socket)
 
 
 def _read_yaml(path: Path) -> dict[str, Any]:
@@ -127,7 +164,7 @@ def _free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def _place(name: str, layout: Layout, plan: Plan) -> Settings:
+def _place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Settings:
     """The first settings, with ports and ranges that no other cluster has, even if it is stopped."""
     others = [cluster.settings for cluster in named_clusters.find_all()]
     used_offsets = {0, *reservations.offsets(), *(other.port_offset for other in others)}
@@ -135,7 +172,6 @@ def _place(name: str, layout: Layout, plan: Plan) -> Settings:
     networks = sorted(set(range(FIRST_NETWORKS, NETWORKS)) - {other.network for other in others})
     network = free_network(networks=networks, avoided=[*topology.host_networks(), *plan.subnets])
     offset = free_offset(layout, offsets)
-    docker_socket = docker_cli.daemon_socket()
     return Settings(plan.node_names[0], node_address(), offset, network, cluster_name=name, docker_socket=docker_socket)
 
 
@@ -145,9 +181,7 @@ def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
     for path, text in plan.files.items():
         path.parent.mkdir(parents=True, exist_ok=True)
         replace_file(path, text, 0o600, durable=True)
-    for path in plan.directories:
-        if not path.exists():  # as with Docker's bind mounts
-            path.mkdir(parents=True)
+    differences.record(layout.kubelet, plan.breaking)
 
 
 def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
@@ -170,7 +204,7 @@ def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Out
     try:
         _, context, values = read(group, [command.name, *flags], lambda: Context(state_dir=layout.state_dir))
     except UsageError as err:
-        raise CtlError(f"the configuration needs a flag that 'ctl {command.name}' refuses: {err}") from err
+        raise CtlError(f"the configuration needs a flag that 'ctl {command.name}' refuses: {err}\n{REAL_KIND}") from err
     lines = io.StringIO()
     try:
         with redirect_stdout(lines):
@@ -190,6 +224,7 @@ def delete(name: str, kubeconfig: str | None) -> LocalCluster | None:
         result = subprocess.run(argv, env=environment_for(state_dir), capture_output=True, text=True, check=False)
         if result.returncode:
             raise CtlError(result.stderr.strip().removeprefix("error: "))
+        withdraw_nodes(cluster)
     layout = named_clusters.layout_of(name)
     if not layout.settings.exists():
         try:

@@ -1,12 +1,15 @@
 """Describes nodes as containers, for ``docker inspect``, ``port`` and ``ps``. kind's Go library finds them this way."""
 
 import json
+import re
 from argparse import ArgumentParser
 from collections.abc import Sequence
 from typing import Any
 
-from knarr.containers.kind import NETWORK
+from knarr.containers.kind import NETWORK, REAL_KIND
 from knarr.control.api.cluster.nodes import CONTROL_PLANE
+from knarr.ctl.admin.kind.node_audit import report
+from knarr.ctl.admin.kind.node_image import image_of
 from knarr.ctl.admin.kind.node_shell import find_node
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -31,12 +34,13 @@ def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
         binding = {"HostIp": port.address, "HostPort": str(port.host_port)}
         ports.setdefault(f"{port.node_port}/{port.protocol.lower()}", []).append(binding)
     is_running = node.files(cluster.layout).host_netns.exists()
+    labels = {CLUSTER_LABEL: settings.cluster_name, ROLE_LABEL: role}
     network = {"IPAddress": node.ip, "Gateway": node.listen_ip, "GlobalIPv6Address": ""}
     return {
         "Id": node.name,
         "Name": f"/{node.name}",
         "State": {"Status": "running" if is_running else "exited", "Running": is_running},
-        "Config": {"Hostname": node.name, "Labels": {CLUSTER_LABEL: settings.cluster_name, ROLE_LABEL: role}},
+        "Config": {"Hostname": node.name, "Image": image_of(cluster, node), "Labels": labels},
         "NetworkSettings": {"Ports": ports, "Networks": {NETWORK: network}},
     }
 
@@ -56,15 +60,31 @@ def inspect(arguments: Sequence[str]) -> int:
         found = find_node(name)
         if found is None:
             raise CtlError(f"{name} is not a node of knarr: inspect it with a command of its own")
-        documents.append(describe(*found))
+        documents.append(_inspect_node(*found, options.format))
     if options.format in ("", "json"):
         cli.echo(json.dumps(documents, indent=4))
         return 0
     for document in documents:
         labels = document["Config"]["Labels"] = Fields(document["Config"]["Labels"])
         labels.zero = ""
-        cli.echo(render(options.format, document), raw=True)
+        try:
+            cli.echo(render(options.format, document), raw=True)
+        except CtlError as err:
+            raise CtlError(f"{err}\nA node of knarr has only some fields of a container. {REAL_KIND}") from err
     return 0
+
+
+def _inspect_node(cluster: LocalCluster, node: Node, template: str) -> dict[str, Any]:
+    document = describe(cluster, node)
+    prints_all = template in ("", "json")
+    if prints_all or re.search(r"Pid|\.(State)?\s*[}|)]", template):
+        from knarr.ctl.admin.kind.node_process import pid_of
+
+        document["State"]["Pid"] = pid_of(cluster, node)
+    if cluster.layout.rootless.exists() and (prints_all or "IPAddress" in template):
+        text = f"the script has read the address of {node.name}, but without root, only the cluster's own pods reach it"
+        report(cluster, node, [text])
+    return document
 
 
 def print_ports(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> int:

@@ -8,8 +8,9 @@ from argparse import ArgumentParser
 from collections.abc import Sequence
 from pathlib import PurePosixPath
 
-from knarr.containers.kind import REAL_KIND
+from knarr.containers.kind import REAL_KIND, differences
 from knarr.containers.node_files import REGISTRY_HOSTS, RUNTIME_CONFIG
+from knarr.ctl.admin.kind.node_audit import report
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -131,9 +132,10 @@ def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
     if registries.render() != before:
         replace_file(layout.registries, registries.render(), 0o600)
     for warning in registries.warnings:
-        cli.echo(f"WARNING: {warning}", err=True)
-    if registries.warnings:
-        cli.echo(REAL_KIND, err=True)
+        if warning not in registries.breaking:
+            cli.echo(f"Note: {warning}", err=True)
+    reported = differences.read(files.kubelet)
+    report(cluster, node, [warning for warning in registries.breaking if warning not in reported])
 
 
 def _restart_kubelet(cluster: LocalCluster, node: Node) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 
 from knarr.containers.node_files import RUNTIME_SOCKET, NodeFiles, NodeMount
 from knarr.cri_runtime.linux.namespace import sethostname, setns, unshare
+from knarr.ctl.admin.kind.node_commands import WRAPPERS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters
@@ -28,7 +29,7 @@ PROGRAM_DIRECTORIES = (
     *("/usr/share", "/etc/alternatives"),
 )
 ENVIRONMENT = {
-    "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "PATH": f"{WRAPPERS}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "HOME": "/root",
     "KUBECONFIG": "/etc/kubernetes/admin.conf",
     "CONTAINER_RUNTIME_ENDPOINT": f"unix://{RUNTIME_SOCKET}",
@@ -66,7 +67,8 @@ def run_on_node(
         pid = os.fork()
         if pid == 0:
             try:
-                _enter(files, network, node.name)
+                enter_namespaces(files, network, node.name)
+                os.chroot(files.tree)
                 os.chdir(directory)
                 code = _call(words, {**ENVIRONMENT, **(variables or {})}, reads_input, descriptor)
             except BaseException as err:  # the child must not return into its parent's code
@@ -83,17 +85,18 @@ def _with_shared(word: str, descriptor: int) -> str:
 
 def _call(argv: Sequence[str], environment: Mapping[str, str], reads_input: bool, descriptor: int) -> int:
     stdin = None if reads_input else subprocess.DEVNULL
-    code = subprocess.call(argv, env=environment, stdin=stdin, pass_fds=[descriptor], preexec_fn=_mount_proc)
+    code = subprocess.call(argv, env=environment, stdin=stdin, pass_fds=[descriptor], preexec_fn=mount_proc)
     return code if code >= 0 else 128 - code
 
 
-def _mount_proc() -> None:
+def mount_proc() -> None:
     """Only a process in the new PID namespace can mount its /proc. Some containers do not allow it at all."""
     with suppress(PermissionError):
         mount("proc", "/proc", "proc", linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC)
 
 
-def _enter(files: NodeFiles, network: Path, hostname: str) -> None:
+def enter_namespaces(files: NodeFiles, network: Path, hostname: str) -> None:
+    """Join the node's network, create the other namespaces, and add the node's mounts to its tree. Raises OSError."""
     with netns.opened(network) as descriptor:
         setns(descriptor, linux.CLONE_NEWNET)
     unshare(linux.CLONE_NEWNS | linux.CLONE_NEWUTS | linux.CLONE_NEWPID)
@@ -104,7 +107,6 @@ def _enter(files: NodeFiles, network: Path, hostname: str) -> None:
     # The tree is in the kubelet's directory, which would otherwise bring along the mounts that precede it.
     for entry in sorted(mounts, key=lambda entry: (entry.host_path != files.kubelet, entry.node_path)):
         _bind(files, entry)
-    os.chroot(files.tree)
 
 
 def _bind(files: NodeFiles, entry: NodeMount) -> None:

@@ -15,12 +15,19 @@ HEADER = "#!/bin/sh\n# Written by 'ctl env --kind'.\n"
 DOCKER = """\
 case "$1" in
     ps) case "$*" in *io.x-k8s.kind.*) exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;; esac ;;
-    exec | cp | container | network | inspect | port | logs | \\
+    run | create)
+        case "$*" in *--net*[\\ =]kind* | *--net*container:*)
+            exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;;
+        esac ;;
+    exec | cp | container | network | inspect | port | logs | top | stats | commit | attach | \\
     start | stop | restart | pause | unpause | kill | update | rm)
         exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;;
 esac
 exec {docker} "$@"
 """
+LINK_TARGETS = "for-links"
+"""The subdirectory with a second copy of the scripts, to which projects link. A download that is written through such a
+link then does not replace the command on the PATH."""
 FAR_FUTURE_S = 2**31 - 1
 """The modification time of kind. A Makefile that has it as a target would replace one that is older than its bin/."""
 
@@ -35,10 +42,11 @@ def write_scripts() -> Path:
     key = hashlib.sha256(os.fsencode(f"{sys.executable}\0{docker}")).hexdigest()[:12]
     directory = (user_cache() / "kind" / key).absolute()
     try:
-        directory.mkdir(parents=True, exist_ok=True)
-        for name, script in scripts.items():
-            replace_file(directory / name, os.fsencode(HEADER + script), 0o755, durable=False, shared=True)
-        os.utime(directory / "kind", (FAR_FUTURE_S, FAR_FUTURE_S))
+        for target in (directory, directory / LINK_TARGETS):
+            target.mkdir(parents=True, exist_ok=True)
+            for name, script in scripts.items():
+                replace_file(target / name, os.fsencode(HEADER + script), 0o755, durable=False, shared=True)
+            os.utime(target / "kind", (FAR_FUTURE_S, FAR_FUTURE_S))
     except OSError as err:
         raise CtlError(f"cannot write to {directory}: {err.strerror}; XDG_CACHE_HOME chooses another cache") from err
     return directory

@@ -5,25 +5,25 @@ Nothing reads the ConfigMaps, so an admission policy warns about each edit of th
 """
 
 import asyncio
+from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
 from knarr.containers.component_records import IMAGE_PREFIX, NAMESPACE
-from knarr.containers.kind import REAL_KIND
+from knarr.containers.kind import differences
 from knarr.control.api import errors, meta
 from knarr.control.api.cluster.nodes import CONTROL_PLANE
 from knarr.control.api.networking import ingress
 from knarr.control.client import Client
+from knarr.ctl.admin.kind.kubeadm_objects import kubeadm_objects
+from knarr.ctl.admin.kind.warning_policies import warning_policies
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
-from knarr.protos.k8s.admissionregistration_v1_pb2 import ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding
 from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod
 from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 
-POLICY = "built-in-components.knarr.dev"
-NO_EFFECT = f"this change has no effect: knarr's own proxy serves the cluster's DNS and its Services. {REAL_KIND}"
 COREFILE = """\
 # knarr's proxy serves the cluster's DNS, as this file describes. It does not read the file.
 .:53 {
@@ -53,9 +53,13 @@ async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
         await client.patch(IngressClass, ingress.CLASS, {"metadata": {"annotations": annotations}})
         try:
             await asyncio.gather(*map(client.create, _workloads()))
+            ca = b64encode(cluster.layout.admin_tls().ca.read_bytes()).decode()
+            for obj in kubeadm_objects(cluster.settings, ca):
+                with suppress(errors.AlreadyExists):
+                    await client.create(obj)
             if not await _wait_for_dns_pod(client):
                 warn(f"the pod of coredns is not ready: see 'kubectl describe -n {NAMESPACE} deployment/coredns'")
-            for obj in _warning_policy():  # last, or it would be evaluated for the controllers' first writes
+            for obj in warning_policies():  # last, or they would be evaluated for the controllers' first writes
                 await client.create(obj)
         except errors.ApiError as err:
             warn(f"some objects in {NAMESPACE} are missing: {err}")
@@ -77,8 +81,9 @@ def _workloads() -> Iterator[Any]:
     dns = _workload("coredns", "kube-dns", "system-cluster-critical", {CONTROL_PLANE: ""})
     yield Deployment(**dns)
     yield DaemonSet(**_workload("kube-proxy", "kube-proxy", "system-node-critical", {}))
-    yield ConfigMap(metadata={"name": "coredns", "namespace": NAMESPACE}, data={"Corefile": COREFILE})
-    yield ConfigMap(metadata={"name": "kube-proxy", "namespace": NAMESPACE}, data={"config.conf": PROXY_CONFIG})
+    for name, data in (("coredns", {"Corefile": COREFILE}), ("kube-proxy", {"config.conf": PROXY_CONFIG})):
+        annotations = {differences.UNREAD_ANNOTATION: differences.digest_of(data)}
+        yield ConfigMap(metadata={"name": name, "namespace": NAMESPACE, "annotations": annotations}, data=data)
 
 
 def _workload(name: str, app: str, priority_class: str, node_selector: dict[str, str]) -> dict[str, Any]:
@@ -96,30 +101,3 @@ def _workload(name: str, app: str, priority_class: str, node_selector: dict[str,
         "metadata": {"name": name, "namespace": NAMESPACE, "labels": labels},
         "spec": {"selector": {"matchLabels": labels}, "template": template},
     }
-
-
-def _warning_policy() -> Iterator[Any]:
-    """The policy and its binding. They never deny a request."""
-    resources = {"": ["configmaps"], "apps": ["deployments", "deployments/scale", "daemonsets"]}
-    rules = [
-        {
-            "resourceNames": ["coredns", "kube-proxy"],
-            "ruleWithOperations": {
-                "operations": ["UPDATE", "DELETE"],
-                "rule": {"apiGroups": [group], "apiVersions": ["v1"], "resources": names},
-            },
-        }
-        for group, names in resources.items()
-    ]
-    is_unchanged = "object != null && object.?spec == oldObject.?spec && object.?data == oldObject.?data"
-    spec = {
-        "failurePolicy": "Ignore",
-        "matchConstraints": {
-            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAMESPACE}},
-            "resourceRules": rules,
-        },
-        "validations": [{"Expression": is_unchanged, "message": NO_EFFECT}],
-    }
-    yield ValidatingAdmissionPolicy(metadata={"name": POLICY}, spec=spec)
-    binding = {"policyName": POLICY, "validationActions": ["Warn"]}
-    yield ValidatingAdmissionPolicyBinding(metadata={"name": POLICY}, spec=binding)

@@ -4,6 +4,7 @@ It reaches the host only through :class:`Host`. Every error and warning names th
 """
 
 import json
+import os
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -11,7 +12,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path, PurePosixPath
 
-from knarr.containers.kind import REAL_KIND
+from knarr.containers.kind import API_PORT, REAL_KIND, boundary
 from knarr.containers.node_files import KUBELET, NodeFiles, NodeMount
 from knarr.control.api.cluster.nodes import CONTROL_PLANE as CONTROL_PLANE_ROLE
 from knarr.control.kubelet.config import settings as kubelet_settings
@@ -19,30 +20,25 @@ from knarr.control.kubelet.config.thresholds import SettingError
 from knarr.ctl.admin.kind import kubeadm_patches as kubeadm
 from knarr.ctl.admin.kind.config import CONTROL_PLANE, Config, Node, PortMapping, listen_address, protocol_of
 from knarr.ctl.admin.kind.containerd_patches import Registries
+from knarr.ctl.admin.kind.node_image import IMAGE_FILE
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state import options, ranges
 from knarr.ctl.local.state.kubeadm_files import original_keys
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.node_specs import check_node_name, normalize
 from knarr.ctl.local.upstream.binaries import Version
+from knarr.ctl.local.upstream.feature_gates import MISSING as MISSING_GATES
 from knarr.linux.host_access import shift_port
 from knarr.network.published_ports import PublishedPort
 
-API_PORT = 6443
 KIND_SUBNETS = ("10.244.0.0/16", "10.96.0.0/16")
 """kind's default ranges. Many configurations only repeat them."""
 PATH_FLAGS = ("file", "config", "path", "dir", "ca", "certificate", "key", "authority", "kubeconfig")
 """The last words of the flags whose values are paths."""
-UNREAD_PATHS = {
-    "/etc/containerd/config.toml": "the runtime is knarr's, and reads its registries at 'systemctl restart containerd'",
-    "/var/lib/containerd": "the runtime keeps its images in the state directory",
-    "/var/lib/etcd": "the store keeps its data in the state directory",
-    "/var/local-path-provisioner": "the volumes of claims are in the state directory",
-    "/etc/kubernetes/manifests": "the kubelet runs no static pods unless a patch sets staticPodPath",
-    "/usr/local/share/ca-certificates": "the runtime trusts the host's CAs, and those in /etc/containerd/certs.d",
-    "/etc/ssl/certs": "the runtime trusts the host's CAs, and those in /etc/containerd/certs.d",
-}
-"""Where programs of kind's nodes read files, while knarr's do not."""
+DATA_PATHS = ("/var/lib/containerd", "/var/lib/etcd", "/var/local-path-provisioner")
+"""Where kind's nodes keep their data. Configurations mount these paths to choose a faster or larger disk."""
+DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
+CA_PATHS = ("/usr/local/share/ca-certificates", "/etc/ssl/certs")
 
 
 @dataclass(frozen=True)
@@ -59,6 +55,7 @@ class Host:
     check_address: Callable[[str], str]
     taken: Mapping[IPv4Network, str] = field(default_factory=dict)
     lowest_port: int = 0
+    docker_socket: str = ""
 
 
 @dataclass
@@ -75,12 +72,13 @@ class Plan:
     image: str = ""
     version: str = ""
     feature_gates: dict[str, bool] = field(default_factory=dict)
-    needs_real_kind: bool = False
     files: dict[Path, str] = field(default_factory=dict)
     directories: list[Path] = field(default_factory=list)
     ports: list[PublishedPort] = field(default_factory=list)
     subnets: list[IPv4Network] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    breaking: list[str] = field(default_factory=list)
+    """The differences that will probably break the script. They are reported together with the real kind's command."""
 
 
 def translate(config: Config, layout: Layout, host: Host) -> Plan:
@@ -148,9 +146,9 @@ class _Translation:
         self._plan.warnings.append(f"{key}: {text}")
 
     def _warn_real(self, key: str, text: str) -> None:
-        """Warn about something that only a node of the real kind has."""
+        """Warn about a difference that will probably break the script, and that the real kind does not have."""
         self._warn(key, text)
-        self._plan.needs_real_kind = True
+        self._plan.breaking.append(self._plan.warnings[-1])
 
     def _need_kubernetes(self, key: str) -> None:
         self._plan.kubernetes_key = self._plan.kubernetes_key or key
@@ -182,9 +180,7 @@ class _Translation:
             if requests.taints is None and len(self._config.nodes) > 1:
                 taints = [f"{CONTROL_PLANE_ROLE}:NoSchedule"]
             if number > 1:
-                self._warn_real(
-                    f"{key}.role", "the node gets the label and the taint, but only the first has an API server"
-                )
+                self._warn(f"{key}.role", "the node gets the label and the taint, but only the first has an API server")
         for label, value in labels.items():
             if "," in label + value:
                 raise CtlError(f"{key}.labels: {label}={value} has a comma")
@@ -198,6 +194,8 @@ class _Translation:
         layout = self._layout if number == 1 else Layout(self._layout.state_dir / "nodes" / str(number))
         files = NodeFiles.of(layout.kubelet, layout.runtime_socket, list(self._mounts(key, number, node)))
         self._kubelet(key, files, requests.kubelet)
+        if node.image:
+            self._plan.files[files.kubelet / IMAGE_FILE] = node.image
         return files
 
     def _add_spec(self, key: str, number: int, text: str) -> None:
@@ -224,8 +222,9 @@ class _Translation:
                 kubeadm.take_cluster_requests(patch, self._cluster)
             elif patch.kind in ("InitConfiguration", "JoinConfiguration", "KubeletConfiguration"):
                 kubeadm.take_node_requests(patch, requests)
-            for path in kubeadm.remaining_keys(patch.body):
-                self._warn_real(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
+            for path in boundary.setting_paths(patch.body):
+                warn = self._warn if boundary.is_harmless(path) else self._warn_real
+                warn(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
         return requests
 
     def _port(self, key: str, number: int, mapping: PortMapping) -> None:
@@ -238,9 +237,13 @@ class _Translation:
         host_port = mapping.hostPort if mapping.hostPort > 0 else self._host.free_port()
         if (number, mapping.containerPort, protocol) == (1, API_PORT, "TCP"):
             if self._api_port not in (0, host_port):
-                return self._warn(key, "the port is not published: the API server has only networking.apiServerPort")
+                return self._warn_real(
+                    key, "the port is not published: the API server has only networking.apiServerPort"
+                )
             self._api_port = host_port
             return None
+        if component := boundary.COMPONENT_PORTS.get(mapping.containerPort):
+            self._warn_real(key, f"{component} does not listen on port {mapping.containerPort} of the node")
         port = PublishedPort(address, host_port, mapping.containerPort, protocol)
         if any(map(port.conflicts_with, self._plan.ports)):
             raise CtlError(f"{key}: another node has the host port {host_port}")
@@ -258,7 +261,7 @@ class _Translation:
             if not extra.hostPath or not extra.containerPath.startswith("/"):
                 raise CtlError(f"{key}: hostPath is required, and containerPath must be an absolute path")
             written = NodeMount(
-                self._host.directory / extra.hostPath,
+                self._mount_source(key, extra.hostPath),
                 PurePosixPath(extra.containerPath),
                 is_read_only=extra.readOnly,
                 is_slave=extra.propagation != "Bidirectional",
@@ -266,12 +269,17 @@ class _Translation:
             with _in_key(key):
                 mount = NodeMount.parse(str(written))
             self._add_spec(key, number, f"mount={mount}")
-            self._plan.directories.append(mount.host_path)
+            if os.path.normpath(extra.hostPath) not in DOCKER_SOCKETS:
+                self._plan.directories.append(mount.host_path)
             if extra.selinuxRelabel:
                 self._warn(f"{key}.selinuxRelabel", "the files are not relabeled")
-            for path, reason in UNREAD_PATHS.items():
-                if mount.node_path.is_relative_to(path):
-                    self._warn_real(key, f"only pods see {mount.node_path}: {reason}")
+            if reason := boundary.why_unread(mount.node_path):
+                self._warn_real(key, f"only pods see {mount.node_path}: {reason}")
+            if any(map(mount.node_path.is_relative_to, DATA_PATHS)):
+                self._warn(key, f"only pods see {mount.node_path}: the cluster keeps its data in its state directory")
+            if any(map(mount.node_path.is_relative_to, CA_PATHS)):
+                trusted = "image pulls trust the host's CAs, and those in /etc/containerd/certs.d"
+                self._warn_real(key, f"only pods see {mount.node_path}: {trusted}")
             if any(key_file.is_relative_to(mount.node_path) for key_file in original_keys(self._layout)):
                 self._warn_real(
                     key, "the cluster creates its own keys, and uses those in the mount only if a flag names them"
@@ -279,6 +287,15 @@ class _Translation:
             if KUBELET.is_relative_to(mount.node_path):
                 self._warn(key, "the kubelet keeps its files in the state directory")
             yield mount
+
+    def _mount_source(self, key: str, path: str) -> Path:
+        """Return the host path of a mount. As in ``docker run``, Docker's socket is that of the daemon in use."""
+        if os.path.normpath(path) not in DOCKER_SOCKETS:
+            return self._host.directory / path
+        if not self._host.docker_socket:
+            remedy = 'start knarr\'s engine with eval "$(ctl env --kind --docker)"'
+            raise CtlError(f"{key}: cannot mount {path}, because no Docker daemon runs on this host: {remedy}")
+        return Path(self._host.docker_socket)
 
     def _kubelet(self, key: str, files: NodeFiles, requested: kubeadm.Document) -> None:
         # As with kind, images are never removed: one that was loaded could not be pulled again.
@@ -303,7 +320,8 @@ class _Translation:
                 "networking.disableDefaultCNI", "pods use knarr's network, even if you install a CNI plugin"
             )
         if networking.kubeProxyMode not in ("", "iptables"):
-            self._warn_real("networking.kubeProxyMode", "knarr's own proxy serves the Services")
+            warn = self._warn_real if networking.kubeProxyMode == "none" else self._warn
+            warn("networking.kubeProxyMode", "knarr's own proxy serves the Services")
         if networking.dnsSearch:
             self._warn("networking.dnsSearch", "pods get the host's search domains; set dnsConfig.searches in a pod")
         self._subnet("networking.podSubnet", networking.podSubnet, "--pod-network-cidr", ranges.pod_range)
@@ -331,7 +349,7 @@ class _Translation:
         elif cidr in KIND_SUBNETS:
             self._warn(key, f"another range is used, because {overlap}")
         else:
-            raise CtlError(f"{key}: {overlap}: choose another range, or omit the key")
+            raise CtlError(f"{key}: {overlap}: choose another range, or omit the key.\n{REAL_KIND}")
 
     def _api_address(self, key: str, text: str) -> None:
         with _in_key(key):
@@ -339,7 +357,7 @@ class _Translation:
         if address.is_unspecified or text == "127.0.0.1":
             return
         if address.version == 6 or address.is_loopback:
-            raise CtlError(f"{key}: use 127.0.0.1, 0.0.0.0, or an IPv4 address of a network interface")
+            raise CtlError(f"{key}: use 127.0.0.1, 0.0.0.0, or an IPv4 address of a network interface.\n{REAL_KIND}")
         with _in_key(key):
             self._plan.flags.append(f"--node-ip={self._host.check_address(text)}")
 
@@ -350,11 +368,16 @@ class _Translation:
             self._need_kubernetes("featureGates")
             to_switches("featureGates", config.featureGates)  # reports an invalid name before any download
             self._plan.feature_gates = config.featureGates
+            for gate in filter(config.featureGates.get, MISSING_GATES):
+                self._warn_real(f"featureGates.{gate}", MISSING_GATES[gate])
         if config.runtimeConfig:
             self._need_kubernetes("runtimeConfig")
             flags.append(f"--runtime-config={to_switches('runtimeConfig', config.runtimeConfig)}")
         for program, requests in self._cluster.programs.items():
             for name, value in requests.flags:
+                if name == "bind-address" and program != "kube-apiserver":  # it would open a port of the host
+                    self._warn_real("kubeadmConfigPatches", f"{program} does not listen at the node's address")
+                    continue
                 self._need_kubernetes(f"the flag {name} of {program} in kubeadmConfigPatches")
                 if value.startswith("/") and name.endswith(PATH_FLAGS):
                     value = self._file_of_program(files, _path_on_node(value, requests.volumes))
@@ -389,7 +412,7 @@ class _Translation:
         registries = Registries(lambda path: _host_path(files, path))
         for index, patch in enumerate(self._config.containerdConfigPatches):
             registries.read(f"containerdConfigPatches[{index}]", patch)
-        self._plan.needs_real_kind |= bool(registries.warnings)
+        self._plan.breaking += registries.breaking
         self._plan.warnings += registries.warnings
         if text := registries.render():
             self._plan.files[self._layout.registries] = text

@@ -51,6 +51,8 @@ def compose_first(text: str, dialect: Dialect, warn: Warn) -> Node | None:
     try:
         has_more = any(node.value is not None for node in documents)
     except YamlError:
+        if first is not None and isinstance(first.value, str):
+            raise  # a mistake in the first line has made it look like a whole document
         has_more = True
     if has_more:
         warn("only the first document is read")

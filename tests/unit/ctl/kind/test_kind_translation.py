@@ -186,10 +186,47 @@ def test_flags_find_kubeadms_files_unless_the_user_has_mounted_others():
 
 
 def test_only_what_a_real_node_would_honor_points_to_the_real_kind():
-    assert plan_of("{networking: {disableDefaultCNI: true}}").needs_real_kind
-    assert not plan_of("{networking: {podSubnet: 10.244.0.0/16}}").needs_real_kind
+    assert plan_of("{networking: {disableDefaultCNI: true}}").breaking
+    assert not plan_of("{networking: {podSubnet: 10.244.0.0/16}}").breaking
     with pytest.raises(CtlError, match="ctl env --docker"):
         plan_of("{networking: {ipFamily: ipv6}}")
+
+
+@pytest.mark.parametrize(
+    ("text", "is_breaking"),
+    [
+        (patched("{kind: InitConfiguration, nodeRegistration: {kubeletExtraArgs: {v: 4}}}"), False),
+        (patched("{kind: ClusterConfiguration, etcd: {local: {dataDir: /tmp/etcd}}}"), False),
+        (patched("[plugins.cri.containerd]\nsnapshotter = 'zfs'", "containerdConfigPatches"), False),
+        ("{networking: {kubeProxyMode: ipvs}}", False),
+        ("{nodes: [{extraMounts: [{hostPath: a, containerPath: /var/lib/containerd}]}]}", False),
+        (patched("{kind: KubeletConfiguration, cpuManagerPolicy: static}"), True),
+        (patched("{kind: KubeletConfiguration, aFutureSetting: 1}"), True),
+        (patched("{kind: ClusterConfiguration, scheduler: {extraArgs: {bind-address: 0.0.0.0}}}"), True),
+        (patched("[plugins.cri]\nenable_cdi = true", "containerdConfigPatches"), True),
+        ("{networking: {kubeProxyMode: none}}", True),
+        ("{featureGates: {PodCertificateRequest: true}}", True),
+        ("{nodes: [{extraMounts: [{hostPath: a, containerPath: /etc/cni/net.d}]}]}", True),
+        ("{nodes: [{extraPortMappings: [{containerPort: 10250}]}]}", True),
+    ],
+)
+def test_every_difference_is_mentioned_but_a_harmless_one_gets_no_advice(text, is_breaking):
+    plan = plan_of(text)
+    assert len(plan.warnings) == 1
+    assert plan.breaking == (plan.warnings if is_breaking else [])
+
+
+def test_dockers_socket_cannot_be_mounted_without_a_daemon():
+    with pytest.raises(CtlError, match="no Docker daemon runs"):
+        plan_of("{nodes: [{extraMounts: [{hostPath: /run/docker.sock, containerPath: /a}]}]}")
+
+
+@pytest.mark.parametrize("line", [1, 2, 3])
+def test_a_no_break_space_is_reported_with_its_line(line):
+    lines = ["kind: Cluster", f"apiVersion: {config.API_VERSION}", "name: a"]
+    lines[line - 1] = lines[line - 1].replace(" ", "\u00a0")
+    with pytest.raises(CtlError, match=f"line {line} has a no-break space"):
+        config.parse("\n".join(lines) + "\n", print)
 
 
 def ports(*mappings):

@@ -7,6 +7,7 @@ from itertools import combinations
 
 import pytest
 
+from knarr.containers.kind import REAL_KIND, differences
 from knarr.ctl.admin.kind import lifecycle
 from knarr.ctl.admin.kind.lifecycle import delete
 from knarr.ctl.lib.errors import CtlError, Failure
@@ -161,3 +162,21 @@ def test_a_failed_creation_never_purges_the_users_files(commands, parent):
     with pytest.raises(Failure):
         run(["kind", "create", "cluster"])
     assert commands == []
+
+
+def test_a_host_path_that_cannot_be_created_is_named_before_anything_starts(commands, tmp_path, capsys):
+    file = tmp_path / "kind.yaml"
+    mount = f"{{hostPath: {file}/below, containerPath: /a}}"
+    file.write_text(f"{{kind: Cluster, apiVersion: kind.x-k8s.io/v1alpha4, nodes: [extraMounts: [{mount}]]}}")
+    with pytest.raises(Failure):
+        run(["kind", "create", "cluster", "--config", str(file)])
+    assert f"extraMounts: cannot create the hostPath {file}/below: Not a directory" in capsys.readouterr().err
+    assert commands == []
+
+
+def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, capsys):
+    store(parent / "kind", "kind")
+    differences.record(parent / "kind/kubelet", ["a file has no effect"] * 2)
+    monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: None)
+    run(["kind", "delete", "cluster"])
+    assert capsys.readouterr().err.splitlines()[-2:] == ["  - a file has no effect", REAL_KIND]
