@@ -20,8 +20,9 @@ follows in parentheses. Above 1 knarr is better, a **bold** ratio favors the pee
 [speed.md](../internals/speed.md#what-limits-knarr) has the reasons.
 """
 COMMAND = "`python -m tests.bench "
+README_HEADING = "| Measurement | knarr | Compared with | Ratio (above 1, knarr is better) |"
 README_TABLE = re.compile(
-    r"(?<=^\| \| knarr \| counterpart \| ratio \|\n\| --- \| ---: \| ---: \| ---: \|\n)(\|.*\n)*", re.MULTILINE
+    rf"(?<=^{re.escape(README_HEADING)}\n\| --- \| ---: \| ---: \| ---: \|\n)(\|.*\n)*", re.MULTILINE
 )
 
 
@@ -34,31 +35,14 @@ class Headline(NamedTuple):
 
 
 HEADLINES = (
-    Headline("`kind create cluster`, to a ready node", "kind", "ctl kind: from create cluster to a ready node, s"),
-    Headline(
-        "`kind load docker-image`, to a running pod", "kind", "ctl kind: from load docker-image to a running pod, s"
-    ),
-    Headline("`kind delete cluster`", "kind", "ctl kind: delete cluster, s"),
-    Headline("memory of that cluster when it is idle", "kind", "ctl kind: idle memory (PSS), MiB"),
-    Headline("its CPU time", "kind", "ctl kind: idle CPU time, ms per s"),
-    Headline(
-        "from an empty state to an app that responds by name (counterpart: only to a ready API server)",
-        "startup",
-        "time, s",
-    ),
-    Headline("from a saved file to its response, by a sync", "dev", "from save to served, sync, ms"),
-    Headline("from a saved file to its response, by a rebuild", "dev", "from save to served, rebuild, ms"),
-    Headline("the start of an envtest suite", "envtest", "start, s"),
-    Headline("1,400 requests of that suite, one after another", "envtest", "1,400 sequential requests, s"),
-    Headline("`rollout status`, which is typical of fourteen everyday commands", "ctl", "rollout status, ms"),
-    Headline("`scale`, as the first command in minutes", "ctl", "scale, first command, ms"),
-    Headline("`docker run --rm`", "docker", "docker run --rm of true, ms"),
-    Headline("`docker compose up` of five services", "docker", "docker compose up -d, five services, ms"),
-    Headline("memory of an idle control plane", "memory", "control plane, PSS, MiB"),
-    Headline("pods bound to 100 nodes, without rate limits", "kubernetes", "100 nodes, 1,000 pods: bound, per s"),
-    Headline("requests through an Ingress", "ingress", "keep-alive requests, 64 connections, per s"),
+    Headline("Time to create a cluster with a ready node", "kind", "ctl kind: from create cluster to a ready node, s"),
+    Headline("Memory used by an idle control plane", "memory", "control plane, PSS, MiB"),
+    Headline("Time until a saved file is served, using file sync", "dev", "from save to served, sync, ms"),
+    Headline("Time to start an envtest suite", "envtest", "start, s"),
+    Headline("Time to run a container with `docker run --rm`", "docker", "docker run --rm of true, ms"),
+    Headline("Requests per second through an Ingress", "ingress", "keep-alive requests, 64 connections, per s"),
 )
-"""What users do most, with the losses among them."""
+"""The README's rows. They cover common tasks, including one at which knarr is slower."""
 
 
 def with_section(page: str, section: Section, flags: str, machine: str, order: Sequence[str]) -> str:
@@ -79,7 +63,7 @@ def with_headlines(readme: str, page: str) -> str:
             lines.append(f"| {label} | {ours} | {peer}: {theirs} | {ratio} |\n")
     text, count = README_TABLE.subn(lambda _: "".join(lines), readme)
     if count != 1:
-        raise ValueError("the README must have one table with the heading '| | knarr | counterpart | ratio |'")
+        raise ValueError(f"the README must have one table with the heading '{README_HEADING}'")
     return text
 
 

@@ -11,7 +11,7 @@ from support import releases
 
 ROOT = Path(__file__).resolve().parents[3]
 ORDER = ("memory", "ingress")
-HEADING = "| | knarr | counterpart | ratio |\n| --- | ---: | ---: | ---: |\n"
+HEADING = f"{page.README_HEADING}\n| --- | ---: | ---: | ---: |\n"
 README = f"Before.\n\n{HEADING}| old | 1 | 2 | 3 |\n\nAfter.\n"
 
 
@@ -65,8 +65,8 @@ def test_samples_are_divided_into_their_rounds() -> None:
 
 
 def test_the_readme_shows_the_figures_of_the_page() -> None:
-    memory = "| memory of an idle control plane | 20 MiB | k8s: 80 MiB | 4.0 |\n"
-    requests = "| requests through an Ingress | 1,000/s | haproxy: 2,000/s | **0.50** |\n"
+    memory = "| Memory used by an idle control plane | 20 MiB | k8s: 80 MiB | 4.0 |\n"
+    requests = "| Requests per second through an Ingress | 1,000/s | haproxy: 2,000/s | **0.50** |\n"
     text = written(ingress(1000), MEMORY)
     assert page.with_headlines(README, text) == README.replace("| old | 1 | 2 | 3 |\n", memory + requests)
     text = written(Section("ingress", "Ingress", skipped="wrk not installed"), text=text)
