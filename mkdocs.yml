@@ -1,4 +1,5 @@
-# make docs builds the manual into build/site. tools/site_hooks.py supplies the pages and the navigation.
+# `make docs` builds the manual in build/site. tools/site_hooks.py collects the pages, and creates the
+# navigation from docs/README.md. To add a page to the navigation, list it there.
 site_name: knarr
 site_description: Kubernetes and Docker in one pip install
 site_dir: build/site
