@@ -33,7 +33,7 @@ class Applier:
         proposals: Proposals,
         watches: WatchHub,
         leases: LeaseClock,
-        neighbors: PeerTracker,
+        peer_tracker: PeerTracker,
         election_timeout_s: float,
     ) -> None:
         self._cluster_id = identity.cluster_id
@@ -43,7 +43,7 @@ class Applier:
         self._proposals = proposals
         self._watches = watches
         self._leases = leases
-        self._neighbors = neighbors
+        self._peer_tracker = peer_tracker
         self._election_timeout_s = election_timeout_s
 
     def apply(self, entries: Sequence[Entry]) -> None:
@@ -80,7 +80,7 @@ class Applier:
             return waiter, outcome
         self._leases.note(kind, outcome, request)
         if kind is Kind.MEMBER_UPDATE:
-            self._neighbors.use_members()
+            self._peer_tracker.use_members()
         if waiter is None:
             return None, outcome
         header = outcome.header
@@ -106,9 +106,9 @@ class Applier:
             "members changed",
             extra={"voters": _format_ids(conf_state.voters), "learners": _format_ids(conf_state.learners)},
         )
-        self._neighbors.use_members()
+        self._peer_tracker.use_members()
         if self._id in membership.removed:
-            self._neighbors.on_removed()
+            self._peer_tracker.on_removed()
         return self._proposals.take(proposer_of(change.context)), membership.list()
 
 

@@ -46,9 +46,9 @@ class DriverHost(Protocol):
 class Driver:
     """Carries out the work of one Raft node, using a DriverHost for all I/O."""
 
-    def __init__(self, node: Node, shell: DriverHost) -> None:
+    def __init__(self, node: Node, host: DriverHost) -> None:
         self._node = node
-        self._shell = shell
+        self._host = host
         self._wake = asyncio.Event()
         self._waits_for_disk = False
         self._flush_due = False
@@ -57,17 +57,17 @@ class Driver:
     async def run(self) -> None:
         """Process the Raft node's work until canceled."""
         node = self._node
-        shell = self._shell
+        host = self._host
         campaigned = False
         try:
             while True:
                 self._wake.clear()
-                shell.feed()
+                host.feed()
                 while node.has_ready():
                     await self._carry_out(node.ready())
-                    shell.feed()
-                shell.serve_reads(node.take_read_states())
-                shell.note_leader()
+                    host.feed()
+                host.serve_reads(node.take_read_states())
+                host.note_leader()
                 self._note_commit()
                 if not campaigned and node.conf_state.voters == {node.id}:
                     campaigned = True
@@ -90,23 +90,23 @@ class Driver:
             asyncio.get_running_loop().call_soon(self._flush)
 
     async def _carry_out(self, ready: Ready) -> None:
-        shell = self._shell
+        host = self._host
         if ready.entries:
-            shell.send(ready.messages)  # first, so that the other members can start on the entries
-        shell.serve_reads(ready.read_states)
+            host.send(ready.messages)  # first, so that the other members can start on the entries
+        host.serve_reads(ready.read_states)
         if ready.snapshot is not None:
-            await self._wait_for_disk(shell.install(ready.snapshot))
+            await self._wait_for_disk(host.install(ready.snapshot))
         saving = None
         if ready.entries or ready.hard_state is not None or ready.log_start is not None:
-            saving = shell.save(ready)
+            saving = host.save(ready)
         if saving is None:
-            shell.send(ready.promises)
-        shell.apply(ready.committed)
+            host.send(ready.promises)
+        host.apply(ready.committed)
         if not ready.entries:
-            shell.send(ready.messages)
+            host.send(ready.messages)
         if saving is not None:
             await self._wait_for_disk(saving)
-            shell.send(ready.promises)
+            host.send(ready.promises)
         self._node.advance(ready)
 
     async def _wait_for_disk(self, work: Awaitable[None]) -> None:
@@ -118,10 +118,10 @@ class Driver:
     def _flush(self) -> None:
         """Send messages and serve reads that need not wait for the disk."""
         self._flush_due = False
-        self._shell.feed()
-        self._shell.send(self._node.take_messages())
-        self._shell.serve_reads(self._node.take_read_states())
-        self._shell.note_leader()
+        self._host.feed()
+        self._host.send(self._node.take_messages())
+        self._host.serve_reads(self._node.take_read_states())
+        self._host.note_leader()
 
     def _note_commit(self) -> None:
         """Schedule a message that tells followers the commit index, in case no new entry carries it soon."""

@@ -76,7 +76,7 @@ async def open_member(config: Config) -> AsyncIterator[Member]:
         member = await in_thread(Member, config, resources, directory, owner)
         if not member.is_bootstrapped:
             for other in (await find_members(config)).members:
-                member.neighbors.learn_urls(other.ID, other.peerURLs)
+                member.peer_tracker.learn_urls(other.ID, other.peerURLs)
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(member.run(), name="member")
             try:
@@ -131,10 +131,10 @@ class Member:
         self.identity = raft_pb2.Identity(cluster_id=self.cluster_id, member_id=self.id)
         copy = self.checkpoints.copy
         notify = self._driver.notify
-        self.neighbors = PeerTracker(
+        self.peer_tracker = PeerTracker(
             config, self.identity, self.node, self.state_machine, self._log, copy, notify, self.fail
         )
-        self.peers = self.neighbors.peers
+        self.peers = self.peer_tracker.peers
         self._applier = Applier(
             self.identity,
             self.node,
@@ -142,7 +142,7 @@ class Member:
             self._proposals,
             self.watches,
             self.leases,
-            self.neighbors,
+            self.peer_tracker,
             config.election_timeout_ms / 1000,
         )
 
@@ -209,7 +209,7 @@ class Member:
         self._reads.tick(self._ticks)
         self._proposals.tick()
         self._driver.notify()
-        self.neighbors.delete_old_snapshots()
+        self.peer_tracker.delete_old_snapshots()
 
     def _is_idle(self) -> bool:
         """Return whether Raft ticks can be paused, because this member leads alone and has no pending writes."""
@@ -401,7 +401,7 @@ class Member:
             if type(message) is MsgProp:
                 self._proposals.requeue(message)
             elif type(message) is MsgSnap:
-                asyncio.get_running_loop().call_soon(self.neighbors.report_snapshot, message.to, False)
+                asyncio.get_running_loop().call_soon(self.peer_tracker.report_snapshot, message.to, False)
             else:
                 self.node.report_unreachable(message.to)
 
@@ -473,11 +473,11 @@ class Member:
         """
         async with self.checkpoints.lock:
             before = self.store.revision
-            self.backend.replace(self.neighbors.take_snapshot(received.index))
+            self.backend.replace(self.peer_tracker.take_snapshot(received.index))
             self.state_machine.reload()
             self.checkpoints.note_stored()
         self.watches.resync(before)
-        self.neighbors.use_members()
+        self.peer_tracker.use_members()
         self._proposals.on_snapshot_installed()
         self._reads.applied(self.state_machine.applied_index)
         log.info("installed a snapshot", extra={"index": received.index, "revision": self.store.revision})
@@ -485,4 +485,4 @@ class Member:
     def receive(self, messages: Sequence[raft_pb2.Message]) -> None:
         """Handle Raft messages from another member."""
         self._sync_lease_clock()  # a message may request a read index
-        self.neighbors.receive(messages)
+        self.peer_tracker.receive(messages)

@@ -64,7 +64,7 @@ class Proposals:
         self._waiting: dict[int, Waiter] = {}
         self._new: dict[int, bytes] = {}
         """The encoded commands that have not been proposed yet, keyed by proposal ID."""
-        self._returned = False
+        self._forwarding_failed = False
         """Whether forwarding to the leader has failed. If so, proposing pauses until the next tick or leader change."""
         self._stopped = False
         self.failed = 0
@@ -107,7 +107,7 @@ class Proposals:
     def offer(self) -> None:
         """Propose the new writes, unless there is no leader that can accept them now."""
         node = self._node
-        if not self._new or self._returned or not node.leader or node.transferee:
+        if not self._new or self._forwarding_failed or not node.leader or node.transferee:
             return
         new, self._new = self._new, {}
         for id in new:
@@ -132,7 +132,7 @@ class Proposals:
 
         They are proposed again at the next tick or for the next leader.
         """
-        self._returned = True
+        self._forwarding_failed = True
         for data, _ in message.proposals:
             id = command.id_of(data)
             if id in self._waiting:
@@ -140,7 +140,7 @@ class Proposals:
 
     def note_leader(self) -> None:
         """Resume proposing writes after the leader has changed."""
-        self._returned = False
+        self._forwarding_failed = False
 
     # -- failures ------------------------------------------------------------------------------------------------
 
@@ -176,7 +176,7 @@ class Proposals:
     def tick(self) -> None:
         """Advance the clock by one tick, and time out the oldest writes."""
         self._ticks += 1
-        self._returned = False
+        self._forwarding_failed = False
         for id, waiter in list(self._waiting.items()):
             if waiter.deadline > self._ticks:
                 return  # all have the same timeout, so the rest is younger

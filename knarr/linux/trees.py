@@ -13,7 +13,7 @@ from pathlib import Path
 from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-OPEN_MAX = 32
+OPEN_LEVELS_MAX = 32
 """The number of directory levels that stay open during a walk. Deeper ones are closed and reopened through ``..``."""
 
 
@@ -167,7 +167,7 @@ def disk_usage(directory: Path) -> tuple[int, int]:
             continue
         size = size + child.size
         count = count + child.count
-        if len(levels) > OPEN_MAX:
+        if len(levels) > OPEN_LEVELS_MAX:
             current.suspend()
         levels.append(child)
     return size, count

@@ -24,7 +24,7 @@ class KeyIndex:
         self._revs: dict[bytes, Revs] = {}
         self._sorted = SortedKeys()
         # Keys that a compaction can shorten: those with more than one revision, and deleted ones.
-        self._aged: set[bytes] = set()
+        self._compactable_keys: set[bytes] = set()
 
     def __len__(self) -> int:
         """Return the total number of indexed revisions across all keys."""
@@ -41,13 +41,13 @@ class KeyIndex:
             self._revs[key] = (rev,)
             self._sorted.add(key)
             if is_tombstone(rev):
-                self._aged.add(key)
+                self._compactable_keys.add(key)
             return
         if isinstance(revs, list):
             revs.append(rev)
         else:
             self._revs[key] = (*revs, rev) if len(revs) < _SHORT else [*revs, rev]
-        self._aged.add(key)
+        self._compactable_keys.add(key)
 
     def get(self, key: bytes, at: int | None = None) -> Rev | None:
         """Return the key's revision as of ``at`` (by default the latest), or None if the key did not exist."""
@@ -99,7 +99,7 @@ class KeyIndex:
 
     def compactable_keys(self) -> list[bytes]:
         """Return the keys that have been overwritten or deleted, and so may have history to compact."""
-        return list(self._aged)
+        return list(self._compactable_keys)
 
     def compact(self, at: int, keys: Iterable[bytes]) -> list[Rev]:
         """Remove and return the revisions of ``keys`` that are not needed for reads at ``at`` or later.
@@ -122,7 +122,7 @@ class KeyIndex:
             del self._revs[key]
             self._sorted.remove(key)
         if not revs or (len(revs) == 1 and not is_tombstone(revs[0])):
-            self._aged.discard(key)
+            self._compactable_keys.discard(key)
 
 
 def _visible(revs: Revs, at: int | None) -> Rev | None:

@@ -50,7 +50,7 @@ class Store:
         facts = backend.stored_facts(b"mvcc/")
         self.revision = int(facts.get(_FACT_REVISION, b"1"))
         self.compact_revision = int(facts.get(_FACT_COMPACTED, b"-1"))  # -1: nothing compacted yet
-        self._aged: list[bytes] = []
+        self._compactable_keys: list[bytes] = []
         """Keys that the current compaction has not examined yet."""
         self._dead: list[Rev] = []
         """The compacted revisions that still have to be removed from the database and from its checksum."""
@@ -144,19 +144,19 @@ class Store:
             raise FutureRevision(f"revision {revision} is ahead of {self.revision}")
         self.compact_revision = revision
         self.backend.set_fact(_FACT_COMPACTED, b"%d" % revision)
-        self._aged = self.index.compactable_keys()
+        self._compactable_keys = self.index.compactable_keys()
 
     def compact_some(self) -> bool:
         """Perform one compaction step, and return whether more work remains. Writes are allowed between steps."""
         if not self._dead:
-            self._dead = self.index.compact(self.compact_revision, self._aged[-COMPACTION_STEP:])
-            del self._aged[-COMPACTION_STEP:]
+            self._dead = self.index.compact(self.compact_revision, self._compactable_keys[-COMPACTION_STEP:])
+            del self._compactable_keys[-COMPACTION_STEP:]
         dead = self._dead[-COMPACTION_STEP:]
         del self._dead[-COMPACTION_STEP:]
         for rev in dead:
             self.digest = digest.minus(self.digest, rev, self.backend.record(rev))
         self.backend.discard(dead)
-        return bool(self._dead or self._aged)
+        return bool(self._dead or self._compactable_keys)
 
     def finish_compaction(self) -> None:
         """Remove the rest of the compacted history."""

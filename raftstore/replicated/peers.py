@@ -48,15 +48,15 @@ class Peers:
         self._identity = identity
         self._cryptor = cryptor
         self._receive = receive
-        self._lines = {id: _OutgoingConnection(self, id, address) for id, address in addresses.items()}
+        self._outgoing = {id: _OutgoingConnection(self, id, address) for id, address in addresses.items()}
         self._connections: set[asyncio.StreamWriter] = set()
         self.on_lost: Lost = lambda _: None
         self.on_sent: Sent = lambda _: None
 
     def send(self, message: Message, data: bytes = b"") -> None:
         """Queue a message for sending, or drop it. Never blocks."""
-        line = self._lines.get(message.to)
-        if line is None or not line.put(message, data):
+        connection = self._outgoing.get(message.to)
+        if connection is None or not connection.put(message, data):
             self.on_lost(message)
 
     async def run(self, address: Address, listening: "asyncio.Future[None]") -> None:
@@ -68,8 +68,8 @@ class Peers:
         try:
             listening.set_result(None)
             async with asyncio.TaskGroup() as tasks:
-                for line in self._lines.values():
-                    tasks.create_task(line.run(), name=f"to {line.to:x}")
+                for connection in self._outgoing.values():
+                    tasks.create_task(connection.run(), name=f"to {connection.to:x}")
         finally:
             server.close()
             for writer in self._connections:

@@ -57,7 +57,7 @@ class Raft(rpc.RaftServicer):
         member = self._member
         await self._check(request.sender, request.to or member.id, context)
         urls = str(dict(context.invocation_metadata() or ()).get(PEER_URLS, ""))
-        member.neighbors.learn_urls(request.sender.member_id, split_urls(urls))
+        member.peer_tracker.learn_urls(request.sender.member_id, split_urls(urls))
         return pb.ProbeResponse(
             identity=member.identity,
             version=_VERSION,
@@ -82,7 +82,7 @@ class Raft(rpc.RaftServicer):
         try:
             await _receive(requests, path, head.size_bytes)
             contents = await in_thread(snapshot.contents, path)
-            self._member.neighbors.receive_snapshot(head.message, contents, path)
+            self._member.peer_tracker.receive_snapshot(head.message, contents, path)
         except BaseException as err:
             path.unlink(missing_ok=True)
             if isinstance(err, OSError):

@@ -102,7 +102,7 @@ class Scan(NamedTuple):
     """Offset of the end of the last complete batch."""
     batch: int
     """The number of the last complete write batch, or 0 if there is none."""
-    decayed: bool
+    is_corrupt: bool
     """Whether data is corrupt even though it had been successfully synced to disk."""
 
 

@@ -225,7 +225,7 @@ class Wal:
 
     def _check_scan(self, segment: _Segment, scan: Scan) -> SegmentHead:
         """Return the segment's head. Raises StorageError if the segment is corrupt or belongs to another member."""
-        if scan.decayed or not scan.records or scan.records[0].kind != Kind.SEGMENT:
+        if scan.is_corrupt or not scan.records or scan.records[0].kind != Kind.SEGMENT:
             raise _corruption_error(segment, scan.end)
         try:
             head = parse_head(scan.records[0].payload)

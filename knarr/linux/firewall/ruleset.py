@@ -15,8 +15,8 @@ from knarr.linux.netlink import Message, parse_attrs, text
 FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
 XTABLES = frozenset({"filter", "mangle", "nat", "raw", "security"})
 """The tables that iptables-nft manages, in the families ip and ip6."""
-LISTS = 4
-"""The netlink attribute that holds a rule's expressions (NFTA_RULE_EXPRESSIONS)."""
+NFTA_RULE_EXPRESSIONS = 4
+"""The netlink attribute that holds a rule's expressions."""
 
 
 class Expression(NamedTuple):
@@ -114,7 +114,7 @@ def rules(messages: Iterable[Message]) -> dict[str, list[Rule]]:
 def _parse_rule(encoded: bytes) -> tuple[str, Rule]:
     # The NFTA_RULE_* attributes are CHAIN (2), HANDLE (3) and USERDATA (7).
     attributes = parse_attrs(encoded)
-    steps = tuple(expressions(attributes.get(LISTS, b"")))
+    steps = tuple(expressions(attributes.get(NFTA_RULE_EXPRESSIONS, b"")))
     comment = next((text(step.attributes[3]) for step in steps if is_match(step, "comment")), "")
     return text(attributes[2]), Rule(number(attributes[3]), steps, comment or _comment(attributes.get(7, b"")))
 

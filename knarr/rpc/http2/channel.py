@@ -30,14 +30,14 @@ It is generous because a server that is down fails immediately anyway, and retri
 PING_INTERVAL_S, PING_TIMEOUT_S = 30.0, 10.0
 """The idle time after which a server is pinged, and the timeout for its response, in seconds."""
 RETRY_S = 0.1
-TRIES = 3
+ATTEMPTS_MAX = 3
 """The maximum number of attempts for a call that the server has definitely not processed."""
-QUIET_S, TURNS = 0.05, 3
-"""If a connection has been idle for ``QUIET_S``, a new call first yields to the event loop ``TURNS`` times.
+IDLE_S, IDLE_YIELDS = 0.05, 3
+"""If a connection has been idle for ``IDLE_S``, a new call first yields to the event loop ``IDLE_YIELDS`` times.
 
 This lets the loop notice a closed connection, on which the request would be lost.
 """
-HEADS_MAX = 256
+CACHED_HEADERS_MAX = 256
 """The maximum number of encoded request headers to cache. Programs tend to repeat the same few calls."""
 
 
@@ -99,7 +99,7 @@ class Channel:
         ) -> Any:
             message = request_serializer(request)
             head = self.head(method, timeout, metadata)
-            for _ in range(TRIES):
+            for _ in range(ATTEMPTS_MAX):
                 caller, reply = await self.start(head, message, timeout, wait_for_ready)
                 try:
                     await reply.wait_for_end()
@@ -178,7 +178,7 @@ class Channel:
             block = headers.request(authority, method, self._tls is not None) + headers.literal(b"user-agent", b"knarr")
             block += headers.literal(b"grpc-timeout", b"%dS" % limit_s) if limit_s else b""
             block += headers.metadata(metadata or ())
-            if len(self._heads) >= HEADS_MAX:
+            if len(self._heads) >= CACHED_HEADERS_MAX:
                 self._heads.clear()
             self._heads[key] = block
         return block
@@ -191,8 +191,8 @@ class Channel:
         If ``waits`` is set, connecting is retried until the timeout.
         """
         caller = self._caller
-        if caller is not None and caller.quiet_s > QUIET_S:
-            for _ in range(TURNS):
+        if caller is not None and caller.quiet_s > IDLE_S:
+            for _ in range(IDLE_YIELDS):
                 await asyncio.sleep(0)
         if caller is None or not caller.is_open:
             caller = await self._get_connection(timeout_s, waits)

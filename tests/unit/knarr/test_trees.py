@@ -68,7 +68,7 @@ def test_measuring_does_not_follow_a_moved_directory_out_of_the_tree(
             path.parent.rename(outside / "moved")
         return scan(directory)
 
-    monkeypatch.setattr(trees, "OPEN_MAX", 1)
+    monkeypatch.setattr(trees, "OPEN_LEVELS_MAX", 1)
     monkeypatch.setattr(os, "scandir", move)
     assert disk_usage(top)[1] == len(["top", "1", "2", "a", "b", "last"])
 

@@ -33,7 +33,7 @@ async def make_snapshots(member: Member, directory: Path, count: int) -> list[Pa
 def receive(member: Member, file: Path) -> int:
     """Let a snapshot arrive from a leader of a later term; returns its index."""
     contents = snapshot.contents(file)
-    member.neighbors.receive_snapshot(raft_pb2.Message(to=member.id, sender=99, term=50), contents, file)
+    member.peer_tracker.receive_snapshot(raft_pb2.Message(to=member.id, sender=99, term=50), contents, file)
     return contents.index
 
 
