@@ -23,11 +23,15 @@ if TYPE_CHECKING:
     """The descriptor of a message type, from either of protobuf's implementations."""
 
 STORED, MEASURED, ANSWERED = "stored", "measured", "answered"
-"""Where objects come from: the store, measurements of the nodes, or the server's response to a create request."""
+"""The values of ``Kind.source``, which says where the objects of a kind come from.
+
+Objects are read from the store, built from live data such as node metrics, or computed as the response to a create
+request, like a TokenReview.
+"""
 
 
 class MessageLike(Protocol):
-    """Any protobuf message. Unlike ``Message``, a protocol such as ``meta.ApiObject`` can extend it with fields."""
+    """The interface of any protobuf message. It is a protocol so that other protocols can extend it with fields."""
 
     DESCRIPTOR: MessageDescriptor
 
@@ -154,22 +158,25 @@ class Kind:
 
     @property
     def native(self) -> str:
-        """The name of a built-in kind. Empty for custom kinds, whose names may be the same."""
+        """The kind's name if the kind is built in, and otherwise an empty string.
+
+        Compare with this property to avoid mistaking a custom kind for a built-in kind of the same name.
+        """
         return "" if self.custom else self.kind
 
     @cached_property
     def message(self) -> type[Any]:
-        """The protobuf class of its objects."""
+        """The protobuf class of this kind's objects."""
         return self.custom.message if self.custom else message_class(f"{self.package}.{self.kind}")
 
     @cached_property
     def list_message(self) -> type[Any]:
-        """The protobuf class of a list of its objects; reviews and custom kinds have none."""
+        """The protobuf list class, such as ``PodList``. It does not exist for access reviews or custom kinds."""
         return message_class(f"{self.package}.{self.kind}List")
 
     @property
     def api_version(self) -> str:
-        """``v1`` for the core group, else ``group/version``."""
+        """The kind's apiVersion, such as ``v1`` or ``apps/v1``."""
         return f"{self.group}/{self.version}" if self.group else self.version
 
     @property
@@ -185,7 +192,7 @@ class Kind:
 
 @cache
 def load(reference: str) -> Any:
-    """Import the object that a kind names as ``module:name``. For "", return a no-op function that returns ()."""
+    """Import and return the object at ``module:name``. If ``reference`` is empty, return a no-op function."""
     if not reference:
         return _noop
     module, _, name = reference.partition(":")
@@ -198,7 +205,10 @@ def _noop(*args: object) -> tuple[()]:
 
 @cache
 def message_class(full_name: str) -> type[Any]:
-    """The protobuf class with a full name. Its module is imported lazily, because a command needs only one or two."""
+    """Return a protobuf class, given its full name.
+
+    Its module is imported on demand, because most commands need only one or two of these modules.
+    """
     package, _, name = full_name.rpartition(".")
     group_version = "_".join(package.split(".")[-2:])
     module = import_module(f"knarr.protos.k8s.{group_version}_pb2")
@@ -207,5 +217,5 @@ def message_class(full_name: str) -> type[Any]:
 
 
 def label_of(kind: Kind) -> str:
-    """The singular with its group, as used in messages: ``pod``, ``deployment.apps``."""
+    """Return the kind's singular name and group for use in messages, such as ``pod`` or ``deployment.apps``."""
     return f"{kind.singular}.{kind.group}" if kind.group else kind.singular

@@ -1,7 +1,7 @@
-"""Look up kinds by their names, paths and messages.
+"""Look up kinds by name, REST path or protobuf class.
 
-A ``Kinds`` object knows the built-in kinds, which ``control/api/groups`` declares, and the custom kinds that were
-defined in it. The functions of this module are those of ``KNOWN``, which the clients and commands of a process share.
+A ``Kinds`` registry holds the built-in kinds from ``control/api/groups`` and any custom kinds that were added to it.
+The module-level functions use the default registry, ``KNOWN``, which the whole process shares.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -16,11 +16,11 @@ from knarr.control.api.kind import STORED as _STORED
 KINDS = tuple(kind for kind in SERVED if kind.source == _STORED and not kind.stored_as)
 """Built-in kinds whose objects are stored."""
 VERSIONS = tuple(kind for kind in SERVED if kind.stored_as)
-"""Other versions of built-in kinds: the same objects, converted."""
+"""The additional API versions of built-in kinds. Their objects are converted to another version for storage."""
 MEASURED = tuple(kind for kind in SERVED if kind.source == _MEASURED)
 """Kinds that are not stored: the apiserver collects measurements from the nodes whenever a client reads them."""
 REVIEWS = tuple(kind for kind in SERVED if kind.source == ANSWERED)
-"""Queries that are not stored: the response to a create request has the result in the object's status."""
+"""Kinds such as TokenReview that are never stored. A client creates an object and reads the result from its status."""
 
 META = "k8s.io.apimachinery.pkg.apis.meta.v1"
 
@@ -39,7 +39,7 @@ EVERYWHERE = (
     *("CreateOptions", "DeleteOptions", "GetOptions", "ListOptions", "PatchOptions", "UpdateOptions"),
     *("APIGroup", "APIGroupList", "APIResourceList", "APIVersions", "Status", "WatchEvent"),
 )
-"""Objects that belong to no group. Clients give them the apiVersion of the objects in question; knarr writes ``v1``."""
+"""The kinds that belong to no API group. Clients may send them with any apiVersion, and knarr sends ``v1``."""
 
 _TYPES = {
     **{(k.api_version, k.kind): f"{k.package}.{k.kind}" for k in SERVED},
@@ -49,14 +49,14 @@ _TYPES = {
 }
 """The full name of the protobuf message for each (apiVersion, kind)."""
 _TYPE_NAMES = {full_name: name for name, full_name in _TYPES.items()}
-"""The reverse mapping. Messages of custom kinds are added, and keep their names for the life of the process."""
+"""Maps a protobuf message's full name to its (apiVersion, kind). Entries for custom kinds are never removed."""
 
 
 VERBS = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"]
 
 
 def verbs_of(kind: Kind) -> list[str]:
-    """The verbs of a kind. Namespaces are only deleted one by one."""
+    """Return the API verbs that a kind supports."""
     if kind in MEASURED:
         return ["get", "list"]
     if kind in REVIEWS:
@@ -65,7 +65,7 @@ def verbs_of(kind: Kind) -> list[str]:
 
 
 class UnknownKind(LookupError):
-    """No kind has this name; the message suggests similar names. ``suggestion`` is the one that ``by_name`` found."""
+    """Raised when a lookup finds no kind. ``suggestion`` may hold a similar name that does exist."""
 
     def __init__(self, message: str, suggestion: str = "") -> None:
         super().__init__(message)
@@ -99,7 +99,10 @@ class Kinds:
     # -- custom kinds --------------------------------------------------------------------------------------------
 
     def define(self, definition: str, kinds: Sequence[Kind]) -> None:
-        """Replace the kinds of a CustomResourceDefinition, one per version. Without ``kinds``, remove them."""
+        """Register the kinds of a CRD, one for each version, replacing its earlier kinds.
+
+        If ``kinds`` is empty, unregister the CRD.
+        """
         others = {name: versions for name, versions in self._defined.items() if name != definition}
         self._defined = (others | {definition: tuple(kinds)}) if kinds else others  # a thread may read the old one
         for kind in kinds:
@@ -144,7 +147,7 @@ class Kinds:
         return self._by_message.get(message.DESCRIPTOR.full_name)
 
     def by_name(self, text: str) -> Kind:
-        """The kind that a user names: plural, singular, short name or kind in any case, or ``plural.group``.
+        """Look up a kind by a name that a user typed, such as ``pods``, ``Pod``, ``po`` or ``deployments.apps``.
 
         Raises UnknownKind, which suggests the closest name.
         """
@@ -160,7 +163,7 @@ class Kinds:
         return kind
 
     def similar(self, text: str) -> str:
-        """The closest name, or "" if none is close."""
+        """Return the resource name that is most similar to ``text``, or "" if no name is close."""
         return closest(text.lower(), self._names())
 
     def in_category(self, category: str) -> list[Kind]:
@@ -169,7 +172,7 @@ class Kinds:
         return [kind for kind in self.stored() if category in kind.categories]
 
     def _ask(self, name: str) -> bool:
-        """Call the hook for an unknown name. Returns whether there is one."""
+        """Call the ``ask`` hook, which may register the unknown kind ``name``. Return False if no hook is set."""
         hook = self.ask or (ask if self is KNOWN else None)
         if hook is not None:
             hook(name)
@@ -189,7 +192,10 @@ class Kinds:
     # -- messages ------------------------------------------------------------------------------------------------
 
     def message_type(self, api_version: str, kind: str) -> type[Any]:
-        """The protobuf class of an apiVersion and kind, lists and transient types included. Raises UnknownKind."""
+        """Return the protobuf class for an apiVersion and kind, or raise UnknownKind.
+
+        This also works for lists and for types that are never stored, such as Scale.
+        """
         resolved = self._message_type(api_version, kind)
         if resolved is None and self._ask(f"{kind}.{api_version.partition('/')[0]}"):
             resolved = self._message_type(api_version, kind)
@@ -238,18 +244,18 @@ def closest(text: str, names: Iterable[str]) -> str:
 
 
 def _full_name(kind: Kind) -> str:
-    """The full name of a kind's message. Built-in messages are not imported for it."""
+    """Return the full name of a kind's protobuf message, without importing the message's module."""
     name: str = kind.custom.message.DESCRIPTOR.full_name if kind.custom else f"{kind.package}.{kind.kind}"
     return name
 
 
 def type_name(message: type[MessageLike] | MessageLike) -> tuple[str, str] | None:
-    """(apiVersion, kind) of a class or object, or None if its JSON has neither."""
+    """Return the (apiVersion, kind) of a protobuf class or object, or None if it is not a top-level API type."""
     return _TYPE_NAMES.get(message.DESCRIPTOR.full_name)
 
 
 def stored_kind(kind: Kind) -> Kind:
-    """The kind as which the objects of ``kind`` are stored."""
+    """Return the storage version of ``kind``."""
     return KNOWN.by_kind(kind.stored_as, kind.kind) if kind.stored_as else kind
 
 
@@ -269,7 +275,7 @@ message_type = KNOWN.message_type
 object_class = KNOWN.object_class
 
 ask: Callable[[str], None] | None = None
-"""Assign a function to this as an alternative to ``KNOWN.ask``."""
+"""A hook that may register an unknown kind before its lookup fails. It is used if ``KNOWN.ask`` is not set."""
 
 
 def age() -> int:

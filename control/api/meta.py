@@ -49,24 +49,24 @@ class Conditions(Protocol):
 
 
 def key(obj: ApiObject) -> str:
-    """``namespace/name``, or ``name`` for cluster-scoped objects."""
+    """Return the object's key, which is ``namespace/name``, or just ``name`` if the object is cluster-scoped."""
     meta = obj.metadata
     return f"{meta.namespace}/{meta.name}" if meta.namespace else meta.name
 
 
 def split_key(text: str) -> tuple[str, str]:
-    """(namespace, name) of a key; the namespace is empty for cluster-scoped objects."""
+    """Split an object key into (namespace, name). The namespace is empty for cluster-scoped objects."""
     namespace, _, name = text.rpartition("/")
     return namespace, name
 
 
 def describe(obj: ApiObject) -> str:
-    """``Pod default/web``: how a log line or message names an object."""
+    """Return the object's kind and name for use in logs and messages, such as ``Pod default/web``."""
     return f"{by_message(obj).kind} {key(obj)}"
 
 
 def copy_of(obj: MessageT) -> MessageT:
-    """An independent copy. Objects from informers and caches are shared: copy before changing one."""
+    """Return a deep copy. Objects from informers and caches are shared, so copy them before changing them."""
     other = type(obj)()
     other.CopyFrom(obj)
     return other
@@ -78,7 +78,7 @@ def is_deleting(obj: ApiObject) -> bool:
 
 
 def controller_of(obj: ApiObject) -> OwnerReference | None:
-    """The owner reference with controller set, if any."""
+    """Return the owner reference that points to the object's controller, or None if there is no controller."""
     return next((owner for owner in obj.metadata.ownerReferences if owner.controller), None)
 
 
@@ -89,7 +89,7 @@ def is_controlled_by(obj: ApiObject, owner: ApiObject) -> bool:
 
 
 def owner_reference(owner: ApiObject, controller: bool = True) -> OwnerReference:
-    """A reference to ``owner``, for the objects that its controller creates."""
+    """Return an owner reference that points to ``owner``."""
     kind = by_message(owner)
     return OwnerReference(
         apiVersion=kind.api_version,
@@ -102,18 +102,21 @@ def owner_reference(owner: ApiObject, controller: bool = True) -> OwnerReference
 
 
 def find_condition(conditions: Iterable[ConditionT], type_: str) -> ConditionT | None:
-    """The condition of a type, or None."""
+    """Return the condition with the given type, or None if it is missing."""
     return next((condition for condition in conditions if condition.type == type_), None)
 
 
 def condition_is(conditions: Iterable[Condition], type_: str, status: str = "True") -> bool:
-    """Whether the condition of a type has a status; an absent one is Unknown."""
+    """Return whether the condition ``type_`` has the given status. A missing condition counts as Unknown."""
     condition = find_condition(conditions, type_)
     return (condition.status if condition else "Unknown") == status
 
 
 def set_condition(conditions: Conditions, type_: str, status: str, reason: str = "", message: str = "") -> bool:
-    """Set one condition in a repeated field. lastTransitionTime changes only with the status. True if changed."""
+    """Add or update a condition, and return whether anything changed.
+
+    ``lastTransitionTime`` is updated only if the status changes.
+    """
     condition = find_condition(conditions, type_)
     if condition is not None and (condition.status, condition.reason, condition.message) == (status, reason, message):
         return False

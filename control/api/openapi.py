@@ -37,10 +37,10 @@ SPECIALS: dict[str, Schema] = {
 }
 ANYTHING: Schema = {"type": "object"}
 ANY_VALUE = "k8s.io.api.apiextensions.v1.JSON"
-"""The message of a schema's ``default``, ``enum`` and ``example``, which need not be objects."""
+"""The name of the protobuf message that holds an arbitrary JSON value, such as a schema's ``default``."""
 REFERENCE = "#/components/schemas/"
 REQUIRED = " Required."
-"""The suffix of the comment of a required field."""
+"""The text that ends a field's .proto comment if the field is required."""
 MAP_TYPE = "x-kubernetes-map-type"
 GVK = "x-kubernetes-group-version-kind"
 GO_PACKAGES = {
@@ -48,13 +48,16 @@ GO_PACKAGES = {
     "api.apiregistration": "kube-aggregator.pkg.apis.apiregistration",
     "api.metrics": "metrics.pkg.apis.metrics",
 }
-"""Kubernetes names schemas after Go packages, and those of these groups are not in its repository ``api``."""
+"""The Go packages of the API groups that live outside k8s.io/api. Kubernetes names schemas after these packages."""
 
 
 def schemas_of(
     kinds: Iterable[Kind], lists: Iterable[Kind] = (), messages: Iterable[type[Any]] = ()
 ) -> dict[str, Schema]:
-    """The schemas of kinds, of the lists of some of them, of other messages, and of every message in them, by name."""
+    """Return the OpenAPI schemas of ``kinds``, ``messages`` and all their nested types, keyed by schema name.
+
+    List schemas are included for the kinds in ``lists``.
+    """
     schemas = _Schemas()
     for kind in kinds:
         schemas.add_kind(kind)
@@ -85,12 +88,12 @@ def message_name(message: type[Any]) -> str:
 
 
 def gvk_of(kind: Kind) -> dict[str, str]:
-    """The value by which clients find the schema and the paths of a kind."""
+    """Return the kind's entry for the ``x-kubernetes-group-version-kind`` extension."""
     return {"group": kind.group, "version": kind.version, "kind": kind.kind}
 
 
 def _name(descriptor: Descriptor) -> str:
-    """``io.k8s.api.core.v1.Pod`` for ``k8s.io.api.core.v1.Pod``."""
+    """Return a message's schema name, such as ``io.k8s.api.core.v1.Pod``."""
     package, version, name = descriptor.full_name.removeprefix("k8s.io.").rsplit(".", 2)
     return f"io.k8s.{GO_PACKAGES.get(package, package)}.{version}.{name}"
 
@@ -146,7 +149,7 @@ class _Schemas:
         return {"$ref": REFERENCE + name}
 
     def _members(self, *messages: Any) -> Schema:
-        """The part of a schema that lists the fields of the messages, and names the required ones."""
+        """Return the ``properties`` and ``required`` entries of a schema with all the fields of ``messages``."""
         members: Schema = {}
         for message in messages:
             for member, (inlined, field) in fields_of(message).members.items():

@@ -1,1 +1,1 @@
-"""Ingress classes and annotations, shared by the controller and the proxies."""
+"""The logic of Ingresses, hostnames and NetworkPolicies that the control plane and the proxies share."""

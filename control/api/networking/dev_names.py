@@ -1,4 +1,7 @@
-"""The HTTPS names of ``ctl dev``: the annotation that it writes on a Service, and that the proxies serve. Pure."""
+"""Read and write the Service annotation in which ``ctl dev`` lists the HTTPS hostnames for the proxies to serve.
+
+Pure.
+"""
 
 import json
 from collections.abc import Sequence
@@ -8,14 +11,17 @@ from knarr.network.local_domains import is_local_name
 from knarr.protos.k8s.core_v1_pb2 import Service
 
 ANNOTATION = "knarr.dev/https-names"
-"""``{"version": 1, "names": [{"host", "port", "scheme"}]}``."""
+"""The Service annotation that lists the HTTPS hostnames.
+
+Its value is JSON of the form ``{"version": 1, "names": [{"host": ..., "port": ..., "scheme": ...}]}``.
+"""
 VERSION = 1
 DOMAIN = "localhost"
 HTTPS_PORT = 443
 
 
 class DevName(NamedTuple):
-    """A hostname, the port of the Service that gets its requests, and whether that speaks "http" or "https"."""
+    """A hostname, the Service port that receives its requests, and the port's scheme ("http" or "https")."""
 
     host: str
     port: int
@@ -23,17 +29,20 @@ class DevName(NamedTuple):
 
     @property
     def domain(self) -> str:
-        """What the names of one project have in common, such as ``shop.localhost``."""
+        """The hostname without its first label, such as ``shop.localhost`` for ``web.shop.localhost``."""
         return self.host.partition(".")[2]
 
 
 def format_names(names: Sequence[DevName]) -> str:
-    """The value of the annotation."""
+    """Serialize hostnames as the JSON value of the ``knarr.dev/https-names`` annotation."""
     return json.dumps({"version": VERSION, "names": [name._asdict() for name in names]})
 
 
 def names_of(service: Service) -> list[DevName]:
-    """The valid names of a Service. It has none if its annotation is malformed, or has another version."""
+    """Return the valid hostnames in a Service's annotation.
+
+    An annotation that is malformed or has an unknown version is ignored.
+    """
     if ANNOTATION not in service.metadata.annotations:
         return []
     try:

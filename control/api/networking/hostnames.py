@@ -1,6 +1,7 @@
-"""Hostname patterns of the routing table. Pure.
+"""Match hostnames against the patterns in the proxy's routing table.
 
-A pattern is a name, ``*.name`` for one more label (Ingress), ``**.name`` for one or more (Gateway API), or "" for all.
+``*.name`` matches exactly one additional label, as in an Ingress. ``**.name`` matches one or more, as in the Gateway
+API. The empty pattern matches every hostname. This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping
@@ -31,5 +32,5 @@ def split_host(host: str) -> tuple[str, int]:
 
 
 def normalize(host: str) -> str:
-    """The name of a Host header or of a TLS handshake, as patterns spell it."""
+    """Return a hostname in lowercase, without a port or a trailing dot."""
     return split_host(host)[0].lower().rstrip(".")

@@ -1,4 +1,4 @@
-"""Which Ingresses knarr's proxies serve, and at which Service. Shared by the controller and the proxies."""
+"""Decide which Ingresses knarr's proxies serve, and check the TLS Secrets of those Ingresses."""
 
 from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache
@@ -8,21 +8,24 @@ from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
 CONTROLLER = "knarr.dev/ingress"
-"""``spec.controller`` of the classes whose ingresses the proxies serve."""
+"""The ``spec.controller`` value of the IngressClasses that knarr implements."""
 CLASS = "knarr"
 """The ingress class that every new cluster has."""
 DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
-"""Annotation that marks the class for ingresses that name none."""
+"""The annotation that marks an IngressClass as the cluster's default."""
 FALLBACK_CLASS = "knarr.dev/is-fallback-class"
-"""Annotation of one of knarr's classes: it serves ingresses without a class, unless another controller has one."""
+"""An IngressClass annotation that makes knarr serve Ingresses that specify no class.
+
+It has no effect if any IngressClass belongs to another controller.
+"""
 LEGACY_CLASS = "kubernetes.io/ingress.class"
-"""Annotation of an ingress: its class. It is older than the field ``spec.ingressClassName``."""
+"""The annotation that set an Ingress's class before ``spec.ingressClassName`` existed."""
 MISSING_CLASS = (
     "IngressClass {name} does not exist, so knarr does not serve this Ingress; "
     "to serve it, run: ctl create ingressclass {name}"
 )
 CLASS_LIST = "knarr-ingress-classes"
-"""The ConfigMap in NAMESPACE whose keys are the IngressClasses. Only a cluster of 'ctl up --kubernetes' has it."""
+"""The name of the ConfigMap that lists all IngressClasses. It exists only with ``ctl up --kubernetes``."""
 
 TLS_SECRET = "kubernetes.io/tls"
 """The type of the secrets that hold certificates of ingresses."""
@@ -32,18 +35,18 @@ NAMESPACE, NAME = "kube-system", "ingress"
 
 
 def class_of(ingress: Ingress) -> str:
-    """The name of the Ingress's class; empty if it has none."""
+    """Return the name of the Ingress's class, or "" if no class is specified."""
     return ingress.spec.ingressClassName or ingress.metadata.annotations.get(LEGACY_CLASS, "")
 
 
 def missing_class_warning(ingress: Ingress, classes: Container[str]) -> str:
-    """The warning about an Ingress that names a class that does not exist; otherwise empty."""
+    """Return a warning if the Ingress refers to an IngressClass that does not exist, and otherwise ""."""
     name = class_of(ingress)
     return MISSING_CLASS.format(name=name) if name and name not in classes else ""
 
 
 def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
-    """Whether the class of the ingress, looked up in ``classes``, is one that the cluster's proxies serve."""
+    """Return whether knarr's proxies are responsible for the Ingress, judging by its class."""
     name = class_of(ingress)
     if not name:
         has_fallback = any(item.metadata.annotations.get(FALLBACK_CLASS) == "true" for item in classes.values())
@@ -59,14 +62,17 @@ def secrets_of(ingress: Ingress) -> set[tuple[str, str]]:
 
 
 def certificate_errors(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:
-    """Yield (name, problem) for each secret in ``spec.tls`` that the proxies cannot use. ``secret_of`` takes a key."""
+    """Yield (name, problem) for each unusable Secret in ``spec.tls``.
+
+    ``secret_of`` looks up a Secret by ``namespace/name``.
+    """
     for name in dict.fromkeys(entry.secretName for entry in ingress.spec.tls if entry.secretName):
         if problem := certificate_problem(secret_of(f"{ingress.metadata.namespace}/{name}")):
             yield name, problem
 
 
 def certificate_problem(secret: Secret | None) -> str:
-    """Why the proxies cannot serve TLS with a Secret, as the end of a sentence about it; "" if they can."""
+    """Return why a Secret cannot be used for TLS, such as "does not exist", or "" if the Secret is usable."""
     if secret is None:
         return "does not exist"
     if secret.type != TLS_SECRET:

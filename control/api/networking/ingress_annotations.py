@@ -46,14 +46,14 @@ EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
 BACKEND_PROTOCOLS = ("HTTP", "HTTPS", "GRPC", "GRPCS")
 SWITCHES = ("knarr.dev/ssl-redirect", f"{NGINX}force-ssl-redirect", f"{NGINX}ssl-redirect", f"{NGINX}use-regex")
 TRUE, FALSE = ("true", "True", "TRUE", "t", "T", "1"), ("false", "False", "FALSE", "f", "F", "0")
-"""The values of a switch, as Go's ParseBool reads them."""
+"""The accepted values of a boolean annotation. They are the same as for Go's ``strconv.ParseBool``."""
 
 CONTROLLER_PREFIX = re.compile(
     r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com|knarr\.dev)/"
 )
 """Matches the annotations that configure an ingress controller."""
 BOOKKEEPING = ("knarr.dev/origin", "knarr.dev/chart", "knarr.dev/generated-from")
-"""What ``ctl dev`` records on any object that it deploys."""
+"""The annotations that ``ctl dev`` adds to the objects that it deploys. They do not affect routing."""
 RESTRICTION = re.compile(
     r"(?<!global-)auth|jwt|(allow|white|deny|black)-?list|snippet|modsecurity|owasp|proxy-ssl-verify$|middlewares"
 )
@@ -66,11 +66,11 @@ PASSWORD_HASH = re.compile(
     r"\{(PLAIN|SHA|SSHA)\}.+|\$(apr1|1)\$[^$]{0,8}\$.{22}|\$2[aby]\$(0\d|1[0-4])\$.{53}"
     r"|\$[56]\$(rounds=\d{1,6}\$)?[^$]{0,16}\$[^$]+|[./0-9A-Za-z]{13}"
 )
-"""The formats that htpasswd and ``openssl passwd`` write, with a cost that a request can afford."""
+"""Matches the password hashes of htpasswd and ``openssl passwd``, unless they would be too slow to verify."""
 
 
 class AccessError(Exception):
-    """A restriction of an Ingress cannot be enforced."""
+    """Raised when an Ingress asks for an access restriction that cannot be enforced."""
 
 
 def unsupported_annotations(ingress: Ingress) -> list[str]:
@@ -84,7 +84,7 @@ def _is_restriction(ingress: Ingress, key: str) -> bool:
 
 
 def ignored_annotations(ingress: Ingress) -> Iterator[str]:
-    """A warning for each unsupported annotation or expression that does not keep the Ingress from being served."""
+    """Yield a warning for each annotation or path that has no effect, although the Ingress is still served."""
     for key in unsupported_annotations(ingress):
         if not _is_restriction(ingress, key):
             yield f"annotation {key} is not supported and has no effect"
@@ -105,7 +105,7 @@ def ignored_annotations(ingress: Ingress) -> Iterator[str]:
 
 
 def is_switched_on(ingress: Ingress, key: str) -> bool:
-    """Whether one of the ``SWITCHES`` is true."""
+    """Return whether the boolean annotation ``key`` is set to true."""
     return ingress.metadata.annotations.get(key) in TRUE
 
 
@@ -117,7 +117,10 @@ def is_expression(ingress: Ingress, path: str) -> bool:
 
 
 def auth_secret_name(ingress: Ingress) -> str:
-    """The name of the Secret with the users of basic authentication; "" if none is in the Ingress's namespace."""
+    """Return the name of the Ingress's basic-auth Secret.
+
+    Return "" if basic authentication is off, or if the name is invalid or refers to another namespace.
+    """
     annotations = ingress.metadata.annotations
     name = annotations.get(f"{NGINX}auth-secret", "").removeprefix(f"{ingress.metadata.namespace}/")
     is_valid = re.fullmatch(r"[a-z0-9.-]+", name) is not None
@@ -125,7 +128,10 @@ def auth_secret_name(ingress: Ingress) -> str:
 
 
 def restrictions(ingress: Ingress) -> dict[str, Any]:
-    """The restrictions that the annotations state: ``allow``, ``deny`` and ``realm``, if set. Raises AccessError."""
+    """Parse the Ingress's access restrictions into a dict with the optional keys ``allow``, ``deny`` and ``realm``.
+
+    Raises AccessError if a restriction is invalid or unsupported.
+    """
     annotations = ingress.metadata.annotations
     if keys := [key for key in unsupported_annotations(ingress) if _is_restriction(ingress, key)]:
         raise AccessError(f"unsupported annotations may restrict access; remove them: {', '.join(keys)}")
@@ -150,7 +156,10 @@ def restrictions(ingress: Ingress) -> dict[str, Any]:
 
 
 def access_of(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> dict[str, Any]:
-    """``restrictions``, with the password hashes as ``users``. ``secret_of`` takes a key. Raises AccessError."""
+    """Return the Ingress's access restrictions, including any basic-auth password hashes under the key ``users``.
+
+    ``secret_of`` looks up a Secret by ``namespace/name``. Raises AccessError if a restriction cannot be enforced.
+    """
     access = restrictions(ingress)
     if "realm" in access:
         name = auth_secret_name(ingress)

@@ -1,8 +1,11 @@
-"""Evaluate a cluster's network policies: which pods are isolated, and which connections they may still have. Pure.
+"""Evaluate a cluster's NetworkPolicies to find which pods are isolated, and which connections are still allowed.
 
-The meaning is that of Kubernetes' reference "Network Policies". A pod that no policy selects is open. A selected pod
+The rules follow the Kubernetes page "Network Policies". A pod that no policy selects is unrestricted. A selected pod
 may have only the connections that some policy allows. Both the sender's egress and the receiver's ingress must allow a
-connection; its responses need no rule. A node may always reach pods, and pods may always reach their node.
+connection, but responses need no rule. A node may always reach pods, and pods may always reach their node.
+
+Only IPv4 is evaluated, because addresses are represented as 32-bit integers. IPv6 addresses and CIDRs, which are
+recognized by their colons, are skipped. This module is pure (it does no I/O).
 """
 
 from collections import defaultdict
@@ -28,11 +31,11 @@ from knarr.protos.k8s.networking_v1_pb2 import (
 PORT_MAX = 65535
 
 Spans = tuple[tuple[int, int], ...]
-"""Port ranges, each as first and last number."""
+"""A tuple of inclusive (first, last) port ranges."""
 
 
 class Opening(NamedTuple):
-    """Connections that a policy allows: with ``peers``, to a range of ports. An empty ``protocol`` means any."""
+    """The peer addresses and port range that a policy allows. An empty ``protocol`` allows all protocols and ports."""
 
     peers: Ranges
     protocol: str = ""
@@ -40,7 +43,7 @@ class Opening(NamedTuple):
     last: int = PORT_MAX
 
     def covers(self, protocol: str, port: int) -> bool:
-        """Whether it includes this port."""
+        """Return whether the given protocol and port are allowed."""
         return not self.protocol or (self.protocol == protocol and self.first <= port <= self.last)
 
 
@@ -49,10 +52,13 @@ Openings = tuple[Opening, ...]
 
 @dataclass(frozen=True)
 class Isolation:
-    """The isolated pods. ``hosts`` are the nodes' addresses.
+    """The result of evaluating all NetworkPolicies.
 
-    ``ingress`` and ``egress`` map the address of a pod to its index in ``openings``: the connections from others
-    (ingress) or to others (egress) that it may still have. Pods with the same openings share an index.
+    Attributes:
+        ingress: maps the address of each pod that is isolated for ingress to an index into ``openings``.
+        egress: the same mapping for the pods that are isolated for egress.
+        openings: the sets of allowed connections. Several pods can share one set.
+        hosts: the nodes' addresses, which may always connect.
     """
 
     ingress: dict[int, int]
@@ -61,7 +67,9 @@ class Isolation:
     hosts: Ranges
 
     def denied_clients(self, target: int, protocol: str, port: int) -> Ranges:
-        """Return the clients that may not connect to this port of the pod, or any other host, at ``target``."""
+        """Return the client addresses that may not connect to a port at the address ``target``, which need not be a
+        pod.
+        """
         place = self.ingress.get(target)
         senders = tuple(at for at in self._senders if not self._allows_egress(at, target, protocol, port))
         key = (place, protocol, port, senders)
@@ -97,7 +105,7 @@ class Isolation:
 
     @cached_property
     def _denied_cache(self) -> dict[Any, Ranges]:
-        """Cache of ``denied_clients``: many backends have the same result, which may be long."""
+        """The cached results of ``denied_clients``. Results can be large, and many backends share the same result."""
         return {}
 
 
@@ -108,7 +116,7 @@ def isolate(
     nodes: Iterable[Node],
     own: Ranges = (),
 ) -> Isolation:
-    """Evaluate the policies. ``own`` are additional addresses that only nodes have."""
+    """Evaluate the policies. ``own`` lists additional addresses that belong to nodes."""
     cluster = _Pods(pods, namespaces)
     places = _OpeningIndex()
     ingress: dict[int, list[int]] = defaultdict(list)
@@ -119,6 +127,8 @@ def isolate(
         targets = cluster.select((namespace,), spec.podSelector).pods
         if "Ingress" in spec.policyTypes:
             rules = [(cluster.peers(getattr(rule, "from"), namespace), rule.ports) for rule in spec.ingress]
+            # A named port refers to a port of the receiver. For ingress that is the selected pod, so the result can
+            # differ from pod to pod. Pods with the same port numbers share one result.
             known: dict[tuple[Spans, ...], int] = {}
             for address, pod in targets:
                 spans = tuple(_spans(port, pod) for _, ports in rules for port in ports)
@@ -126,6 +136,7 @@ def isolate(
                     known[spans] = places.add(_ingress(rules, spans))
                 ingress[address].append(known[spans])
         if "Egress" in spec.policyTypes:
+            # Here the receivers are the peers, so the result is the same for all selected pods.
             place = places.add(opening for rule in spec.egress for opening in _egress(rule, cluster, namespace))
             for address, _ in targets:
                 egress[address].append(place)
@@ -149,7 +160,7 @@ def isolate(
 
 
 class _OpeningIndex:
-    """Collects openings and gives them indexes. A pod that several policies select gets the openings of all."""
+    """A numbered list of sets of allowed connections, which lets several pods refer to the same set."""
 
     def __init__(self) -> None:
         self.openings: list[Openings] = []
@@ -167,14 +178,17 @@ class _OpeningIndex:
 
 
 class _Selection(NamedTuple):
-    """The result of a selector. It is cached, because policies share selectors."""
+    """The pods that match a selector, and their addresses."""
 
     pods: list[tuple[int, Pod]]
     addresses: Ranges
 
 
 class _Pods:
-    """Selects among the pods that have an address of their own."""
+    """Looks up pods by label or address.
+
+    Finished pods, host-network pods and pods without an IPv4 address are left out.
+    """
 
     def __init__(self, pods: Iterable[Pod], namespaces: Iterable[Namespace]) -> None:
         self._namespaces = list(namespaces)
@@ -229,7 +243,10 @@ def _block(block: IPBlock) -> Ranges:
 
 
 def _ingress(rules: Iterable[tuple[Ranges, Sequence[Any]]], spans: Iterable[Spans]) -> Iterator[Opening]:
-    """Yield what ``rules`` allow to reach a pod. ``spans``: what the rules' ports, in order, mean on that pod."""
+    """Yield the connections to one pod that ingress rules allow.
+
+    ``spans`` holds the resolved port numbers for each port in ``rules``, in the same order.
+    """
     left = iter(spans)
     for peers, ports in rules:
         if not ports:
@@ -239,7 +256,10 @@ def _ingress(rules: Iterable[tuple[Ranges, Sequence[Any]]], spans: Iterable[Span
 
 
 def _egress(rule: NetworkPolicyEgressRule, cluster: _Pods, namespace: str) -> Iterator[Opening]:
-    """Yield what a rule allows towards its peers. A named port may have a different number on each of them."""
+    """Yield the connections that an egress rule allows.
+
+    Named ports are resolved separately for each destination pod.
+    """
     peers = cluster.peers(rule.to, namespace)
     if not rule.ports:
         yield Opening(peers)
@@ -255,11 +275,12 @@ def _egress(rule: NetworkPolicyEgressRule, cluster: _Pods, namespace: str) -> It
 
 
 def _is_named(port: NetworkPolicyPort) -> bool:
+    # The port is an IntOrString, whose type is 0 for a number and 1 for a string.
     return bool(port.HasField("port") and port.port.type == 1)
 
 
 def _spans(port: NetworkPolicyPort, pod: Pod) -> Spans:
-    """Return the port numbers that a rule's port means on ``pod``."""
+    """Resolve a policy's port to ranges of port numbers. A named port is looked up in ``pod``."""
     if not port.HasField("port"):
         return ((0, PORT_MAX),)
     if not _is_named(port):

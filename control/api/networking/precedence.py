@@ -1,7 +1,7 @@
-"""The order in which the paths of Ingresses are tried, and their backends. Shared by the proxies and ``why``. Pure.
+"""Order the paths of Ingresses by precedence, and resolve their backends. Pure.
 
-Among the paths that match, the one with the most specific host wins, then the longest path, then an exact one, then the
-one of the oldest Ingress.
+If several paths match a request, the most specific host wins. Ties go to the longest path, then to an exact path, and
+then to the oldest Ingress. Both the proxies and ``ctl why`` use this module.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,15 +14,15 @@ from knarr.protos.k8s.core_v1_pb2 import Service, ServicePort
 from knarr.protos.k8s.networking_v1_pb2 import HTTPIngressPath, Ingress, IngressBackend, IngressClass
 
 REWRITE = "knarr.dev/rewrite-target"
-"""Annotation of an ingress: the path that the backends get in place of the rule's path."""
+"""The Ingress annotation whose value replaces the rule's path in requests to the backend."""
 PROTOCOLS = {"HTTPS": "https", "GRPC": "h2c", "GRPCS": "h2"}
-"""The protocol of backends, by ``backend-protocol``; the default is HTTP/1.1."""
+"""Maps values of the ``backend-protocol`` annotation to the proxy's protocol names. The default is HTTP/1.1."""
 H2C = "kubernetes.io/h2c"
 """``appProtocol`` of a service port whose pods speak HTTP/2 without TLS."""
 
 
 class IngressPath(NamedTuple):
-    """One path of a rule. ``match`` has the ``type`` and the ``value`` of a path in the proxy's routing table."""
+    """One path of an Ingress rule. ``match`` is a dict such as ``{"type": "PathPrefix", "value": "/shop"}``."""
 
     ingress: Ingress
     hostname: str
@@ -31,13 +31,13 @@ class IngressPath(NamedTuple):
 
 
 def served_ingresses(ingresses: Iterable[Ingress], classes: Mapping[str, IngressClass]) -> list[Ingress]:
-    """The Ingresses of knarr's classes, the oldest first."""
+    """Return the Ingresses that knarr is responsible for, oldest first."""
     served = (ingress for ingress in ingresses if is_served(ingress, classes))
     return sorted(served, key=lambda ingress: (ingress.metadata.creationTimestamp.seconds, meta.key(ingress)))
 
 
 def ordered_paths(served: Iterable[Ingress]) -> list[IngressPath]:
-    """The paths of ``served_ingresses``. Of those with the same hostname, the first one that matches gets a request."""
+    """Return all paths of the Ingresses, in the order in which they are tried for a hostname."""
     paths = [
         IngressPath(ingress, rule.host.lower(), path_match(ingress, path), path.backend)
         for ingress in served
@@ -48,12 +48,12 @@ def ordered_paths(served: Iterable[Ingress]) -> list[IngressPath]:
 
 
 def default_ingress(served: Iterable[Ingress]) -> Ingress | None:
-    """The one of ``served_ingresses`` whose default backend gets the requests that no path matches."""
+    """Return the first Ingress that has a default backend, or None."""
     return next((ingress for ingress in served if ingress.spec.HasField("defaultBackend")), None)
 
 
 def path_match(ingress: Ingress, path: HTTPIngressPath) -> dict[str, str]:
-    """How a path is matched. See ``IngressPath``."""
+    """Convert an Ingress path to a routing table match, such as ``{"type": "Exact", "value": "/shop"}``."""
     if is_expression(ingress, path.path):
         return {"type": "RegularExpressionPrefix", "value": path.path}
     return {"type": "Exact" if path.pathType == "Exact" else "PathPrefix", "value": path.path or "/"}
@@ -66,5 +66,5 @@ def find_port(service: Service, requested: int | str) -> ServicePort | None:
 
 
 def backend_protocol(ingress: Ingress) -> str:
-    """The value of ``PROTOCOLS`` that an Ingress selects; "" if the port's ``appProtocol`` decides."""
+    """Return the protocol that the ``backend-protocol`` annotation selects, or "" to use the port's ``appProtocol``."""
     return PROTOCOLS.get(ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "").upper(), "")

@@ -1,7 +1,7 @@
-"""The dialect of the regular expressions in Ingresses and routes. Pure.
+"""Compile the regular expressions in Ingresses and Gateway routes. Pure.
 
-It is RE2, as for custom resources. ingress-nginx has PCRE, so an expression with lookaround or backreferences, which
-RE2 lacks, goes to Python's matcher, unless that would misread a part of it.
+Expressions normally use RE2. However, ingress-nginx also allows lookaround and backreferences, which RE2 lacks. Such
+expressions are compiled with Python's ``re``, unless they contain syntax that Python would misinterpret.
 """
 
 import re
@@ -11,11 +11,11 @@ from typing import Any
 from knarr.control.api.formats.patterns import PatternError, regex
 
 _MISREAD = re.compile(r"\[:\^?[a-z]+:\]|\{,")
-"""Python takes a POSIX class for a set of characters, and ``{,3}`` for a repetition."""
+"""Matches the syntax that Python's ``re`` interprets differently from RE2, namely POSIX classes and ``{,3}``."""
 
 
 def compile_route_pattern(text: str, ignores_case: bool = False) -> Any:
-    """Return a pattern of RE2, or else a ``re.Pattern``. Raises PatternError."""
+    """Compile an expression with RE2, falling back to Python's ``re``. Raises PatternError if it is invalid."""
     try:
         return regex(f"(?i){text}" if ignores_case else text)
     except PatternError as refusal:
