@@ -1,4 +1,7 @@
-"""``python -m knarr.control addons``: the parts of knarr's control plane that Kubernetes' three programs lack."""
+"""Run the controllers and the metrics API that knarr adds to an upstream Kubernetes control plane.
+
+The command is ``python -m knarr.control addons``.
+"""
 
 import argparse
 from contextlib import aclosing
@@ -22,7 +25,7 @@ from knarr.rpc.tls import TLS
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The flags of ``addons``."""
+    """Add the command-line flags of the ``addons`` command."""
     add_client_flags(parser)
     add = parser.add_argument
     add("--listen", default="127.0.0.1:10261", metavar="ADDR", help="address of the metrics API (default %(default)s)")

@@ -26,7 +26,7 @@ BY_PLURAL = {kind.plural: kind for kind in KINDS}
 
 
 class MetricsApi:
-    """The HTTP handlers. ``tls`` is the client certificate for kubelets."""
+    """The HTTP handlers of the metrics API. ``tls`` holds the client certificate for connecting to kubelets."""
 
     def __init__(self, env: Environment, tls: TLS | None) -> None:
         self._env = env
@@ -37,7 +37,7 @@ class MetricsApi:
         self._usage = UsageCollector(nodes.list, lambda space, name: pods.get(f"{space}/{name}"), self._kubelet_of)
 
     def application(self) -> web.Application:
-        """The routes."""
+        """Return the aiohttp application that serves the API."""
         app = web.Application(middlewares=[_errors_as_status])
         app.router.add_get("/healthz", self._health)
         app.router.add_get(f"/apis/{VERSION}", _discovery)
@@ -101,7 +101,7 @@ async def _discovery(request: web.Request) -> web.Response:
 
 
 async def _openapi(request: web.Request) -> web.Response:
-    """An empty schema. Without one, the API server keeps logging errors."""
+    """Serve an empty OpenAPI schema, because the API server keeps logging errors if this endpoint is missing."""
     return document({"swagger": "2.0", "info": {"title": VERSION, "version": "v1beta1"}, "paths": {}})
 
 

@@ -1,8 +1,8 @@
-"""Grants the proxies what Ingresses, Gateways and NetworkPolicies need now, and revokes it afterwards.
+"""Give the proxies read access to the objects that the current Ingresses, Gateways and NetworkPolicies depend on.
 
-knarr's API server decides this for each request (``node_authorizer.is_proxy_allowed``). Kubernetes' needs roles: one in
-each namespace with the names of its Secrets, and a ClusterRole for pods and namespaces. The functions decide, and
-are pure; the controller writes their results.
+knarr's API server decides this for each request, in ``node_authorizer.is_proxy_allowed``. The upstream API server needs
+RBAC objects instead. This controller therefore maintains a Role for the Secrets in each namespace, and a ClusterRole
+for pods and namespaces. It revokes access that is no longer needed.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPol
 from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, Role, RoleBinding, RoleRef
 
 CLUSTER = "/"
-"""The key for the ClusterRole, which also queues the namespaces. Every other key is a namespace."""
+"""The work queue key that triggers a cluster-wide sync. All other keys are namespace names."""
 
 
 def needed_secrets(
@@ -42,9 +42,9 @@ def needed_secrets(
 
 
 def secret_grant(namespace: str, secrets: Collection[str]) -> tuple[Role, RoleBinding] | None:
-    """The objects that let the proxies read these Secrets.
+    """Return a Role and a RoleBinding that let the proxies read the given Secrets.
 
-    None if there are no Secrets, because a rule without resourceNames would allow all.
+    Return None if ``secrets`` is empty, because a rule without resourceNames would allow access to every Secret.
     """
     if not secrets:
         return None
@@ -67,7 +67,10 @@ def cluster_role(policies: Collection[NetworkPolicy], gateways: Iterable[Gateway
 
 
 class ProxyAccessController(Controller):
-    """Reconciles the roles. It is also the ``references.Cluster`` of the Gateways."""
+    """Reconciles the proxies' RBAC roles.
+
+    It also implements the ``references.Cluster`` protocol to resolve Gateways.
+    """
 
     name = "proxy-access"
     workers = 1
@@ -80,11 +83,11 @@ class ProxyAccessController(Controller):
             env.informer(kind).add_handler(lambda old, new: self.queue.add(CLUSTER))
 
     def list(self, resource: str) -> Iterable[Any]:
-        """See ``references.Cluster``."""
+        """Return the cached objects of a Gateway API resource."""
         return self._custom.list(resource)
 
     def get(self, resource: str, key: str) -> None:
-        """See ``references.Cluster``. Permissions depend on none of these objects."""
+        """Always return None, because the proxies' permissions do not depend on individually fetched objects."""
 
     async def run(self) -> None:
         """Reconcile until canceled."""

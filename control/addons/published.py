@@ -1,9 +1,7 @@
-"""Publishes two lists as ConfigMaps, for readers that cannot get them from Kubernetes' API server.
+"""Publish two lists as ConfigMaps, for components that cannot get them from the upstream API server.
 
-| list | reader |
-| --- | --- |
-| the images of workloads | the kubelets, which protect them from pruning, but may not read workloads |
-| the IngressClasses | the admission policy that warns about an Ingress whose class does not exist |
+- The images that workloads use. Kubelets must not prune these images, but are not allowed to read workloads.
+- The IngressClasses. An admission policy uses this list to warn about an Ingress whose class does not exist.
 """
 
 from collections import Counter
@@ -17,7 +15,7 @@ from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 
 
 class PublishedListsController(Controller):
-    """Writes a ConfigMap, whose name is the key, when its list has changed."""
+    """Keeps the ConfigMaps that list workload images and IngressClasses up to date."""
 
     name = "published-lists"
     workers = 2
@@ -39,13 +37,13 @@ class PublishedListsController(Controller):
             self.queue.add(LIST_NAME)
 
     async def sync(self, key: str) -> None:
-        """Write a list if it has changed."""
+        """Write the ConfigMap named ``key`` if its content has changed."""
         if key == CLASS_LIST:
             data = {obj.metadata.name: obj.spec.controller for obj in self.env.informer(IngressClass).list()}
         else:
             data = {LIST_KEY: "\n".join(sorted(self._image_users))}
         if data != self._published.get(key):
-            # Unlike a create request, an apply request has the name by which the role is restricted.
+            # Use apply, because the role is restricted by resourceNames, which cannot match a create request.
             document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key}, "data": data}
             await self.client.patch(ConfigMap, key, document, LIST_NAMESPACE, patch_type="apply", force=True)
             self._published[key] = data

@@ -15,7 +15,10 @@ RETRY_S = 1.0
 def decide(
     request: CertificateSigningRequest, nodes: Iterable[Node], api_service: Service
 ) -> CertificateSigningRequest | None:
-    """A copy of ``request`` with the decision of ``signing.denial_reason``; None if it is not ours to decide. Pure."""
+    """Return an approved or denied copy of a pending request for a kubelet serving certificate.
+
+    Return None if this controller should leave the request alone.
+    """
     if request.spec.signerName != SERVING or request.status.conditions:
         return None
     from cryptography import x509  # imported late, because it takes 8 MB of memory
@@ -34,7 +37,7 @@ def decide(
 
 
 class ServingApprover(Controller):
-    """Writes the result of ``decide``. One key per request."""
+    """Approves or denies requests for kubelet serving certificates."""
 
     name = "serving-approver"
 

@@ -13,11 +13,11 @@ IN_CONTROL_PLANE = (
     "core.PersistentVolumeSpec.persistentVolumeReclaimPolicy",
     "volume.beta.kubernetes.io/storage-class",
 )
-"""The fields and annotations of these kinds that only knarr's own control plane lacks."""
+"""Fields and annotations that need no warning, because the upstream control plane implements them."""
 
 
 def report_unsupported_fields(env: Environment) -> None:
-    """Add the handlers that record the events while ``env`` runs."""
+    """Register informer handlers that record a warning event when an object uses an unsupported field."""
 
     def changed(old: ApiObject | None, new: ApiObject | None) -> None:
         if new is not None and (message := _describe(new)) and (old is None or _describe(old) != message):

@@ -1,1 +1,1 @@
-"""The API's object model: its kinds, their JSON form, defaults and validation. Pure: no I/O."""
+"""The Kubernetes object model: kinds, serialization, defaults and validation."""

@@ -1,1 +1,1 @@
-"""The pure logic of admission: limit ranges, quotas, Pod Security, webhook matching, warnings."""
+"""Admission logic for LimitRanges, quotas, Pod Security, webhook matching and warnings."""

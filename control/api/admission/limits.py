@@ -33,7 +33,7 @@ def apply_defaults(pod: core.Pod, ranges: Iterable[core.LimitRange]) -> None:
 
 
 def violations(obj: core.Pod | core.PersistentVolumeClaim, ranges: Iterable[core.LimitRange]) -> list[str]:
-    """The reasons why ``ranges`` do not allow a pod or claim."""
+    """Return a message for each way in which a pod or PVC violates the LimitRanges."""
     ranges = list(ranges)
     if not ranges:
         return []
@@ -67,7 +67,7 @@ def _format_amounts(amounts: Amounts) -> Texts:
 
 
 def _item_violations(item: core.LimitRangeItem, requests: Texts, limits: Texts | None) -> Iterator[str]:
-    """The reasons why one item does not allow the resources. ``limits`` is None for claims, which have none."""
+    """Yield a message for each violation of one LimitRange item. ``limits`` is None when checking a PVC."""
     for name, bound in sorted(item.max.items()):
         message = f"maximum {name} usage per {item.type} is {bound.string}"
         if limits is not None and name not in limits:
@@ -91,7 +91,10 @@ def _item_violations(item: core.LimitRangeItem, requests: Texts, limits: Texts |
 
 
 def _out_of_bounds(name: str, bound: str, requests: Texts, limits: Texts, sign: int) -> str:
-    """Name the limit or request that is above ``bound``, or below it if ``sign`` is -1. Empty if neither is."""
+    """Describe the limit or request that violates ``bound``, or return "" if both comply.
+
+    ``sign`` is 1 if the bound is a maximum, and -1 if it is a minimum.
+    """
     both = (("limit", limits), ("request", requests))
     for label, texts in both if sign > 0 else reversed(both):
         if name in texts and (parse(texts[name]) - parse(bound)) * sign > 0:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 EXEMPT = "admissionregistration.k8s.io"
-"""Nothing intercepts writes of this group, so that a broken webhook can always be removed."""
+"""The API group that is exempt from webhooks and policies, so that a broken webhook can always be removed."""
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,10 @@ def _matches_value(patterns: Iterable[str], value: str) -> bool:
 
 
 def _matches_resource(pattern: str, resource: Resource) -> bool:
-    """``pods``, ``pods/log``, ``pods/*``, ``*/scale``; ``*`` is everything but subresources, ``*/*`` everything."""
+    """Return whether a pattern such as ``pods``, ``pods/log`` or ``*/scale`` matches the resource.
+
+    ``*`` matches no subresources, whereas ``*/*`` matches everything.
+    """
     if pattern == "*/*":
         return True
     plural, slash, subresource = pattern.partition("/")

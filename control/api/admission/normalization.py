@@ -1,7 +1,8 @@
-"""Changes that Kubernetes makes to a field in whichever kind it occurs. Pure; objects change in place.
+"""Normalize objects of any kind in place, as the Kubernetes API server does. Pure.
 
-It rounds the amounts of resources up to thousandths, and drops the fields of disabled feature gates. An update is
-exempt from a change that the stored object lacks too: it would alter immutable fields, or start a rollout.
+Resource quantities are rounded up to thousandths, and fields behind disabled feature gates are dropped. An update skips
+any normalization that was not applied to the stored object, because applying it now could alter immutable fields or
+start a rollout.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -26,20 +27,21 @@ FEATURE_GATES = {
     "MaxUnavailableStatefulSet": "RollingUpdateStatefulSetStrategy.maxUnavailable",
     "PodCertificateRequest": "VolumeProjection.podCertificate",
     "VolumeLimitScaling": "CSIDriverSpec.preventPodSchedulingIfMissing",
+    # This gate drops fields only for certain values. See _drop_data_sources.
     "CrossNamespaceVolumeDataSource": "",
 }
-"""The gates that are disabled by default in Kubernetes, and their fields. The last one depends on the value."""
+"""The feature gates that Kubernetes disables by default, and the fields that each gate controls."""
 DATA_SOURCES = (("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot"))
 """The groups and kinds that a claim's ``dataSource`` can name without a ``dataSourceRef``."""
 
 Change = tuple[str, Callable[[], None]]
 """The name of a change, and the function that makes it."""
 Finder = Callable[[Any, str], Iterator[Change]]
-"""Yields the changes to a field that is set in a message."""
+"""A function that takes a message and a field name, and yields the changes needed to normalize that field."""
 
 
 def normalize(new: ApiObject, old: ApiObject | None, disabled_gates: frozenset[str]) -> None:
-    """Make all changes to ``new``, except those that ``old`` is exempt from."""
+    """Normalize ``new`` in place, skipping any normalization that was not applied to the stored object ``old``."""
     changes = [*_search(new, disabled_gates)]
     exempt = dict(_search(old, disabled_gates)) if changes and old is not None else {}
     for name, change in changes:
@@ -62,7 +64,7 @@ def _search(message: Any, gates: frozenset[str]) -> Iterator[Change]:
 
 @cache
 def _plan(descriptor: Any, gates: frozenset[str]) -> list[tuple[str, Finder | None, bool, bool]]:
-    """The fields of a message in or below which something can change. The search visits no others."""
+    """Return the fields of a message type that may need normalizing, either directly or in a nested message."""
     steps = [
         (field.name, _finder(field, gates), _can_change_below(field, gates), field.has_presence)
         for field in descriptor.fields

@@ -40,7 +40,7 @@ RESTRICTED_VOLUMES = (
 
 
 class Standard(NamedTuple):
-    """A level, as a version of Kubernetes defines it."""
+    """A Pod Security level and its Kubernetes version, such as ``baseline:latest``."""
 
     level: str
     version: str = "latest"
@@ -77,7 +77,7 @@ def validate_labels(new: Mapping[str, str], old: Mapping[str, str], errors: Fiel
 
 
 def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str, str]) -> list[str]:
-    """The settings of a pod that a standard forbids, with Kubernetes' messages."""
+    """Return a message, in Kubernetes' wording, for each way in which a pod violates a Pod Security standard."""
     if standard.level == "privileged":
         return []
     checks = [*BASELINE, *(RESTRICTED if standard.level == "restricted" else ())]
@@ -92,7 +92,7 @@ def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str,
 
 
 def _format_names(containers: Iterable[Any]) -> str:
-    """``container "a"`` or ``containers "a", "b"``."""
+    """Format container names for a message, as ``container "a"`` or ``containers "a", "b"``."""
     names = [f'"{container.name}"' for container in containers]
     return f"container{'s' if len(names) > 1 else ''} {', '.join(names)}"
 
@@ -137,7 +137,7 @@ def _host_ports(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
 
 def _probe_hosts(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    """The kubelet connects to these hosts from the node's network."""
+    """Forbid ``host`` in probes and lifecycle hooks, because the kubelet would connect from the node's network."""
 
     def hosts(container: core.Container | core.EphemeralContainerCommon) -> set[str]:
         handlers: list[core.ProbeHandler | core.LifecycleHandler] = [
@@ -174,7 +174,7 @@ def _apparmor_annotations(annotations: Mapping[str, str]) -> Iterator[str]:
 
 
 def _profiles(field: str, title: str) -> Callable[[core.PodSpec, Containers], Iterator[str]]:
-    """Neither the pod nor a container may disable the profile."""
+    """Return a check that forbids setting the seccomp or AppArmor profile in ``field`` to Unconfined."""
 
     def check(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         subjects = ["pod"] if getattr(spec.securityContext, field).type == "Unconfined" else []

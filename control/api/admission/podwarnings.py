@@ -53,7 +53,7 @@ NO_SELECTOR = "a null labelSelector results in matching no pod"
 
 
 def of_pod(metadata: ObjectMeta, spec: core.PodSpec, path: str = "") -> Iterator[str]:
-    """The warnings for a pod, or for the template at ``path`` (which ends in a dot)."""
+    """Yield the warnings for a pod or pod template. ``path`` is the field path prefix, such as ``spec.template.``."""
     annotations = f"{path}metadata.annotations"
     at = f"{path}spec"
     yield from _placement(spec, at)

@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.resource_v1_pb2 import DeviceRequest, DeviceSubRequest, ExactDeviceRequest
 
 MEASURED = ("Pod", "Service", "PersistentVolumeClaim", "ResourceClaim")
-"""Kinds that use more entries of a quota than their object count."""
+"""The kinds for which quotas track more than the number of objects, such as CPU or storage."""
 ALL_DEVICES = 32
-"""The number of devices that a request for all devices counts as: the maximum that a claim can have."""
+"""The number of devices charged to a quota for ``allocationMode: All``. It is the maximum for one claim."""
 MUST_BE_SPECIFIED = ("cpu", "memory")
 CLAIM_SCOPE = "VolumeAttributesClass"
-"""The only scope that selects claims. All others select pods."""
+"""The only quota scope that applies to PVCs. All other scopes apply to pods."""
 
 
 def applies_to(quota: core.ResourceQuota, kind: Kind) -> bool:
@@ -38,19 +38,19 @@ def applies_to(quota: core.ResourceQuota, kind: Kind) -> bool:
 
 
 Scopes = tuple[str, frozenset[tuple[str, str]]]
-"""The name of a built-in kind that has scopes, and the scopes that an object is in, with their values."""
+"""An object's kind, and the quota scopes that the object belongs to as (scope name, value) pairs."""
 Usage = Iterable[tuple[tuple[Scopes, str], int]]
-"""Amounts by the scopes of the objects that use them, and by the entry of a quota."""
+"""Quota usage as ``((scopes, resource name), amount)`` pairs. An example of a resource name is ``limits.cpu``."""
 
 
 def usage_of(obj: ApiObject) -> Usage:
-    """The amounts that an object of a MEASURED kind uses of any quota."""
+    """Return the quota usage of a Pod, Service, PersistentVolumeClaim or ResourceClaim."""
     scopes = _scopes(obj)
     return [((scopes, name), value) for name, value in _object_usage(obj, KNOWN)]
 
 
 def usage_by_count(kind: Kind, count: int) -> Usage:
-    """The quota usage of objects of any other kind."""
+    """Return the quota usage of ``count`` objects, for a kind where only the number of objects is limited."""
     return [((("", frozenset()), name), count) for name in _counts(kind)]
 
 
@@ -64,7 +64,7 @@ def used(quota: core.ResourceQuota, usage: Usage) -> Amounts:
 
 
 def status_of(quota: core.ResourceQuota, used_amounts: Amounts) -> core.ResourceQuotaStatus:
-    """The status to report."""
+    """Build a ResourceQuota's status from its hard limits and the amounts in use."""
     status = core.ResourceQuotaStatus(hard=quota.spec.hard)
     for name, value in used_amounts.items():
         status.used[name].string = text_of(_unit(name), value)
@@ -74,7 +74,10 @@ def status_of(quota: core.ResourceQuota, used_amounts: Amounts) -> core.Resource
 def violation(
     quota: core.ResourceQuota, obj: ApiObject, others: Usage, kinds: Kinds = KNOWN, old: ApiObject | None = None
 ) -> str:
-    """Why ``obj`` may not be added to ``others``, or replace ``old``, which is among them; "" if it fits the quota."""
+    """Return an error message if ``obj`` would violate the quota, and otherwise "".
+
+    ``others`` is the namespace's current usage. For an update, that usage includes ``old``, the object being replaced.
+    """
     if not _covers(quota, _scopes(obj)):
         return ""
     if old is None and (missing := _unspecified_resources(quota, obj)):
@@ -95,7 +98,7 @@ def violation(
 
 
 def _unit(name: str) -> str:
-    """The resource that a quota's entry measures: ``cpu`` of ``limits.cpu``."""
+    """Return the resource that a quota entry measures, such as ``cpu`` for ``limits.cpu``."""
     return name.rpartition(".")[2]
 
 
@@ -164,7 +167,7 @@ def _unspecified_resources(quota: core.ResourceQuota, obj: ApiObject) -> list[st
 
 
 def _covers(quota: core.ResourceQuota, scopes: Scopes) -> bool:
-    """Whether the quota's scopes include an object's. Each selects pods or claims, and excludes all others."""
+    """Return whether an object with the given scopes matches all of the quota's scope requirements."""
     conditions = [
         *(Requirement(scope, "Exists") for scope in quota.spec.scopes),
         *(Requirement(e.scopeName, e.operator, frozenset(e.values)) for e in quota.spec.scopeSelector.matchExpressions),
@@ -177,13 +180,14 @@ def _covers(quota: core.ResourceQuota, scopes: Scopes) -> bool:
 
 
 def _is_in_scope(condition: Requirement, scopes: frozenset[tuple[str, str]]) -> bool:
-    """A claim that is being modified has several classes. It is enough that one of them matches."""
+    """Return whether any of an object's scopes satisfies the requirement."""
+    # A claim that is being modified has several VolumeAttributesClasses.
     candidates = [{name: value} for name, value in scopes if name == condition.key]
     return any(map(condition.matches, candidates or [{}]))
 
 
 def _scopes(obj: ApiObject) -> Scopes:
-    """The scopes that the object is in. Those of classes have a value: the name of the class."""
+    """Return the object's kind and the quota scopes that the object belongs to."""
     if isinstance(obj, core.PersistentVolumeClaim):
         names = (
             obj.spec.volumeAttributesClassName,

@@ -1,7 +1,7 @@
-"""Warnings for clients that write an object that is valid but probably a mistake, or use a deprecated kind. Pure.
+"""Warnings about deprecated kinds, and about objects that are valid but probably a mistake. Pure.
 
-They are the same as in Kubernetes. A new object gets all warnings. An update gets those about the object's content,
-except for pods, because programs update pods more often than people do.
+The messages follow Kubernetes. Some warnings, such as those about names, are given only on creation. Pod updates get no
+warnings, because they usually come from programs rather than people.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ TOPOLOGY_MODE = "service.kubernetes.io/topology-mode"
 
 
 def deprecations(kind: Kind) -> list[str]:
-    """The warnings in every response about objects of this kind, whether they are read or written."""
+    """Return the deprecation warnings to include in every response about objects of this kind."""
     if kind.custom is not None:
         return [deprecation(kind)] if kind.custom.version.deprecated else []
     return [kind.deprecated] if kind.deprecated else []
@@ -68,7 +68,7 @@ def _name_warnings(name: str, reason: str) -> Iterator[str]:
 
 
 def pod_warnings(pod: core.Pod, is_new: bool) -> Iterator[str]:
-    """The warnings about a pod."""
+    """Yield warnings about the name and spec of a new pod."""
     if is_new:
         yield from _name_warnings(pod.metadata.name, IN_HOSTNAME)
         yield from podwarnings.of_pod(pod.metadata, pod.spec)
@@ -84,7 +84,7 @@ def template_warnings(
 def named_template_warnings(
     owner: core.ReplicationController | ReplicaSet | Deployment | DaemonSet | StatefulSet | Job, is_new: bool
 ) -> Iterator[str]:
-    """The warnings about a workload's pod template, and about its name, which its pods' names include."""
+    """Yield warnings about a workload's pod template, and about a name that is unsuitable as a prefix of pod names."""
     if is_new:
         yield from _name_warnings(owner.metadata.name, IN_NAMES)
     yield from template_warnings(owner, is_new)
@@ -109,14 +109,14 @@ def cron_job_warnings(owner: CronJob, is_new: bool) -> Iterator[str]:
 
 
 def claim_warnings(claim: core.PersistentVolumeClaim, is_new: bool) -> Iterator[str]:
-    """The warnings about a claim."""
+    """Yield the warnings for a PersistentVolumeClaim."""
     if STORAGE_CLASS in claim.metadata.annotations:
         yield _use_instead(STORAGE_CLASS, "v1.8", "storageClassName")
     yield from podwarnings.of_claim_spec(claim.spec, "spec")
 
 
 def volume_warnings(volume: core.PersistentVolume, is_new: bool) -> Iterator[str]:
-    """The warnings about a volume."""
+    """Yield the warnings for a PersistentVolume."""
     if STORAGE_CLASS in volume.metadata.annotations:
         yield _use_instead(STORAGE_CLASS, "v1.8", "storageClassName")
     if MOUNT_OPTIONS in volume.metadata.annotations:
@@ -208,7 +208,10 @@ def storage_class_warnings(storage_class: StorageClass, is_new: bool) -> Iterato
 
 
 def config_map_warnings(config_map: core.ConfigMap, is_new: bool) -> Iterator[str]:
-    """The warning about knarr's revocation list, whose writer is usually the only user that it does not lock out."""
+    """Warn if the ConfigMap is knarr's certificate revocation list and is malformed.
+
+    A malformed list locks out nodes and users, but usually not the person who wrote it.
+    """
     if (config_map.metadata.namespace, config_map.metadata.name) != (revocations.NAMESPACE, revocations.NAME):
         return
     try:

@@ -10,16 +10,22 @@ from typing import TypeVar
 T = TypeVar("T")
 
 EXPRESSION_COST_MAX, REQUEST_COST_MAX = 1_000_000, 10_000_000
-"""Kubernetes' limits: for one expression, and for all that one schema or one policy runs for a request."""
+"""Kubernetes' CEL cost limits for a single expression, and for all expressions of a schema or policy per request."""
 EXPRESSION_S_MAX, REQUEST_S_MAX = 0.15, 1.5
-"""The same limits in CPU time. Some functions take much longer in Python than their cost suggests."""
+"""The CPU time limits, in seconds, for one CEL expression and for one request.
+
+They are needed because some functions take much longer in Python than their cost suggests.
+"""
 BASE_COSTS = {"list": 10, "map": 30, "struct": 40}
 """The cost of creating an empty value of each type."""
 STEP_COSTS = {"all": 3, "exists": 4, "exists_one": 2, "filter": 13, "transformMap": 3, "transformMapEntry": 2}
 STEP_COSTS |= dict.fromkeys(("map", "transformList", "sortBy"), 12)
 """The maximum cost of a macro per item, excluding the cost of its body."""
 TICK_COST, TICK_S_MAX = 250, 0.01
-"""A budget reads the clock every TICK_COST units. Intervals are capped at TICK_S_MAX, to exclude garbage collection."""
+"""The number of cost units between two checks of the CPU time, and the most seconds charged for one such interval.
+
+The cap keeps garbage collection pauses from counting against an expression.
+"""
 
 
 class ExpressionError(Exception):
@@ -31,14 +37,14 @@ class NoOverload(ExpressionError):
 
 
 class WrongTypes(ValueError):
-    """NoOverload while the expression still runs: a ValueError, which ``||`` and ``&&`` may ignore."""
+    """Raised during evaluation when arguments have the wrong types. The operators ``||`` and ``&&`` may ignore it."""
 
     def __init__(self) -> None:
         super().__init__("no such overload")
 
 
 class CostLimitExceeded(ExpressionError):
-    """An expression has reached a limit. Unlike other errors, ``||`` and ``&&`` do not ignore this one."""
+    """Raised when an expression exceeds its cost or time limit. The operators ``||`` and ``&&`` never ignore it."""
 
 
 class Budget:
@@ -70,7 +76,7 @@ class Budget:
         self._next_tick = self.cost + TICK_COST
 
     def run(self, expression: Callable[..., T], *args: object) -> T:
-        """Call a function within the limits of one expression. A variable that it evaluates has limits of its own."""
+        """Call ``expression`` under the cost and time limits for one expression. Nested calls get their own limits."""
         cost_left = self._cost_max - self.cost
         seconds_left = self._seconds_max - self.seconds
         self._cost_max = self.cost + EXPRESSION_COST_MAX
@@ -88,7 +94,7 @@ class Budget:
 
 @cache
 def _time_scale() -> float:
-    """The factor that scales the time limits on this host. A slow host must accept the same objects."""
+    """Return the factor by which to extend the time limits, so that slow hosts accept the same objects as fast hosts."""
     return max(1.0, min(repeat("sum(n for n in range(10_000))", number=1, timer=time.thread_time)) / 0.0004)
 
 
