@@ -199,25 +199,11 @@ def _run(context: Context, flags: Flags) -> None:
     try:
         run_blocking(client.version())  # fail before the build if the cluster is stopped
         origin = Origin(Path.cwd(), context.current_namespace())
-        repeated = typed if flags.down else interview.selection
-        arguments = _remedy_arguments(context, flags, repeated)
+        arguments = [*interview.arguments(typed), "--down"] if flags.down else interview.arguments(interview.selection)
         objects = Objects(client, project_id(*origin), origin, arguments)
         _run_action(context, flags, interview, objects, origin)
     finally:
         run_blocking(client.aclose())
-
-
-def _remedy_arguments(context: Context, flags: Flags, selection: Selection) -> list[str]:
-    """The arguments with which a message suggests running this command again."""
-    arguments = []
-    if context.namespace:
-        arguments += ["-n", context.namespace]
-    arguments += selection.arguments()
-    if flags.run_on:
-        arguments += ["--run-on", flags.run_on]
-    if flags.down:
-        arguments.append("--down")
-    return arguments
 
 
 def _run_action(context: Context, flags: Flags, interview: Interview, objects: Objects, origin: Origin) -> None:
@@ -284,8 +270,7 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
             develop(context, objects, interview.selection, run_on, display, interview.remember, local)
             return
         except UnansweredError as err:
-            if not interview.answer(err):
-                raise
+            interview.answer(err)
 
 
 def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:

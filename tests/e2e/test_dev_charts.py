@@ -345,6 +345,8 @@ def test_a_first_run_gets_what_it_needs_and_each_printed_url_works(app: Director
     assert "--image '<web>=Dockerfile'" in app.sh("ctl dev --dry-run")
     assert "secret/db kept" in app.sh("ctl dev --down")
     assert generated and app.sh(read_secret) == generated
-    app.sh("ctl dev --down --volumes")
+    remedy = re.search("To delete it: (.*)", app.sh("ctl dev --down --volumes"))[1]
+    assert app.sh(read_secret) == generated
+    app.sh(remedy)
     assert not app.sh(read_secret)
     app.sh(f"ctl get ingressclass/{namespace} storageclass/{namespace} namespace/{namespace}-own")

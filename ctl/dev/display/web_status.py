@@ -5,12 +5,14 @@ removes before it builds. Both send patches, so neither overwrites the other's k
 """
 
 import json
+import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from knarr.control.client import Client, errors
 from knarr.ctl.dev.targets.status import ServiceStatus
+from knarr.ctl.projects.markers import STATUS_PREFIX
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 from knarr.rpc.blocking_client import run_blocking
 
@@ -34,7 +36,7 @@ class WebStatus:
     def __init__(self, client: Client, project: str, namespace: str) -> None:
         self._client = client
         self._project = project
-        self._name = f"ctl-dev-{project}"
+        self._name = STATUS_PREFIX + project
         self._namespace = namespace
         self._published = ""
         self._next_check = 0.0
@@ -49,6 +51,14 @@ class WebStatus:
             except errors.NotFound:
                 self._create(document)
             self._published = document
+
+    def begin_edit(self) -> None:
+        """Start a new change for ``ctl undo``. The write shows it in the history, even if it only syncs files."""
+        trace_id = os.urandom(16).hex()
+        self._client.set_trace_id(trace_id)
+        patch = {"metadata": {"annotations": {"knarr.dev/edit": trace_id}}}
+        with suppress(errors.ApiError):
+            run_blocking(self._client.patch(ConfigMap, self._name, patch, self._namespace))
 
     def take_rebuild_requests(self) -> list[str]:
         """The services that the UI wants rebuilt. An empty name stands for all."""

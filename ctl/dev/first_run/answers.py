@@ -11,6 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.project.questions import Flag
 from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.lib.errors import fail
@@ -43,6 +44,17 @@ class Answers:
     choices: dict[str, Choices] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)
     object_values: dict[str, dict[str, str]] = field(default_factory=dict)
+
+    def assign_namespaces(self, keys: list[Key]) -> bool:
+        """Give a namespace to the values that version 0.4 stored without one, and return whether there were any.
+
+        They go to the first object that needs them, unless ``keys`` has the same name in several namespaces.
+        """
+        stored = self.object_values
+        names = [str(key) for key in keys] + [name.partition(" ")[0] for name in stored if " " in name]
+        assigned = [key for key in keys if str(key) in stored and names.count(str(key)) == 1]
+        stored.update({key.qualified: stored[str(key)] for key in assigned})
+        return bool(assigned)
 
 
 def path_of(directory: Path) -> Path:

@@ -22,7 +22,7 @@ from knarr.ctl.client.objects.charts import NO_CLUSTER, ChartError, Release
 from knarr.ctl.dev import prompts
 from knarr.ctl.dev.first_run.answers import Choices, read_answers, write_answers
 from knarr.ctl.dev.plan.images import link_references
-from knarr.ctl.dev.plan.needs import Need, is_password
+from knarr.ctl.dev.plan.needs import DataNeed, Need, find_needs, may_generate
 from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Plan, Request, plan_for_pods
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
@@ -71,6 +71,7 @@ class Interview:
         self._typed = typed
         self._namespace = namespace
         self._run_on = run_on
+        self._ask_again = format_command([], [*self.arguments(typed), "--ask"])
         self._directory = Path.cwd()
         self._answers = read_answers(self._directory)
         without_services = replace(typed, services=())
@@ -126,7 +127,7 @@ class Interview:
                 if self._ask(err.questions):
                     continue
                 if is_final:
-                    raise
+                    raise UnansweredError(self._with_full_commands(err.questions)) from err
                 break
             if check_plan and self._plan and images_of(self._plan.application.documents):
                 check_plan(self._plan)
@@ -137,12 +138,11 @@ class Interview:
         if len(self._asked) > asked_before:
             self._print_command()
 
-    def answer(self, error: UnansweredError) -> bool:
-        """Ask the questions of a later load. Returns whether there is a new answer."""
-        is_answered = self._ask(error.questions)
-        if is_answered:
-            self._print_command()
-        return is_answered
+    def answer(self, error: UnansweredError) -> None:
+        """Ask the questions of a later load. Raises UnansweredError if there is no new answer."""
+        if not self._ask(error.questions):
+            raise UnansweredError(self._with_full_commands(error.questions)) from error
+        self._print_command()
 
     def remember(self, are_builds_ready: bool) -> None:
         """Store the choices that have led to a deployment or a plan.
@@ -159,15 +159,17 @@ class Interview:
 
     def ask_for_values(self, check_needs: Callable[[Plan], Sequence[Need]]) -> None:
         """Ask for the Secrets and ConfigMaps that the cluster lacks. Raises CtlError, ApiError."""
+        if self._plan and self._answers.assign_namespaces([need.key for need in find_needs(self._plan, {})]):
+            write_answers(self._directory, self._answers)
         if self._plan is None or not prompts.has_terminal():
             return
         stored = self._answers.object_values
         for need in check_needs(self._plan):
-            if not need.takes_values or can_supply(need, stored):
+            if not isinstance(need, DataNeed) or not need.takes_values or can_supply(need, stored):
                 continue
-            values = _enter_values(need, stored.get(str(need.key), {}))
+            values = _enter_values(need, stored.get(need.key.qualified, {}))
             if values:
-                stored[str(need.key)] = values
+                stored[need.key.qualified] = values
                 write_answers(self._directory, self._answers)
 
     def _find_offers(self) -> list[Question]:
@@ -292,9 +294,30 @@ class Interview:
         unseen = [offer for offer in new if offer.prompt not in self._choices.refused]
         refused = [offer for offer in new if offer.prompt in self._choices.refused]
         if any(NO_OWN_CODE in offer.problem for offer in refused):
-            report_progress(f"{NO_OWN_CODE} To choose again, run: ctl dev --ask")
-        if text := format_problems(unseen, "Before you go on:"):
+            report_progress(f"{NO_OWN_CODE} To choose again, run: {self._ask_again}")
+        if text := format_problems(self._with_full_commands(unseen), "Before you go on:"):
             report_progress(text)
+
+    def _with_full_commands(self, questions: Sequence[Question]) -> list[Question]:
+        """Add the current flags to the commands in the messages, which have only the flags of their own answer."""
+        completed = []
+        for question in questions:
+            commands = {}
+            for label, flags in question.options if isinstance(question, Choose) else ():
+                has_files = any(flag in ("-f", "-k") for flag, _ in flags)
+                selection = replace(self.selection, files=()) if has_files else self.selection
+                directories = [flag for flag in (*self._choices.flags, *flags) if flag[0] == CHANGE_DIRECTORY]
+                command = format_command(directories, self.arguments(selection.with_flags(flags)))
+                commands[f"  {label}"] = f"  {label.replace(format_command(flags), command)}"
+            lines = [commands.get(line, line) for line in question.problem.split("\n")]
+            completed.append(replace(question, problem="\n".join(lines)))
+        return completed
+
+    def arguments(self, selection: Selection) -> list[str]:
+        """The arguments that repeat this command for a selection."""
+        namespace = ["-n", self._namespace] if self._namespace else []
+        run_on = ["--run-on", self._run_on] if self._run_on else []
+        return [*namespace, *selection.arguments(), *run_on]
 
     def _print_command(self) -> None:
         if self._has_answers:
@@ -304,14 +327,8 @@ class Interview:
     def _equivalent_command(self) -> str:
         """It has the names of the variables, but not their values."""
         settings = [("--set", f"{key}=...") for key in self._choices.chart_values]
-        arguments = []
-        if self._namespace:
-            arguments += ["-n", self._namespace]
-        arguments += self._typed.arguments()
-        if self._run_on:
-            arguments += ["--run-on", self._run_on]
         variables = [f"{name}=..." for name in self._answers.variables]
-        return format_command([*self._choices.flags, *settings], arguments, variables)
+        return format_command([*self._choices.flags, *settings], self.arguments(self._typed), variables)
 
     def _enter_directory(self) -> None:
         parts = [value for flag, value in self._choices.flags if flag == CHANGE_DIRECTORY]
@@ -319,18 +336,18 @@ class Interview:
         try:
             os.chdir(self._directory / subdirectory)
         except OSError as err:
-            fail(f"cannot use the directory {subdirectory} that you chose: {err.strerror}. Run: ctl dev --ask")
+            fail(f"cannot use the directory {subdirectory} that you chose: {err.strerror}. Run: {self._ask_again}")
 
 
-def _enter_values(need: Need, known: dict[str, str]) -> dict[str, str]:
+def _enter_values(need: DataNeed, known: dict[str, str]) -> dict[str, str]:
     """The ``known`` values of an object and those that it lacks; none if the user omits one."""
-    report_progress(f"{need.user} needs {need.key}, which the project does not define.")
+    report_progress(f"{need.referrer} needs {need.key.qualified}, which the project does not define.")
     values = dict(known)
-    for name in need.fields:
+    for name in need.data_keys:
         values[name] = values.get(name) or _enter_value(need, name)
         if not values[name]:
             return {}
-    while need.has_open_fields:
+    while need.uses_all_keys:
         name = prompts.enter("  A variable that it should have (Enter if no more):").strip()
         if not name:
             break
@@ -341,12 +358,12 @@ def _enter_values(need: Need, known: dict[str, str]) -> dict[str, str]:
     return values
 
 
-def _enter_value(need: Need, name: str) -> str:
-    may_generate = is_password(name)
+def _enter_value(need: DataNeed, name: str) -> str:
+    is_generated = may_generate(need.key.name, name)
     is_secret = need.key.kind == "Secret" and not _PUBLIC_VARIABLE.fullmatch(name)
-    hint = "Enter generates one" if may_generate else "Enter skips"
+    hint = "Enter generates one" if is_generated else "Enter skips"
     value = prompts.enter(f"  {name} ({hint}):", is_secret=is_secret)
-    if may_generate and not value:
+    if is_generated and not value:
         return generate_password()
     return value
 

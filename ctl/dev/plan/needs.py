@@ -1,7 +1,6 @@
-"""Lists what a plan's objects refer to, and neither the project nor the cluster has. Pure.
+"""Finds the needs of a plan: the things that its objects refer to, but that do not exist. Pure.
 
-``find_needs`` with an empty cluster lists what to look up, and with the results, what is missing.
-Only a missing API can stop a deployment: a hook or an operator may still satisfy another need.
+Only a missing API can stop a deployment, because a hook or an operator may still create anything else.
 """
 
 import json
@@ -11,7 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from knarr.control.api.cluster import default_objects
+from knarr.control.api.codec import to_json
 from knarr.control.api.groups import SERVED
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.ingress import LEGACY_CLASS
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import is_auxiliary
@@ -35,7 +37,7 @@ from knarr.ctl.dev.project.documents import (
 
 API = "API"
 HOST_PATH = "HostPath"
-"""These two stand for the kind in the key of a need that is not an object."""
+"""Placeholder values for ``Key.kind``, used when the missing thing is an API or a host directory."""
 CLAIM = "PersistentVolumeClaim"
 CREATED = {
     "Namespace": "",
@@ -46,58 +48,84 @@ CREATED = {
 _BUILT_IN = {(kind.api_version, kind.kind) for kind in SERVED}
 _CREATES_NOTHING = re.compile(r".*(Monitor|Rule|Route|Gateway|Policy)")
 """Common custom kinds whose operators create no objects for the application."""
-_PASSWORD = re.compile(r".*(pass(wd|word)?|pwd|secret.?key(.?base)?|(jwt|session|cookie).?secret)", re.IGNORECASE)
+_DATABASES = "db|database|postgres|postgresql|pg|mysql|mariadb|mongo|mongodb|redis|rabbitmq"
+_DATABASE_PASSWORD = re.compile(rf"(({_DATABASES}|root|admin|user|initdb|default|replication) ?)*pass(wd|word)?")
+_SIGNING_KEY = re.compile(r"(jwt|session|cookie|django|flask) ?secret( ?key)?|secret ?key ?base")
 
 
 class Found(NamedTuple):
-    """Something that exists. ``fields`` are the keys of a Secret or ConfigMap."""
+    """Something that exists. ``data_keys`` are the keys of a Secret or ConfigMap."""
 
-    fields: frozenset[str] = frozenset()
+    data_keys: frozenset[str] = frozenset()
     is_supplied: bool = False
     """Whether ``ctl dev`` has created it for this project, and so may add keys."""
     other_versions: tuple[str, ...] = ()
-    """For an API, the apiVersions that the cluster has in place of the needed one."""
+    """For an API, the apiVersions that the cluster serves instead of the needed one."""
 
 
 @dataclass(frozen=True)
 class Need:
-    """A missing object, and the first object that refers to it."""
+    """Something that is missing, and the first object of the project that refers to it."""
 
     key: Key
-    user: Key
-    fields: tuple[str, ...] = ()
-    """The missing keys of a Secret or ConfigMap, as far as its users name them."""
+    referrer: Key
+    foreign_referrer: Key | None = None
+    """An object of another owner that refers to it too. If there is one, ``ctl dev`` supplies nothing."""
+
+
+@dataclass(frozen=True)
+class DataNeed(Need):
+    """A Secret or ConfigMap that is missing, or that ``exists`` without some keys."""
+
+    data_keys: tuple[str, ...] = ()
     is_mounted: bool = False
-    has_open_fields: bool = False
-    """Whether a user takes all of its keys, so that no manifest names them."""
-    has_other_owner: bool = False
-    """Whether it exists without some keys, which ``ctl dev`` must not add."""
+    uses_all_keys: bool = False
+    """Whether a pod reads the whole object, as with ``envFrom``, so that ``data_keys`` may be incomplete."""
+    exists: Found | None = None
+
+    @property
+    def takes_values(self) -> bool:
+        """Whether ``ctl dev`` may ask for the missing values. It never asks for the content of files."""
+        may_write = self.exists is None or self.exists.is_supplied
+        return may_write and not self.is_mounted and not self.foreign_referrer
+
+
+@dataclass(frozen=True)
+class ApiNeed(Need):
+    """A kind that the cluster does not serve in the version that the project uses."""
+
     api_version: str = ""
-    switch: str = ""
-    """For a missing API, these are its version and the chart's value that turns its user off."""
+    enabling_value: str = ""
+    """The name of the Helm value that enables the referrer, if there is one."""
     other_versions: tuple[str, ...] = ()
     omitted: tuple[Key, ...] = ()
-    """The objects of a missing API, if the rest is deployed without them."""
+    """The objects of this kind, if the rest of the project is deployed without them."""
     is_in_chart: bool = False
 
     @property
     def is_fatal(self) -> bool:
-        """Whether nothing can be deployed. A chart's need makes only its release fail."""
-        return self.key.kind == API and not self.omitted and not self.is_in_chart
-
-    @property
-    def takes_values(self) -> bool:
-        """Whether the user can type what is missing. That is not so for the content of files."""
-        return self.key.kind in SETTINGS and not self.is_mounted and not self.has_other_owner
+        """Whether nothing can be deployed. If a chart needs the API, only its release fails."""
+        return not self.omitted and not self.is_in_chart
 
 
-def is_password(name: str) -> bool:
-    """Whether any random text will do for a key, unlike for a token that another party issues."""
-    return bool(_PASSWORD.fullmatch(name))
+def may_generate(object_name: str, data_key: str) -> bool:
+    """Whether a key is known to be a database password or a signing key, for which a random value works.
+
+    Any other key may be a setting, or a credential that another party issues, such as ``SMTP_PASSWORD``.
+    """
+    words = " ".join(re.findall("[a-z0-9]+", data_key.lower()))
+    is_for_database = re.search(_DATABASES, words) or re.search(rf"\b({_DATABASES})\b", object_name)
+    return bool(_SIGNING_KEY.fullmatch(words) or (is_for_database and _DATABASE_PASSWORD.fullmatch(words)))
+
+
+def referenced_keys(document: Document) -> set[Key]:
+    """Everything that an object refers to, including optional Secrets and ConfigMaps."""
+    settings = settings_in(document.get("spec"), key_of(document).namespace)
+    return {need.key for need in _references(document, ())} | {key for key, _, _ in settings}
 
 
 def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
-    """The needs of the selected objects, namespaces first. ``cluster`` has what is there."""
+    """The needs of the selected objects, namespaces first. ``cluster`` describes what exists in the cluster."""
     if plan.application.is_converted:  # the conversion defines all that it refers to
         return []
     defined = [*plan.defined_objects, *plan.unknown_objects]
@@ -108,7 +136,8 @@ def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
             continue
         for need in _references(document, defined):
             needs[need.key] = _merge(needs.get(need.key, need), need)
-    omitted = {user for need in needs.values() if need.key not in existing for user in need.omitted}
+    apis = [need for need in needs.values() if isinstance(need, ApiNeed) and need.key not in existing]
+    omitted = {key for need in apis for key in need.omitted}
     deployed = [document for document in defined if key_of(document) not in omitted]
     missing = []
     for key, need in needs.items():
@@ -116,13 +145,11 @@ def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
         if found is None:
             if not _is_created_later(key, plan, deployed):
                 missing.append(need)
-            continue
-        if found.other_versions:
+        elif isinstance(need, ApiNeed) and found.other_versions:
             missing.append(replace(need, other_versions=found.other_versions, omitted=()))
-        fields = tuple(name for name in need.fields if name not in found.fields)
-        if fields:
-            partial = replace(need, fields=fields, has_open_fields=False)
-            missing.append(replace(partial, has_other_owner=not found.is_supplied))
+        elif isinstance(need, DataNeed) and not found.data_keys.issuperset(need.data_keys):
+            data_keys = tuple(name for name in need.data_keys if name not in found.data_keys)
+            missing.append(replace(need, data_keys=data_keys, uses_all_keys=False, exists=found))
     return sorted(missing, key=lambda need: need.key.kind != "Namespace")
 
 
@@ -130,51 +157,69 @@ def join_omissions(needs: Sequence[Need]) -> list[Need]:
     """The needs, with one for all omitted objects of an API group, which have the same remedy."""
     joined: dict[object, Need] = {}
     for need in needs:
-        identity = group_of(need.api_version) if need.omitted else need.key
+        identity = group_of(need.api_version) if isinstance(need, ApiNeed) and need.omitted else need.key
         joined[identity] = _merge(joined[identity], need) if identity in joined else need
     return list(joined.values())
 
 
 def describe(need: Need) -> str:
-    """What is missing, and then what solves it."""
+    """A message that says what is missing, and how to add it."""
     key = need.key
-    if key.kind == API:
+    if isinstance(need, ApiNeed):
         return _describe_api(need)
     if key.kind == HOST_PATH:
         return (
-            f"{need.user} uses the path {key.name}, which this host lacks. If it is meant for a "
+            f"{need.referrer} uses the path {key.name}, which this host lacks. If it is meant for a "
             "node, as on minikube, run: ctl down && ctl up --node-files"
         )
-    problem = f"{key} is missing, and {need.user} needs it."
-    if key.kind in CREATED:
+    problem = f"{key} is missing, and {need.referrer} needs it."
+    if isinstance(need, DataNeed) and need.exists:
+        problem = f"{key} has no key {', '.join(need.data_keys)}, and {need.referrer} needs it."
+    if need.foreign_referrer:
+        problem += f" 'ctl dev' does not add it, because that would also affect {need.foreign_referrer.qualified}."
+    elif key.kind in CREATED:
         effect = CREATED[key.kind]
         return f"{problem} 'ctl dev' creates it" + (f", and {effect}." if effect else ".")
-    scope = [] if key.namespace == "default" else ["-n", key.namespace]
     if key.kind == CLAIM:
         return f"{problem} Add a manifest for it, or select the file that has one with -f."
-    if key.kind == "ServiceAccount":
-        return f"{problem} Run: {shlex.join(['ctl', 'create', 'serviceaccount', key.name, *scope])}"
-    if need.has_other_owner:
-        return (
-            f"{key} has no key {', '.join(need.fields)}, and {need.user} needs it. Add it where "
-            f"the {key.kind} is defined, or run: {shlex.join(['ctl', 'edit', str(key), *scope])}"
-        )
-    verb = ["secret", "generic"] if key.kind == "Secret" else ["configmap"]
-    command = shlex.join(["ctl", "create", *verb, key.name, *scope, *_source_flags(need)])
-    if need.takes_values:
-        return f"{problem} Start 'ctl dev' in a terminal to enter its values, or run: {command}"
-    return f"{problem} Run: {command}"
+    if isinstance(need, DataNeed) and need.takes_values:
+        return f"{problem} Start 'ctl dev' in a terminal to enter its values, or run: {format_remedy(need)}"
+    return f"{problem} Run: {format_remedy(need)}"
 
 
-def _source_flags(need: Need) -> list[str]:
+def format_remedy(need: Need) -> str:
+    """The command that creates a missing object, or adds its missing keys."""
+    key = need.key
+    if key.kind == "StorageClass":
+        return f"echo {shlex.quote(json.dumps(to_json(new_class(key))))} | ctl create -f -"
+    kind = ["secret", "generic"] if key.kind == "Secret" else [key.kind.lower()]
+    words = ["create", *kind, key.name]
+    if isinstance(need, DataNeed) and need.exists:
+        section = "stringData" if key.kind == "Secret" else "data"
+        words = ["patch", str(key), "-p", json.dumps({section: dict.fromkeys(need.data_keys, "VALUE")})]
+    elif isinstance(need, DataNeed):
+        words += _source_flags(need)
+    # Even "default" is spelled out, because the user's current namespace may be another one.
+    return shlex.join(["ctl", *words, *(["-n", key.namespace] if key.namespace else [])])
+
+
+def new_class(key: Key) -> ApiObject:
+    """An IngressClass or StorageClass that works like the built-in one."""
+    obj = default_objects.ingress_class() if key.kind == "IngressClass" else default_objects.storage_class()
+    obj.metadata.name = key.name
+    obj.metadata.annotations.clear()  # it must not become a second default class
+    return obj
+
+
+def _source_flags(need: DataNeed) -> list[str]:
     if need.is_mounted:
-        return [f"--from-file={name}=FILE" for name in need.fields] or ["--from-file=FILE"]
-    if need.has_open_fields:
+        return [f"--from-file={name}=FILE" for name in need.data_keys] or ["--from-file=FILE"]
+    if need.uses_all_keys:
         return ["--from-env-file=FILE"]
-    return [f"--from-literal={name}=VALUE" for name in need.fields]
+    return [f"--from-literal={name}=VALUE" for name in need.data_keys]
 
 
-def _describe_api(need: Need) -> str:
+def _describe_api(need: ApiNeed) -> str:
     group = group_of(need.api_version)
     if need.omitted:
         names = ", ".join(map(str, need.omitted))
@@ -183,18 +228,18 @@ def _describe_api(need: Need) -> str:
             f"CustomResourceDefinitions of {group}. To change that, run this, and start 'ctl dev' "
             f"again:\n  {install_command(group)}"
         )
-    lines = [f"the cluster has no {need.key.name}, which {need.user} needs: {_api_remedy(need)}"]
+    lines = [f"the cluster has no {need.key.name}, which {need.referrer} needs: {_api_remedy(need)}"]
     if not is_custom(need.api_version):
-        lines.append(describe_migration(need.user.kind))
-    if need.switch:
-        lines.append(f"To run without it, add: --set {need.switch}=false")
+        lines.append(describe_migration(need.referrer.kind))
+    if need.enabling_value:
+        lines.append(f"To run without it, add: --set {need.enabling_value}=false")
     return "\n".join(filter(None, lines))
 
 
-def _api_remedy(need: Need) -> str:
+def _api_remedy(need: ApiNeed) -> str:
     versions = list(need.other_versions)
     if not is_custom(need.api_version):
-        versions = sorted(version for version, kind in _BUILT_IN if kind == need.user.kind)
+        versions = sorted(version for version, kind in _BUILT_IN if kind == need.referrer.kind)
     elif not versions:
         command = install_command(group_of(need.api_version))
         return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
@@ -202,29 +247,31 @@ def _api_remedy(need: Need) -> str:
 
 
 def _merge(first: Need, other: Need) -> Need:
-    omitted = tuple(dict.fromkeys(first.omitted + other.omitted))
-    return replace(
-        first,
-        fields=tuple(dict.fromkeys(first.fields + other.fields)),
-        omitted=omitted if first.omitted and other.omitted else (),
-        is_in_chart=first.is_in_chart or other.is_in_chart,
-        is_mounted=first.is_mounted or other.is_mounted,
-        has_open_fields=first.has_open_fields or other.has_open_fields,
-    )
+    if isinstance(first, ApiNeed) and isinstance(other, ApiNeed):
+        omitted = tuple(dict.fromkeys(first.omitted + other.omitted)) if first.omitted and other.omitted else ()
+        return replace(first, omitted=omitted, is_in_chart=first.is_in_chart or other.is_in_chart)
+    if isinstance(first, DataNeed) and isinstance(other, DataNeed):
+        return replace(
+            first,
+            data_keys=tuple(dict.fromkeys(first.data_keys + other.data_keys)),
+            is_mounted=first.is_mounted or other.is_mounted,
+            uses_all_keys=first.uses_all_keys or other.uses_all_keys,
+        )
+    return first
 
 
 def _provided_by(documents: Sequence[Document]) -> dict[Key, Found]:
     provided = {}
     for document in documents:
         key = key_of(document)
-        fields: set[str] = set()
+        data_keys: set[str] = set()
         if key.kind in SETTINGS:
             for section in ("data", "stringData", "binaryData"):
-                fields.update(document.get(section) or ())
+                data_keys.update(document.get(section) or ())
         # The cluster fills the Secret of a service account.
         if document.get("type") == "kubernetes.io/service-account-token":
-            fields.update(("token", "ca.crt", "namespace"))
-        provided[key] = Found(frozenset(fields))
+            data_keys.update(("token", "ca.crt", "namespace"))
+        provided[key] = Found(frozenset(data_keys))
         if key.kind == "PersistentVolume":  # a class such as "manual" only pairs it with a claim
             name = value_at(document, "spec", "storageClassName") or ""
             provided[Key("StorageClass", "", name)] = Found()
@@ -257,28 +304,28 @@ def _is_created_later(key: Key, plan: Plan, deployed: Sequence[Document]) -> boo
 
 
 def _references(document: Document, defined: Sequence[Document]) -> Iterator[Need]:
-    user = key_of(document)
-    if user.namespace:
-        yield Need(Key("Namespace", "", user.namespace), user)
+    referrer = key_of(document)
+    if referrer.namespace:
+        yield Need(Key("Namespace", "", referrer.namespace), referrer)
     annotations = document["metadata"].get("annotations") or {}
     version = document["apiVersion"]
-    if (version, user.kind) not in _BUILT_IN and not _is_defined(document, defined):
+    if (version, referrer.kind) not in _BUILT_IN and not _is_defined(document, defined):
         yield _of_api(document)
-    if user.kind == "Ingress":
+    if referrer.kind == "Ingress":
         name = value_at(document, "spec", "ingressClassName") or annotations.get(LEGACY_CLASS)
         if name:
-            yield Need(Key("IngressClass", "", name), user)
+            yield Need(Key("IngressClass", "", name), referrer)
     claim_templates: list[Document] = []
-    if user.kind == "StatefulSet":
+    if referrer.kind == "StatefulSet":
         claim_templates = value_at(document, "spec", "volumeClaimTemplates") or []
-    for claim in [document] if user.kind == CLAIM else claim_templates:
-        yield from _of_claim(claim, user)
-    if user.kind == "PersistentVolume":
-        yield from _of_volume(document.get("spec"), user)
+    for claim in [document] if referrer.kind == CLAIM else claim_templates:
+        yield from _of_claim(claim, referrer)
+    if referrer.kind == "PersistentVolume":
+        yield from _of_volume(document.get("spec"), referrer)
     template = template_of(document)
     if template:
         replaced = [value_at(claim, "metadata", "name") for claim in claim_templates]
-        yield from _of_pod(template["spec"], replaced, user)
+        yield from _of_pod(template["spec"], replaced, referrer)
 
 
 def _is_defined(document: Document, defined: Sequence[Document]) -> bool:
@@ -289,50 +336,50 @@ def _is_defined(document: Document, defined: Sequence[Document]) -> bool:
     return defined_by(defined)(document)
 
 
-def _of_api(document: Document) -> Need:
-    user = key_of(document)
+def _of_api(document: Document) -> ApiNeed:
+    referrer = key_of(document)
     version = document["apiVersion"]
     annotations = document["metadata"].get("annotations") or {}
     is_in_chart = bool(chart_of(document))
-    may_omit = OMITTED in annotations if is_in_chart else is_optional(group_of(version), user.kind)
-    return Need(
-        Key(API, "", f"{user.kind} of {version}"),
-        user,
+    may_omit = OMITTED in annotations if is_in_chart else is_optional(group_of(version), referrer.kind)
+    return ApiNeed(
+        Key(API, "", f"{referrer.kind} of {version}"),
+        referrer,
         api_version=version,
-        switch=annotations.get(UNKNOWN_KIND, ""),
-        omitted=(user,) if may_omit else (),
+        enabling_value=annotations.get(UNKNOWN_KIND, ""),
+        omitted=(referrer,) if may_omit else (),
         is_in_chart=is_in_chart,
     )
 
 
-def _of_pod(spec: Document, replaced: Sequence[str], user: Key) -> Iterator[Need]:
+def _of_pod(spec: Document, replaced: Sequence[str], referrer: Key) -> Iterator[Need]:
     """A StatefulSet's claims take the place of the volumes whose names are ``replaced``."""
     account = spec.get("serviceAccountName") or spec.get("serviceAccount")
     if account:
-        yield Need(Key("ServiceAccount", user.namespace, account), user)
+        yield Need(Key("ServiceAccount", referrer.namespace, account), referrer)
     for volume in spec.get("volumes") or ():
         if volume.get("name") not in replaced:
-            yield from _of_volume(volume, user)
-    for key, field, reference in settings_in(spec, user.namespace):
+            yield from _of_volume(volume, referrer)
+    for key, field, reference in settings_in(spec, referrer.namespace):
         if reference.get("optional") or not key.name:
             continue
         is_mounted = not field.endswith("Ref")
         items = reference.get("items") or [reference]
-        fields = tuple(item["key"] for item in items if item.get("key"))
-        yield Need(key, user, fields, is_mounted, has_open_fields=not fields)
+        data_keys = tuple(item["key"] for item in items if item.get("key"))
+        yield DataNeed(key, referrer, data_keys=data_keys, is_mounted=is_mounted, uses_all_keys=not data_keys)
 
 
-def _of_volume(volume: object, user: Key) -> Iterator[Need]:
+def _of_volume(volume: object, referrer: Key) -> Iterator[Need]:
     path = value_at(volume, "hostPath", "path")
     if path:
-        yield Need(Key(HOST_PATH, "", path), user)
+        yield Need(Key(HOST_PATH, "", path), referrer)
     claim = value_at(volume, "persistentVolumeClaim", "claimName")
     if claim:
-        yield Need(Key(CLAIM, user.namespace, claim), user)
-    yield from _of_claim(value_at(volume, "ephemeral", "volumeClaimTemplate"), user)
+        yield Need(Key(CLAIM, referrer.namespace, claim), referrer)
+    yield from _of_claim(value_at(volume, "ephemeral", "volumeClaimTemplate"), referrer)
 
 
-def _of_claim(claim: object, user: Key) -> Iterator[Need]:
+def _of_claim(claim: object, referrer: Key) -> Iterator[Need]:
     name = value_at(claim, "spec", "storageClassName")
     if name and not value_at(claim, "spec", "volumeName"):
-        yield Need(Key("StorageClass", "", name), user)
+        yield Need(Key("StorageClass", "", name), referrer)

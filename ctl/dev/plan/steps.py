@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.plan.exposure import default_forwards, exposed_objects
-from knarr.ctl.dev.plan.needs import HOST_PATH, Found, describe, find_needs, join_omissions
+from knarr.ctl.dev.plan.needs import HOST_PATH, DataNeed, Found, describe, find_needs, join_omissions
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name, repository
@@ -89,7 +89,8 @@ def list_needs(plan: Plan) -> Iterator[Step]:
     needs = find_needs(plan, dict.fromkeys(keys, Found()))
     for need in join_omissions(needs):
         if need.key.kind != HOST_PATH or not lexists(need.key.name):
-            yield {**need.key._asdict(), "keys": list(need.fields), "message": describe(need)}
+            data_keys = need.data_keys if isinstance(need, DataNeed) else ()
+            yield {**need.key._asdict(), "keys": list(data_keys), "message": describe(need)}
 
 
 def list_objects(application: Application) -> Iterator[Step]:

@@ -20,8 +20,6 @@ UNKNOWN_KIND = "knarr.dev/unknown-kind"
 """An annotation of the objects of unknown kinds: the chart's value that enables it, if any."""
 OMITTED = "knarr.dev/omitted"
 """An annotation of the objects without which the rest is deployed, if their kind is unknown."""
-SUPPLIED = "knarr.dev/supplied"
-"""An annotation of the Secrets and ConfigMaps that were created from the user's answers."""
 SETTINGS = ("ConfigMap", "Secret")
 """The kinds whose content is part of the revision of the pods that use them."""
 _BUILT_IN_GROUPS = {"extensions", *(kind.group for kind in KINDS)}
@@ -37,6 +35,11 @@ class Key(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.kind.lower()}/{self.name}"
+
+    @property
+    def qualified(self) -> str:
+        """The arguments that select the object in a command, such as ``secret/db -n shop``."""
+        return f"{self} -n {self.namespace}" if self.namespace else str(self)
 
 
 def key_of(document: Document) -> Key:

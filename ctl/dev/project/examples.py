@@ -77,6 +77,8 @@ def ask_to_create(path: Path) -> CreateFile:
     example = find_example(path)
     if example is None:
         command = shlex.join(["touch", name])
+        if not path.parent.exists():
+            command = f"mkdir -p {shlex.quote(relpath(path.parent))} && {command}"
         remedy = f"The project has no example of it. To start with an empty one, run: {command}"
         prompt = f"{missing} Create it as an empty file?"
     else:

@@ -75,5 +75,5 @@ def _find_workload(objects: Objects, origin: Origin, name: str) -> PodService:
     name = find_service(name, {obj.metadata.name for obj in workloads})
     matches = [obj for obj in workloads if obj.metadata.name == name]
     if len(matches) > 1:
-        fail(f"several workloads are named {name}: rename one, or delete all data with 'ctl dev --down --volumes'")
+        fail(f"several workloads are named {name}: rename one, or delete all data with '{origin.purge_command}'")
     return PodService(objects, matches[0], own)

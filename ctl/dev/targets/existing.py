@@ -106,7 +106,8 @@ def run_in_service(
         containers += engine.composed(project)
     if not containers and not pods:
         fail(
-            f"this directory's application is not running in the namespace {origin.namespace}: start it with 'ctl dev'"
+            f"this directory's application is not running in the namespace {origin.namespace}: "
+            f"start it with 'ctl dev -n {origin.namespace}'"
         )
     name = find_service(name, _service_names(containers, pods, project))
     for container in containers:

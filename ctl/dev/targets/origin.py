@@ -56,6 +56,11 @@ class Origin(NamedTuple):
     directory: Path
     namespace: str
 
+    @property
+    def purge_command(self) -> str:
+        """The command that deletes the project's data. Without ``-n``, it could delete that of another namespace."""
+        return f"ctl dev --down --volumes -n {self.namespace}"
+
     def annotation(self) -> str:
         """The value of ``ORIGIN``."""
         return format_annotation(self.directory, read_identity(self.directory))

@@ -8,6 +8,7 @@ from knarr.ctl.dev.targets.origin import Origin, read_identity
 from knarr.ctl.dev.targets.ownership import Plan, Verdict, format_choice, plan_takeover
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.progress import report_progress
 
 
@@ -24,7 +25,9 @@ async def settle_ownership(
     mentions a namesake.
     """
     found = await objects.find_marked()
-    marks = {mark for obj, mark in found if not obj.metadata.HasField("deletionTimestamp")}
+    present = [(obj, mark) for obj, mark in found if not obj.metadata.HasField("deletionTimestamp")]
+    # A supplied Secret outlasts its project, so it must not stop a new project in the same directory.
+    marks = {mark for obj, mark in present if SUPPLIED not in obj.metadata.annotations or mark.directory == requested}
     if engine:
         marks |= engine.find_marks()
     paths = {mark.directory for mark in marks if mark.has_identity(origin.namespace)}

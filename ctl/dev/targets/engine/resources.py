@@ -218,7 +218,7 @@ class Resources:
             if decisions.is_deleted_by_down(volume["Labels"], with_volumes):
                 remove_resource(self.client, "volume", volume["Name"])
             else:
-                _report_kept(volume)
+                _report_kept(volume, self._origin)
         # A transfer stays as long as anything that it may cover, such as a volume that is in use.
         if not any(self.owns(item) for item in self._all_labels()):
             self._remove_transfers()
@@ -272,11 +272,11 @@ class Resources:
         return f": to start apart from it, in another namespace, run:\n  {command}"
 
 
-def _report_kept(volume: "Volume") -> None:
+def _report_kept(volume: "Volume", origin: Origin) -> None:
     name = volume["Name"]
     if MOUNT in volume["Labels"]:
         name += f" ({volume['Labels'][MOUNT]})"
-    report_progress(f"Volume {name} kept: 'ctl dev --down --volumes' deletes it")
+    report_progress(f"Volume {name} kept: '{origin.purge_command}' deletes it")
 
 
 def _is_composed(container: Container, project: Project) -> bool:

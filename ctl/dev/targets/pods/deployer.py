@@ -11,7 +11,7 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.insight.progress import WAITING
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.plan.exposure import add_local_aliases
-from knarr.ctl.dev.plan.plan import Plan
+from knarr.ctl.dev.plan.plan import Plan, Request
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import (
     SKAFFOLD,
@@ -26,9 +26,12 @@ from knarr.ctl.dev.project.documents import (
 )
 from knarr.ctl.dev.project.selection import providers, selects
 from knarr.ctl.dev.targets.pods.compose.deployment import WAITING_FOR_BUILD, ComposeDeployment
+from knarr.ctl.dev.targets.pods.helm.ownership import check_release
 from knarr.ctl.dev.targets.pods.helm.releases import Progress, Releases
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.objects.replacement import require_updatable
+from knarr.ctl.dev.targets.pods.supplies import supply
 from knarr.ctl.dev.targets.pods.templates import Workload, insert_references, prepare
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
@@ -176,6 +179,25 @@ class Deployer:
                 image = self._images.find(container["image"])
                 if image and image.is_local and container.get("imagePullPolicy") != "Never":
                     container["imagePullPolicy"] = "IfNotPresent"
+
+
+async def admit(objects: Objects, plan: Plan, request: Request) -> None:
+    """Raise CtlError if a plan would change another owner's object or replace data. Otherwise supply its needs.
+
+    This comes before any write, and includes the objects that still wait for a build. Otherwise a part of a refused
+    project, such as its migration, could run.
+    """
+    application = plan.application
+    for document in application.documents:
+        if not chart_of(document):
+            live = await objects.find(document)
+            objects.check_owner(document, live, application.is_converted)
+            await objects.check_claims(document, live)
+            await require_updatable(objects, document, live)
+    for number, release in enumerate(application.releases, 1):
+        await check_release(objects, release, [item for item in application.documents if chart_of(item) == str(number)])
+    await objects.ensure_namespace(request.release.namespace)
+    await supply(objects, plan, request.selection.object_values)
 
 
 def objects_of(application: Application, services: Collection[str]) -> list[Document]:

@@ -1,63 +1,72 @@
-"""Checks the needs of a plan (``plan/needs.py``) against the cluster, and creates what it can.
+"""Looks up the needs of a plan (``plan/needs.py``) in the cluster, and supplies those that it safely can.
 
-It only creates objects and adds keys, so it replaces nothing. A namespace or a class serves all
-projects, so it gets no label, and is never deleted. A Secret or ConfigMap belongs to the project,
-and is kept as long as its claims are, because a database knows only its first password.
+Two rules protect other projects and their data:
+
+- Nothing is supplied that another owner's object already refers to, because that object would start to use it.
+- What was supplied is never replaced or deleted. A database knows only its first password, and once its project is
+  down, nothing in the cluster shows which Secret its data needs.
 """
 
-import json
 import os
 import re
 import secrets
-import shlex
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
-from knarr.control.api.cluster import default_objects
+from knarr.control.api.codec import to_json
 from knarr.control.api.kinds import UnknownKind, by_name, message_type
+from knarr.control.api.meta import is_deleting
 from knarr.control.client import errors
 from knarr.ctl.dev.plan.needs import (
-    API,
+    CLAIM,
     CREATED,
     HOST_PATH,
+    ApiNeed,
+    DataNeed,
     Found,
     Need,
     describe,
     find_needs,
-    is_password,
+    format_remedy,
     join_omissions,
+    new_class,
+    referenced_keys,
 )
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.custom_kinds import served_versions
-from knarr.ctl.dev.project.documents import OMITTED, SETTINGS, SUPPLIED, Key, chart_of, group_of, key_of, value_at
+from knarr.ctl.dev.project.documents import OMITTED, SETTINGS, Key, chart_of, group_of, is_custom, key_of, value_at
 from knarr.ctl.dev.project.questions import Question, format_problems
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
-from knarr.ctl.dev.targets.pods.objects.rules import RESOURCE_POLICY
+from knarr.ctl.dev.targets.pods.objects.rules import RECREATED_KINDS, RESOURCE_POLICY, key_of_object
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.progress import report_progress
 
 Values = Mapping[str, Mapping[str, str]]
-"""The user's answers, by a name such as secret/db and then by key."""
+"""The user's answers, by ``Key.qualified`` and then by the key in the object's data."""
+_REFERRING_KINDS = ("Deployment", "StatefulSet", "DaemonSet", "CronJob", *RECREATED_KINDS, "Ingress", CLAIM)
 _MISSING_KEY = re.compile(r'The secret "([\w.-]+)" does not contain the key "([\w.-]+)"')
 """The error of Bitnami's library chart. Only rendering shows which keys ``lookup`` reads."""
 
 
 async def check_needs(objects: Objects, has_node_files: bool, plan: Plan) -> list[Need]:
     """What the plan lacks in the cluster. Raises ApiError."""
-    needs = find_needs(plan, {})
-    if any(need.key.kind == API for need in needs):  # a CRD may be newer than the last check
+    # find_needs does no I/O, so it runs twice. For an empty cluster, it returns everything that must be looked up.
+    # With the results of those lookups, it returns what is really missing.
+    candidates = find_needs(plan, {})
+    if any(isinstance(need, ApiNeed) for need in candidates):  # a CRD may be newer than the last check
         await objects.client.learn()
-    cluster = _find_apis(plan, needs)
-    for need in needs:
-        if need.key.kind == API:
-            continue
-        found = await _look_up(objects, has_node_files, need)
-        if found is not None:
+    cluster = _find_apis(plan, candidates)
+    for need in candidates:
+        if not isinstance(need, ApiNeed) and (found := await _look_up(objects, has_node_files, need)):
             cluster[need.key] = found
-    return find_needs(plan, cluster)
+    defined = {key_of(document) for document in plan.defined_objects}
+    needs = find_needs(plan, cluster)
+    return [replace(need, foreign_referrer=await _find_foreign_referrer(objects, need.key, defined)) for need in needs]
 
 
 def report_apis(plan: Plan) -> None:
@@ -66,15 +75,15 @@ def report_apis(plan: Plan) -> None:
     It must be called within ``KindDiscovery``.
     """
     cluster = _find_apis(plan, find_needs(plan, {}))
-    needs = [need for need in find_needs(plan, cluster) if need.key.kind == API]
+    needs = [need for need in find_needs(plan, cluster) if isinstance(need, ApiNeed)]
     pipeline = plan.application.pipeline
+    # Such a hook may install the CRD, and it has not run yet while the first questions are asked.
     may_be_installed = pipeline and pipeline.hooks_of("before render")
     fatal = [Question(describe(need), "") for need in needs if need.is_fatal]
     if fatal and not may_be_installed:
         fail(format_problems(fatal, "the project needs more to run:"))
-    for need in join_omissions(needs):
-        if not need.is_fatal:
-            _warn_once(describe(need))
+    for need in join_omissions([need for need in needs if not need.is_fatal]):
+        _warn_once(describe(need))
 
 
 @cache
@@ -96,9 +105,11 @@ async def add_missing_password(objects: Objects, namespace: str, error: CtlError
     live = await objects.find_by_key(by_name(key.kind).message, key)
     if live is None or name in live.data:
         return False
-    if not _to_found(objects, live).is_supplied or not is_password(name):
-        patch = json.dumps({"stringData": {name: "VALUE"}})
-        command = shlex.join(["ctl", "patch", str(key), "-n", namespace, "-p", patch])
+    found = _to_found(objects, live)
+    # The chart would generate this password itself if it had not been given an existing Secret.
+    is_generated = name.lower().endswith("password") and not name.lower().startswith(("smtp", "ldap"))
+    if not found.is_supplied or not is_generated or await _find_foreign_referrer(objects, key):
+        command = format_remedy(DataNeed(key, key, data_keys=(name,), exists=found))
         fail(f"{key} has no key {name}, and the chart reads it. To add it, run:\n  {command}")
     live.data[name] = generate_password().encode()
     await objects.client.update(live)
@@ -113,15 +124,16 @@ def generate_password() -> str:
 
 def can_supply(need: Need, values: Values) -> bool:
     """Whether a need requires nothing more of the user. Pure."""
-    if not need.takes_values:
-        return need.key.kind in CREATED
-    known = values.get(str(need.key), {})
-    return bool(known) and known.keys() >= set(need.fields)
+    if not isinstance(need, DataNeed):
+        return need.key.kind in CREATED and not need.foreign_referrer
+    known = values.get(need.key.qualified, {})
+    return need.takes_values and bool(known) and known.keys() >= set(need.data_keys)
 
 
-async def supply(objects: Objects, needs: Sequence[Need], values: Values) -> None:
-    """Create what ``can_supply`` allows. Raises ApiError."""
-    for need in needs:
+async def supply(objects: Objects, plan: Plan, values: Values) -> None:
+    """Create what ``can_supply`` allows, and warn about the answers that are not used. Raises ApiError."""
+    # Host paths are never supplied, so it does not matter where the node's files are.
+    for need in await check_needs(objects, True, plan):
         key = need.key
         if not can_supply(need, values):
             continue
@@ -129,9 +141,15 @@ async def supply(objects: Objects, needs: Sequence[Need], values: Values) -> Non
             if key.kind == "Namespace":
                 await objects.ensure_namespace(key.name)
             elif key.kind in SETTINGS:
-                await _supply_values(objects, key, values[str(key)])
+                await _supply_values(objects, key, values[key.qualified])
             else:
-                await _create_class(objects, key)
+                obj = new_class(key)
+                obj.metadata.annotations[SUPPLIED] = "true"
+                await objects.client.create(obj)
+                report_progress(f"{key} created: {CREATED[key.kind]}")
+    for need in find_needs(plan, {}):
+        if need.key.qualified in values:
+            await _warn_about_unused(objects, need.key, values[need.key.qualified])
 
 
 def _find_apis(plan: Plan, needs: Sequence[Need]) -> dict[Key, Found]:
@@ -145,13 +163,13 @@ def _find_apis(plan: Plan, needs: Sequence[Need]) -> dict[Key, Found]:
             omitted.add(key_of(document))
     found = {}
     for need in needs:
-        if need.key.kind != API or need.user in omitted:
+        if not isinstance(need, ApiNeed) or need.referrer in omitted:
             continue
         try:
-            message_type(need.api_version, need.user.kind)
+            message_type(need.api_version, need.referrer.kind)
             found[need.key] = Found()
         except UnknownKind:
-            versions = served_versions(group_of(need.api_version), need.user.kind)
+            versions = served_versions(group_of(need.api_version), need.referrer.kind)
             if versions:
                 found[need.key] = Found(other_versions=tuple(versions))
     return found
@@ -168,17 +186,34 @@ async def _look_up(objects: Objects, has_node_files: bool, need: Need) -> Found 
 
 
 def _to_found(objects: Objects, live: Any) -> Found:
-    fields = frozenset([*live.data, *getattr(live, "binaryData", ())])
-    return Found(fields, is_supplied=objects.owns(live) and SUPPLIED in live.metadata.annotations)
+    data_keys = frozenset([*live.data, *getattr(live, "binaryData", ())])
+    return Found(data_keys, is_supplied=objects.owns(live) and SUPPLIED in live.metadata.annotations)
 
 
-async def _create_class(objects: Objects, key: Key) -> None:
-    is_ingress = key.kind == "IngressClass"
-    obj = default_objects.ingress_class() if is_ingress else default_objects.storage_class()
-    obj.metadata.name = key.name
-    obj.metadata.annotations.clear()  # it must not become a second default class
-    await objects.client.create(obj)
-    report_progress(f"{key} created: {CREATED[key.kind]}")
+async def _find_foreign_referrer(objects: Objects, key: Key, defined: Collection[Key] = ()) -> Key | None:
+    """An object that refers to ``key``, and that the project has neither created nor ``defined``."""
+    if key.kind not in (*SETTINGS, "IngressClass", "StorageClass"):
+        return None
+    for kind in _REFERRING_KINDS:
+        page = await objects.client.list(by_name(kind).message, key.namespace or None)
+        for obj in page.items:
+            # If a built-in workload has created the object, that workload is checked instead.
+            is_generated = any(not is_custom(owner.apiVersion) for owner in obj.metadata.ownerReferences)
+            is_own = objects.owns(obj) or key_of_object(obj) in defined
+            if not (is_own or is_generated or is_deleting(obj)) and key in referenced_keys(to_json(obj)):
+                return key_of_object(obj)
+    return None
+
+
+async def _warn_about_unused(objects: Objects, key: Key, values: Mapping[str, str]) -> None:
+    """An existing object takes precedence over the user's answers, because data may depend on its values."""
+    live = await objects.find_by_key(by_name(key.kind).message, key)
+    unused = [name for name, text in values.items() if live and live.data.get(name) not in (text, text.encode())]
+    if unused:
+        _warn_once(
+            f"{key} already exists, so your answers for {', '.join(unused)} are not used. "
+            f"To change its values, run: ctl edit {key.qualified}"
+        )
 
 
 async def _supply_values(objects: Objects, key: Key, values: Mapping[str, str]) -> None:

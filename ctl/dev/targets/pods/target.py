@@ -16,18 +16,18 @@ from knarr.control.client import errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.charts import hook_events
 from knarr.ctl.client.objects.discovery import KindDiscovery
-from knarr.ctl.dev.plan.needs import API, Need, describe
+from knarr.ctl.dev.plan.needs import API, describe
 from knarr.ctl.dev.plan.plan import Plan, Request, make_plan
 from knarr.ctl.dev.project.charts import PreviewError
 from knarr.ctl.dev.project.documents import chart_of, key_of, template_of
 from knarr.ctl.dev.project.questions import Question, format_problems
 from knarr.ctl.dev.project.selection import providers
-from knarr.ctl.dev.targets.pods.deployer import Deployer, objects_of
+from knarr.ctl.dev.targets.pods.deployer import Deployer, admit, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.skaffold.steps import SkaffoldSteps
-from knarr.ctl.dev.targets.pods.supplies import add_missing_password, can_supply, check_needs, report_apis, supply
+from knarr.ctl.dev.targets.pods.supplies import add_missing_password, can_supply, check_needs, report_apis
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
@@ -85,10 +85,7 @@ class PodTarget:
         """See ``Target``."""
         project = self._plan.project
         if rebuilt is None:
-            run_blocking(self._objects.ensure_namespace(self._request.release.namespace))
-            # The needs are checked again, because a hook may have created some objects since.
-            values = self._request.selection.object_values
-            run_blocking(supply(self._objects, self._check_needs(), values))
+            run_blocking(admit(self._objects, self._plan, self._request))
             self._versions.keep_only(held)
         self._deployer.prepare(self._plan, held, checks_all=rebuilt is None)
         for name, service in project.services.items():
@@ -227,13 +224,10 @@ class PodTarget:
                 if not run_blocking(add_missing_password(self._objects, err.namespace, err)):
                     raise
 
-    def _check_needs(self) -> list[Need]:
-        has_node_files = read_settings(self._context.layout).node_files
-        return run_blocking(check_needs(self._objects, has_node_files, self._plan))
-
     def _warn_about_needs(self) -> None:
-        values = self._request.selection.object_values
-        needs = [need for need in self._check_needs() if not can_supply(need, values)]
+        has_node_files = read_settings(self._context.layout).node_files
+        needs = run_blocking(check_needs(self._objects, has_node_files, self._plan))
+        needs = [need for need in needs if not can_supply(need, self._request.selection.object_values)]
         problems = [Question(describe(need), "") for need in needs if need.key.kind != API]
         if problems:
             warn(format_problems(problems, "the project needs more to run:"))

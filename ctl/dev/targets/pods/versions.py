@@ -109,7 +109,8 @@ class Versions:
         image = pinned or self._images.find(reference)
         base = image.name if image else reference
         user = image.user if image else ""
-        draft = draft_name(f"{object_name(project.name)}-{object_name(name)}", self._owner)
+        # Without the suffix, this could be the draft name of the service's own build, which may be running.
+        draft = draft_name(f"{object_name(project.name)}-{object_name(name)}-synced", self._owner)
         build_snapshot(self._context, base, user, entries, draft)
         snapshot = self._images.pin(draft)
         return _Image(snapshot.name, entries)

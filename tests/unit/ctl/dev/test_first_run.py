@@ -13,7 +13,7 @@ import pytest
 from support.dev_plans import deployed, plan_of, pod, write
 
 from knarr.ctl.dev import prompts
-from knarr.ctl.dev.first_run.answers import path_of
+from knarr.ctl.dev.first_run.answers import Answers, path_of, write_answers
 from knarr.ctl.dev.first_run.interview import Interview, create_file
 from knarr.ctl.dev.plan.needs import find_needs
 from knarr.ctl.dev.project.application import load_application, load_compose_project
@@ -414,10 +414,38 @@ def test_missing_values_are_asked_once_and_only_a_password_is_generated(run, cap
     )
     assert values(None) == values(["", "", ""]) == {}
     answered = values(["", "hunter2", "A=1", "A", "1", ""])
-    password = answered["secret/db"]["password"]
-    assert answered == {"secret/db": {"password": password, "token": "hunter2"}, "configmap/env": {"A": "1"}}
+    password = answered["secret/db -n default"]["password"]
+    assert answered == {
+        "secret/db -n default": {"password": password, "token": "hunter2"},
+        "configmap/env -n default": {"A": "1"},
+    }
     assert len(password) == 32 and values([]) == values(None) == answered
     assert not re.search(f"hunter2|{password}", capsys.readouterr().err)
+
+
+def values_in(run, namespaces, lines):
+    """The answer that each namespace gets, if the project has a pod in each that reads the Secret db."""
+    document = json.loads(pod("web", "redis"))
+    document["spec"]["containers"][0]["env"] = [
+        {"name": "A", "valueFrom": {"secretKeyRef": {"name": "db", "key": "url"}}}
+    ]
+    pods = [document | {"metadata": {"name": "web", "namespace": name}} for name in namespaces]
+    write({"k8s/a.yaml": "\n---\n".join(map(json.dumps, pods))})
+    values = run(lines, check_needs=lambda plan: find_needs(plan, {})).object_values
+    return [values.get(f"secret/db -n {name}", {}).get("url") for name in namespaces]
+
+
+def test_each_namespace_has_its_own_answers(run):
+    assert values_in(run, ["a", "b"], ["first", "second"]) == ["first", "second"]
+    assert values_in(run, ["b", "c"], None) == ["second", None]
+
+
+def test_an_answer_that_was_stored_without_a_namespace_serves_only_one(run, shop):
+    write_answers(shop, Answers(object_values={"secret/db": {"url": "old"}}))
+    assert values_in(run, ["a", "b"], None) == [None, None]
+    assert values_in(run, ["a"], None) == ["old"]
+    assert values_in(run, ["b"], None) == [None]
+    assert values_in(run, ["a", "b"], ["new"]) == ["old", "new"]
 
 
 def test_the_answers_of_an_earlier_release_are_used(run, shop):

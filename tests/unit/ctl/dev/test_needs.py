@@ -1,4 +1,4 @@
-"""What the objects of a project need, what ``ctl dev`` supplies, and when it deletes that."""
+"""What the objects of a project need, what ``ctl dev`` supplies, and that it never deletes that."""
 
 import json
 from pathlib import Path
@@ -7,12 +7,14 @@ import pytest
 from support.dev_plans import plan_of, pod, write
 from support.memory_cluster import MemoryCluster
 
+from knarr.control.api.networking.ingress import DEFAULT_CLASS
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
-from knarr.ctl.dev.plan.needs import describe
+from knarr.ctl.dev.plan.needs import describe, may_generate
 from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.pods import supplies
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.supplies import add_missing_password, check_needs, supply
 from knarr.ctl.lib.errors import CtlError
@@ -197,7 +199,7 @@ async def supply_for(cluster, documents, values, project="shop", has_node_files=
     write({"k8s/a.yaml": text_of(*documents)})
     plan = make_plan(Request(Selection(), Path.cwd(), Placement(PODS), Release(NO_CLUSTER, "default")), set())
     objects = Objects(cluster, project)
-    await supply(objects, await check_needs(objects, False, plan), values)
+    await supply(objects, plan, {f"{name} -n default": data for name, data in values.items()})
     return [describe(need) for need in await check_needs(objects, has_node_files, plan)]
 
 
@@ -209,7 +211,7 @@ async def test_classes_and_namespaces_are_created_and_never_deleted():
     cluster = MemoryCluster()
     assert not await supply_for(cluster, [ingress({"namespace": "a"}, ingressClassName="nginx"), claim("gp2")], {})
     created = await cluster.get(IngressClass, "nginx")
-    assert created.spec.controller == "knarr.dev/ingress" and not created.metadata.annotations
+    assert created.spec.controller == "knarr.dev/ingress" and DEFAULT_CLASS not in created.metadata.annotations
     await Objects(cluster, "shop").delete_all(with_claims=True)
     assert cluster.names() == {"a", "default", "nginx", "gp2"}
 
@@ -262,11 +264,11 @@ async def test_a_supplied_secret_gets_the_password_that_a_chart_looks_up_only_on
     assert await secret_of(cluster) == completed
 
 
-@pytest.mark.parametrize(("name", "project"), [("token", "shop"), ("password", "other")])
+@pytest.mark.parametrize(("name", "project"), [("token", "shop"), ("smtp-password", "shop"), ("password", "other")])
 async def test_a_token_or_a_key_of_another_owner_comes_with_a_command(name, project):
     cluster = MemoryCluster()
     await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
-    with pytest.raises(CtlError, match=f"ctl patch secret/db -n default .*{name}"):
+    with pytest.raises(CtlError, match=f"ctl patch secret/db .*{name}.* -n default"):
         await complete(cluster, name, project)
     assert await secret_of(cluster) == {"a": b"1"}
 
@@ -275,35 +277,76 @@ async def test_a_token_or_a_key_of_another_owner_comes_with_a_command(name, proj
 async def test_a_secret_of_the_user_is_not_changed(labels):
     cluster = MemoryCluster(manifest("Secret", "db", metadata={"namespace": "default", "labels": labels}))
     [message] = await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
-    assert "ctl edit secret/db" in message and not await secret_of(cluster)
+    assert "ctl patch secret/db" in message and not await secret_of(cluster)
 
 
-@pytest.mark.parametrize(
-    ("with_claims", "user", "stays"),
-    [
-        (False, None, True),
-        (True, None, False),
-        (True, {"labels": {PROJECT: "shop"}, "ownerReferences": [{"kind": "ReplicaSet", "name": "a"}]}, False),
-        (True, {"labels": {PROJECT: "other"}, "ownerReferences": [{"kind": "ReplicaSet", "name": "a"}]}, True),
-        (True, {}, True),
-        (True, {"namespace": "other"}, False),
-    ],
-)
-async def test_a_supplied_secret_stays_with_the_data_and_with_other_users(with_claims, user, stays):
-    users = [] if user is None else [reading("a", metadata={"namespace": "default"} | user)]
-    cluster = MemoryCluster(*users)
+@pytest.mark.parametrize("with_claims", [False, True])
+async def test_a_supplied_secret_is_never_deleted(with_claims):
+    cluster = MemoryCluster()
     await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
     await Objects(cluster, "shop").delete_all(with_claims)
-    assert ("db" in cluster.names()) == stays
+    assert await secret_of(cluster) == {"a": b"1"}
 
 
 @pytest.mark.parametrize(
-    ("template", "owners", "stays"),
-    [(reading("a"), [], True), (web(), [], False), (reading("a"), [{"kind": "CronJob", "name": "own"}], False)],
+    ("namespace", "owner", "stays"), [("default", "shop", False), ("default", "blog", True), ("other", "blog", False)]
 )
-async def test_a_workload_without_pods_keeps_a_secret_that_it_uses(template, owners, stays):
-    metadata = {"namespace": "default", "ownerReferences": owners}
-    cluster = MemoryCluster(manifest("Job", "a", "batch/v1", metadata, spec={"template": {"spec": template["spec"]}}))
-    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+async def test_the_password_of_a_chart_stays_while_its_namespace_has_the_data_of_others(namespace, owner, stays):
+    kept = {"namespace": "default", "labels": {PROJECT: "shop"}, "annotations": {"helm.sh/resource-policy": "keep"}}
+    data = manifest("PersistentVolumeClaim", "data", metadata={"namespace": namespace, "labels": {PROJECT: owner}})
+    cluster = MemoryCluster(manifest("Secret", "db", metadata=kept), data)
     await Objects(cluster, "shop").delete_all(with_claims=True)
     assert ("db" in cluster.names()) == stays
+
+
+def other_reader(kind, **metadata):
+    spec = reading("a", optional=True)["spec"]
+    if kind != "Pod":
+        spec = {"template": {"spec": spec}}
+    if kind == "CronJob":
+        spec = {"jobTemplate": {"spec": spec}}
+    version = "batch/v1" if "Job" in kind else "v1" if kind in ("Pod", "ReplicationController") else "apps/v1"
+    return manifest(kind, "other", version, {"namespace": "default"} | metadata, spec=spec)
+
+
+@pytest.mark.parametrize(
+    "kind", ["Deployment", "StatefulSet", "DaemonSet", "CronJob", "Job", "Pod", "ReplicaSet", "ReplicationController"]
+)
+async def test_a_secret_that_the_workload_of_another_owner_would_read_is_not_supplied(kind):
+    cluster = MemoryCluster(other_reader(kind))
+    [message] = await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    assert f"would also affect {kind.lower()}/other" in message and "db" not in cluster.names()
+
+
+@pytest.mark.parametrize("metadata", [{"labels": {PROJECT: "shop"}}, {"namespace": "other"}, {"name": "web"}])
+async def test_own_and_unrelated_workloads_do_not_prevent_a_secret(metadata):
+    cluster = MemoryCluster(other_reader("Pod", **metadata))
+    assert not await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+
+
+@pytest.mark.parametrize("document", [claim("shared"), ingress(ingressClassName="shared")])
+async def test_a_class_that_the_object_of_another_owner_waits_for_is_not_supplied(document):
+    cluster = MemoryCluster(document | {"metadata": {"name": "other", "namespace": "other"}})
+    [message] = await supply_for(cluster, [document], {})
+    assert "/other -n other" in message and "shared" not in cluster.names()
+
+
+@pytest.mark.parametrize(("answer", "warns"), [("1", False), ("hunter2", True)])
+async def test_an_answer_that_an_existing_object_overrides_is_reported(capsys, answer, warns):
+    supplies._warn_once.cache_clear()
+    cluster = MemoryCluster(manifest("Secret", "db", metadata={"namespace": "default"}, data={"a": "MQ=="}))
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": answer}})
+    printed = capsys.readouterr().err
+    assert ("your answers for a are not used" in printed) == warns and "hunter2" not in printed
+
+
+def test_only_database_passwords_and_signing_keys_are_generated():
+    generated = (
+        "app/POSTGRES_PASSWORD app/mysql-root-password app/dbPass app/PGPASSWORD shop-db/password app/JWT_SECRET"
+    )
+    issued = (
+        "app/STRIPE_SECRET_KEY app/SMTP_PASSWORD smtp/password s3/secret-key feedback/password db/ATLAS_DB_PASSWORD"
+    )
+    settings = "app/AUTH_BYPASS db/ALLOW_EMPTY_PASSWORD db/MYSQL_RANDOM_ROOT_PASSWORD db/PWD db/DB_PASSWORD_FILE"
+    names = f"{generated} {issued} {settings}".split()
+    assert [name for name in names if may_generate(*name.split("/"))] == generated.split()

@@ -44,6 +44,7 @@ from knarr.ctl.dev.targets.pods.helm.rendered import (
     write_chart,
 )
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.objects.replacement import require_updatable
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY, SHARED_KINDS, is_kept
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
@@ -73,7 +74,30 @@ async def require_own(history: History, objects: Objects) -> None:
         f"ctl label secret -n {history.namespace} -l owner=helm,name={history.name} "
         f"{PROJECT}={objects.project} --overwrite"
     )
-    fail(objects.format_conflict("it", mark, remedy))
+    fail(objects.format_conflict("it", history.namespace, mark, remedy))
+
+
+async def check_release(objects: Objects, release: Release, previews: Sequence[Document]) -> None:
+    """Raise CtlError if deploying a release would change the objects of another owner, or replace data."""
+    history = await History.read(objects.client, release.namespace, release.name)
+    is_own = owner_check(history, objects)
+    events = UPGRADE_EVENTS if history.deployed else INSTALL_EVENTS
+    try:
+        await require_own(history, objects)
+        for document in previews:
+            live = await objects.find(document)
+            await objects.check_claims(document, live)
+            if not hook_events(document):
+                await require_updatable(objects, document, live)
+            if is_own(live) or document["kind"] in SHARED_KINDS:
+                continue
+            is_unlabeled = PROJECT not in live.metadata.labels
+            if not hook_events(document) and not (is_unlabeled and _is_free(document, live)):
+                objects.refuse(live)
+            if hook_events(document) & events and not (is_unlabeled and document["kind"] == CLAIM):
+                objects.refuse(live, is_hook=True)
+    except CtlError as err:
+        fail(f"cannot deploy the Helm release {release.name}: {err}")
 
 
 def with_policies(document: Document, objects: Objects, live: Any) -> Document:

@@ -261,7 +261,7 @@ async def _warn_about_passwords(
             warn(
                 f"{key} is generated again, but the project's volumes are older. If a database "
                 "rejects the new password, set the old one in the chart's values, or delete all "
-                "data with 'ctl dev --down --volumes'"
+                f"data with '{objects.purge_command}'"
             )
 
 

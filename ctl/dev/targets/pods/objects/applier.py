@@ -187,7 +187,7 @@ class Applier:
                 raise
             if not await needs_replacement(self._objects, document, live, err):
                 raise
-            require_no_data(live, err)
+            require_no_data(live, err, self._objects.purge_command)
             await self._replace(document, live)
         else:
             if outcome != "unchanged":

@@ -12,26 +12,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
-from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_message, by_name
+from knarr.control.api.kinds import KNOWN, UnknownKind, by_kind, by_message
 from knarr.control.api.meta import ApiObject, is_deleting
 from knarr.control.api.pods.images import images_of, workload_kinds
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document, Manifest
-from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client, errors
 from knarr.ctl.client.helm.history import is_revision
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
-from knarr.ctl.dev.project.documents import (
-    PROJECT,
-    SUPPLIED,
-    Key,
-    add_metadata,
-    key_of,
-    settings_in,
-)
+from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin
-from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice
+from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_take_over
 from knarr.ctl.dev.targets.pods.objects import claims
 from knarr.ctl.dev.targets.pods.objects.rules import (
     CLAIM,
@@ -43,6 +35,7 @@ from knarr.ctl.dev.targets.pods.objects.rules import (
     with_encoded_data,
 )
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod
@@ -85,6 +78,7 @@ class Objects:
         self.arguments = arguments
         self._origin = origin or Origin(Path.cwd(), "default")
         self._annotation = self._origin.annotation()
+        self.purge_command = self._origin.purge_command
 
     async def ensure_namespace(self, name: str) -> None:
         """Create a namespace if it is missing."""
@@ -197,8 +191,8 @@ class Objects:
             found += page.items
         return found
 
-    async def _claims(self, stateful_set: StatefulSet) -> Sequence[PersistentVolumeClaim]:
-        page = await self.client.list(PersistentVolumeClaim, stateful_set.metadata.namespace)
+    async def _claims(self, neighbor: ApiObject) -> Sequence[PersistentVolumeClaim]:
+        page = await self.client.list(PersistentVolumeClaim, neighbor.metadata.namespace)
         return page.items
 
     async def _mark_claims(self, stateful_set: StatefulSet) -> None:
@@ -255,7 +249,7 @@ class Objects:
         """Raise CtlError for an object in the project's way, with the commands that resolve it."""
         key = key_of_object(live)
         mark = claims.mark_of(live)
-        target = f"{key} -n {key.namespace}" if key.namespace else str(key)
+        target = key.qualified
         if is_hook and key.kind != CLAIM:
             remedy = f"The chart's hook would delete it: rename or disable the hook, or run 'ctl delete {target}'."
         elif has_data(live) or key.kind == "Secret":
@@ -263,9 +257,9 @@ class Objects:
             remedy = f"To take it over with its data: {command}"
         else:
             remedy = f"To delete it, run:\n  ctl delete {target}"
-        fail(self.format_conflict(str(key), mark, remedy))
+        fail(self.format_conflict(str(key), key.namespace, mark, remedy))
 
-    def format_conflict(self, subject: str, mark: Mark, remedy: str) -> str:
+    def format_conflict(self, subject: str, namespace: str, mark: Mark, remedy: str) -> str:
         """The error for something with another mark.
 
         ``remedy`` is for when ``--take-over`` does not apply.
@@ -275,9 +269,12 @@ class Objects:
             place = mark.directory if mark.origin else mark.project
             problem = f"{subject} belongs to 'ctl dev' in another directory or namespace ({place})"
         if mark.has_identity(self._origin.namespace):
-            return f"{problem}.{format_choice(mark, self._origin, self.arguments)}"
-        if mark.project and not mark.origin:
+            command = format_take_over(mark, self.arguments)
+            remedy = f"If this is the same project, take over its objects and data:\n  {command}"
+        elif mark.project and not mark.origin:
             remedy += "\nIf this project was moved, add --take-over with its previous directory."
+        if namespace != self._origin.namespace:  # -n would not move the object
+            return f"{problem}. {remedy}\nTo keep both, rename it in this project."
         apart = format_apart(self._origin, self.arguments)
         return f"{problem}. {remedy}\nTo start apart from it, in another namespace:\n  {apart}"
 
@@ -309,32 +306,26 @@ class Objects:
         try:
             await wait_until_gone(self.client, target, obj.metadata.uid, deadline)
         except TimeoutError:
-            fail(f"{key} is still being deleted: see 'ctl why {key}'")
+            fail(f"{key} is still being deleted: see 'ctl why {key.qualified}'")
 
     async def delete_if_owned(self, obj: ApiObject, with_claims: bool) -> None:
         """Delete an object, or report why it is kept."""
         key = key_of_object(obj)
         if not self.owns(obj):
             report_progress(f"{key} kept: 'ctl dev' does not manage it")
+        elif SUPPLIED in obj.metadata.annotations or (with_claims and await self._may_unlock_other_data(obj)):
+            report_progress(f"{key} kept, because data may depend on it. To delete it: ctl delete {key.qualified}")
         elif is_kept(obj) and not with_claims:
-            report_progress(f"{key} kept: 'ctl dev --down --volumes' deletes it with its data")
-        elif SUPPLIED in obj.metadata.annotations and (user := await self._find_other_user(key)):
-            report_progress(f"{key} kept: {user} uses it too")
+            report_progress(f"{key} kept: '{self.purge_command}' deletes it with its data")
         else:
             await self.delete(obj)
             report_progress(f"{key} deleted")
 
-    async def _find_other_user(self, key: Key) -> Key | None:
-        """A workload of another owner that uses a Secret or ConfigMap."""
-        for kind in ("Deployment", "StatefulSet", "DaemonSet", "CronJob", "Job", "Pod"):
-            page = await self.client.list(by_name(kind).message, key.namespace)
-            for obj in page.items:
-                # Of what controllers create, only pods are sure to have the project's label.
-                if self.owns(obj) or (obj.metadata.ownerReferences and not isinstance(obj, Pod)):
-                    continue
-                if any(used == key for used, _, _ in settings_in(to_json(obj), key.namespace)):
-                    return key_of_object(obj)
-        return None
+    async def _may_unlock_other_data(self, obj: ApiObject) -> bool:
+        """Whether an object is a chart's kept password, in a namespace that has claims of other owners."""
+        if not is_kept(obj) or key_of_object(obj).kind != "Secret":
+            return False
+        return not all(self.owns(claim) for claim in await self._claims(obj))
 
     async def delete(self, obj: ApiObject) -> None:
         """Delete an object. The caller has checked that the project may do so."""

@@ -16,6 +16,7 @@ from knarr.ctl.dev.targets.pods.objects import allocations
 from knarr.ctl.dev.targets.pods.objects.large_objects import last_applied, patch_between
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import (
+    has_data,
     is_recreated,
     key_of_object,
     rejects_immutable_field,
@@ -71,12 +72,24 @@ async def _make_way_for(objects: Objects, document: Document, last: Document | N
         except errors.Invalid as err:
             if not await needs_replacement(objects, document, live, err):
                 return  # helm reports it
-            require_no_data(live, err)
+            require_no_data(live, err, objects.purge_command)
         except (errors.Forbidden, errors.BadRequest, errors.InternalError):
             return  # the upgrade may fix its webhook
         report_progress(f"{key} replaced, because the change cannot be applied in place")
     await objects.delete(live)
     await objects.wait_until_gone(live, key)
+
+
+async def require_updatable(objects: Objects, document: Document, live: Any) -> None:
+    """Raise CtlError if an object with data would have to be replaced. It changes nothing."""
+    if not objects.owns(live) or not has_data(live) or live.metadata.HasField("deletionTimestamp"):
+        return
+    with suppress(errors.ApiError):  # the deployment reports any other error, unless it also fixes the cause
+        try:
+            await _try_patch(objects, objects.with_label(document, live), None, live, is_overlooked=False)
+        except errors.Invalid as err:
+            if await needs_replacement(objects, document, live, err):
+                require_no_data(live, err, objects.purge_command)
 
 
 async def _try_patch(

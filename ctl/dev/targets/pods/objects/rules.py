@@ -63,12 +63,12 @@ def has_data(live: ApiObject) -> bool:
     return key_of_object(live).kind == CLAIM or bool(by_message(live).custom)
 
 
-def require_no_data(live: ApiObject, err: errors.Invalid) -> None:
+def require_no_data(live: ApiObject, err: errors.Invalid, purge_command: str) -> None:
     """Raise CtlError if the object must not be replaced. Its update has failed with ``err``."""
     if has_data(live):
         fail(
             f"{err.message}\nReplacing {key_of_object(live)} could delete data. Undo the change, "
-            "or run 'ctl dev --down --volumes', which deletes all data of the application"
+            f"or run '{purge_command}', which deletes all data of the application"
         )
 
 
