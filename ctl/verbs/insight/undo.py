@@ -1,8 +1,10 @@
 """``ctl undo``: reverts the last change to an object, or everything that the last command changed."""
 
+import re
 import time
 from collections.abc import Sequence, Set
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.codec import from_json, to_json
@@ -16,8 +18,11 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.revert import RevertConflict, body, for_recreation, revert_change
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.markers import STATUS_PREFIX
 from knarr.ctl.verbs.insight.history import author_of, is_component, reference
+from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents, reason_to_keep
 from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
@@ -25,6 +30,13 @@ if TYPE_CHECKING:
 
 VERSIONS = 200
 """How many versions of an object are searched for its last change by a user."""
+
+WRITES = 2000
+"""How many of the user's writes are searched for the last command."""
+
+DEV_STATUS = re.compile(rf"{STATUS_PREFIX}.*-[0-9a-f]{{8}}")
+DEV_IMAGE = re.compile(r"[\w./:-]+:dev-[0-9a-f]{8}-[0-9a-f]{12}")
+"""The names of the status ConfigMaps of ``ctl dev``, and of the images that it builds."""
 
 RESPONSE_TIMEOUT_S = 3.0
 """The timeout for listing the writes of one of several API servers, in seconds."""
@@ -47,16 +59,27 @@ class UndoPlan:
     desired: Any
     versions: frozenset[str]
     """The writes that it reverts."""
+    kept_because: str = ""
+    """If this is set, nothing is written."""
+
+    @property
+    def deletes(self) -> bool:
+        """Whether the write deletes an object."""
+        return self.outcome == "deleted"
 
     @property
     def outcome(self) -> str:
         """What has happened to the object after the write."""
+        if self.kept_because:
+            return "kept"
         if self.current is None:
             return "unchanged" if self.desired is None else "created"
         return "deleted" if self.desired is None else "reverted"
 
     def print_changes(self) -> None:
         """Print what the write changes."""
+        if self.kept_because:
+            return cli.echo(f"{self.title}: keep it, because {self.kept_because}")
         if self.current is None and self.desired is None:
             return cli.echo(f"{self.title}: nothing to undo, since it was deleted later")
         if self.desired is None:
@@ -65,6 +88,8 @@ class UndoPlan:
             cli.echo(f"{self.title}: create it again, as it was when it was deleted")
             if self.desired.DESCRIPTOR.name == "Namespace":
                 cli.echo("  It will be empty: 'ctl get all -n NAME --at TIME -o yaml' prints what was in it.")
+            if isinstance(self.desired, PersistentVolumeClaim):
+                cli.echo("  This does not restore the data of its volume.")
             return None
         for text in changes(self.current, self.desired):
             cli.echo(f"{self.title}: {text}")
@@ -79,22 +104,62 @@ async def undo(
 ) -> None:
     """Revert the last change to an object or, without a name, all changes of your last command.
 
-    Later changes by others are kept. Undoing twice restores the change.
+    Later changes by others are kept. Undoing twice restores the change. In 'ctl dev', each save counts as a command.
+
+    It never deletes a volume that has been used, or a namespace or CRD that contains objects of other commands.
     """
+    await revert(context, client, words, yes)
+
+
+async def revert(context: Context, client: Client, words: Sequence[str], yes: bool) -> None:
+    """Plan an undo, check all of it, ask for confirmation, and execute it. Raises CtlError, ApiError and Failure."""
     if words:
         targets: list[tuple[pb.ObjectRef, set[str]]] = [(reference(context, words), set())]
     else:
         targets = await _last_command(context, client)
     if context.servers():
         await _wait_for_authors(client, [ref for ref, _ in targets])
-    plans = [await _plan(client, *target) for target in targets]
+    plans = await _keep_containers(client, [await _plan(client, *target) for target in targets])
+    for plan in plans:
+        await _check(context, client, plan)
     for plan in plans:
         plan.print_changes()
-    if not yes and not _confirm():
-        raise Failure(1)
+    if all(plan.kept_because for plan in plans):
+        raise CtlError("nothing was undone: if you do not need these objects, remove them with 'ctl delete'")
+    if not yes:
+        if not _confirm():
+            raise Failure(1)
+        plans = await _keep_containers(client, plans)  # objects may have been added while it waited
     for (ref, _), plan in zip(targets, plans, strict=True):
         executed = await _execute(client, ref, plan)
         cli.echo(f"{plan.title} {executed.outcome}")
+
+
+async def _keep_containers(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
+    """Cancel the deletion of each namespace or CRD that contains more than the plans delete."""
+    deleted = [plan.current for plan in plans if plan.deletes]
+    checked = []
+    for plan in plans:
+        survivor = find_survivor(await list_contents(client, plan.current), deleted) if plan.deletes else ""
+        checked.append(replace(plan, kept_because=f"{survivor} would be deleted with it") if survivor else plan)
+    return checked
+
+
+async def _check(context: Context, client: Client, plan: UndoPlan) -> None:
+    """Raise CtlError or ApiError if the earlier version of an object cannot work. It runs before the first write."""
+    if plan.desired is None or plan.kept_because:
+        return
+    for image in set(DEV_IMAGE.findall(str(plan.desired))) - set(DEV_IMAGE.findall(str(plan.current))):
+        from knarr.ctl.projects.watch.images import Images
+
+        if context.is_own_cluster() and not Images(context).find(image):
+            raise CtlError(
+                f"{plan.title} would need the image {image}, which 'ctl dev' has removed since. "
+                "To go back, restore the project's files, and let 'ctl dev' deploy them"
+            )
+    if plan.current is not None:
+        with suppress(errors.Conflict):  # _execute plans again in that case
+            await client.update(plan.desired, dry_run=True)
 
 
 def _confirm() -> bool:
@@ -109,16 +174,39 @@ def _confirm() -> bool:
 async def _last_command(context: Context, client: Client) -> list[tuple[pb.ObjectRef, set[str]]]:
     """The objects that the user's last command changed, the last one first, each with the versions it wrote."""
     user = (await client.create(SelfSubjectReview())).status.userInfo.username
-    last = await _writes(context, client, pb.ChangesRequest(user=user, limit=VERSIONS, with_components=True))
-    trace = next((version.trace_id for version in last if version.trace_id), "")
+    last = await _writes(context, client, pb.ChangesRequest(user=user, limit=WRITES, with_components=True))
+    trace = find_last_trace(last)
     if not trace:
         raise CtlError(f"no changes by a command of {user} found in the retained history")
     by_object: dict[str, tuple[pb.ObjectRef, set[str]]] = {}
     for version in last:
-        if version.trace_id == trace:
+        if version.trace_id == trace and not _is_dev_status(version):
             _, versions = by_object.setdefault(str(version.object), (version.object, set()))
             versions.add(version.resource_version)
+    if not by_object:
+        raise CtlError(
+            "the last step of 'ctl dev' wrote no objects that can be reverted. To revert synced files, "
+            "a Helm release or containers of the engine, restore the project's files"
+        )
     return list(by_object.values())
+
+
+def find_last_trace(writes: Sequence[pb.Version]) -> str:
+    """The trace ID of the last command among ``writes``, which are sorted newest first. Pure.
+
+    A running ``ctl dev`` updates its status whenever a pod changes. Those writes must not hide a later command, so
+    a status counts only if it is the first write of its trace.
+    """
+    first_writes = {version.trace_id: version.resource_version for version in writes}
+    for version in writes:
+        is_first = first_writes[version.trace_id] == version.resource_version
+        if version.trace_id and (is_first or not _is_dev_status(version)):
+            return version.trace_id
+    return ""
+
+
+def _is_dev_status(version: pb.Version) -> bool:
+    return version.object.kind == "ConfigMap" and bool(DEV_STATUS.fullmatch(version.object.name))
 
 
 async def _writes(context: Context, client: Client, request: pb.ChangesRequest) -> Sequence[pb.Version]:
@@ -183,12 +271,15 @@ def plan_undo(kind: Kind, name: str, past: Sequence[pb.Version], versions: Set[s
             raise CtlError(
                 f"{title} was changed by {author_of(later[-1])} after it was created: 'ctl delete' deletes it"
             )
-        return UndoPlan(title, now, None, reverted)
+        return UndoPlan(title, now, None, reverted, reason_to_keep(now, None))
+    if isinstance(now, PersistentVolumeClaim) and before.metadata.uid != now.metadata.uid:
+        raise CtlError(f"{title} was replaced by an empty claim, and its data cannot be restored")
     try:
         data = revert_change(to_json(before), to_json(after), to_json(now))
     except RevertConflict as err:
         raise CtlError(f"{title}: a later change to {err} would be lost: use 'ctl edit' instead") from err
-    return UndoPlan(title, now, from_json(data, kind.message), reverted)
+    desired = from_json(data, kind.message)
+    return UndoPlan(title, now, desired, reverted, reason_to_keep(now, desired))
 
 
 def _is_change(past: Sequence[pb.Version], states: Sequence[Any], at: int) -> bool:
@@ -208,6 +299,12 @@ def _recreate(title: str, last: "ApiObject") -> "ApiObject":
             f"{title} belonged to {owner.kind} {owner.name}, which replaces it automatically: undo a change to that"
         )
     recreated: ApiObject = from_json(for_recreation(to_json(last)), type(last))
+    if isinstance(recreated, PersistentVolumeClaim):
+        # A claim that still named its deleted volume would stay in the phase Lost.
+        annotations = recreated.metadata.annotations
+        annotations.pop("pv.kubernetes.io/bind-completed", None)
+        if annotations.pop("pv.kubernetes.io/bound-by-controller", None):
+            recreated.spec.ClearField("volumeName")
     return recreated
 
 
@@ -227,6 +324,8 @@ async def _execute(client: Client, ref: pb.ObjectRef, plan: UndoPlan) -> UndoPla
 
 
 async def _write(client: Client, plan: UndoPlan) -> None:
+    if plan.kept_because:
+        return
     if plan.desired is not None:
         await (client.create if plan.current is None else client.update)(plan.desired)
     elif plan.current is not None:

@@ -1,0 +1,73 @@
+"""Decides which objects ``ctl undo`` must leave alone.
+
+The history records objects, but not what has been put into them. So an undo never deletes a namespace or a CRD that
+contains objects of other commands, a volume that has been used, or something that ``ctl dev`` has supplied.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from knarr.control.api.kinds import KNOWN, by_message
+from knarr.control.client import Client
+from knarr.control.commands.messages import format_name
+from knarr.ctl.projects.markers import SUPPLIED
+from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolume, PersistentVolumeClaim
+
+NAMESPACE_DEFAULTS = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
+
+
+def reason_to_keep(current: Any, desired: Any) -> str:
+    """Why ``current`` must not become ``desired``, which is None for a deletion. Empty if that is safe. Pure."""
+    if SUPPLIED in current.metadata.annotations:
+        lost_keys = set(getattr(current, "data", ())) - set(getattr(desired, "data", ()))
+        if desired is None or lost_keys:
+            return "'ctl dev' has supplied it, and data or other projects may depend on it"
+    if desired is None and _has_data(current):
+        return "deleting it could delete data"
+    return ""
+
+
+def _has_data(obj: Any) -> bool:
+    if isinstance(obj, StatefulSet):
+        return obj.spec.persistentVolumeClaimRetentionPolicy.whenDeleted == "Delete"
+    if isinstance(obj, PersistentVolumeClaim):
+        return bool(obj.spec.volumeName)
+    return isinstance(obj, PersistentVolume) and bool(obj.spec.claimRef.uid)
+
+
+async def list_contents(client: Client, container: Any) -> list[Any]:
+    """The objects in a namespace, or of a CRD. Other kinds have none. Raises ApiError."""
+    container_kind = by_message(container).kind
+    if container_kind not in ("Namespace", "CustomResourceDefinition"):
+        return []
+    await client.learn()
+    name = container.metadata.name
+    contents: list[Any] = []
+    for kind in KNOWN.stored():
+        if container_kind == "Namespace":
+            if kind.namespaced and kind.native != "Event":
+                contents += (await client.list(kind.message, name)).items
+        elif kind.resource == name:
+            contents += (await client.list(kind.message)).items
+    return contents
+
+
+def find_survivor(contents: Sequence[Any], deleted: Sequence[Any]) -> str:
+    """The name of an object in ``contents`` that would outlive the ``deleted`` ones, or an empty string. Pure."""
+    gone = {obj.metadata.uid for obj in deleted}
+    # Endpoints are deleted with their Service, although they have no owner reference.
+    endpoints = {("Endpoints", obj.metadata.name) for obj in contents if by_message(obj).native == "Service"}
+    automatic = NAMESPACE_DEFAULTS | endpoints
+    remaining = [obj for obj in contents if (by_message(obj).native, obj.metadata.name) not in automatic]
+    while remaining := [obj for obj in remaining if obj.metadata.uid not in gone]:
+        collected = {obj.metadata.uid for obj in remaining if _is_collected(obj, gone)}
+        if not collected:
+            return format_name(by_message(remaining[0]), remaining[0].metadata.name)
+        gone |= collected
+    return ""
+
+
+def _is_collected(obj: Any, gone: set[str]) -> bool:
+    owners = {owner.uid for owner in obj.metadata.ownerReferences}
+    return bool(owners) and owners <= gone
