@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from support.local_ca import forge, shake_hands
 
-from knarr.network.local_ca import ensure_ca
+from knarr.network.local_ca import activate_successor, ensure_ca, ensure_successor
 from knarr.rpc.x509.certificate import Certificate
 from knarr.rpc.x509.chains import SERVER_AUTH, verify
 
@@ -98,3 +98,12 @@ def test_a_damaged_ca_is_reported_and_not_replaced(tmp_path: Path) -> None:
         with pytest.raises(OSError, match="is damaged: run 'ctl trust --undo'"):
             ensure_ca(tmp_path / "ca")
     assert (tmp_path / "ca/root.crt").read_text() == pem
+
+
+def test_a_leftover_successor_does_not_replace_a_current_ca(tmp_path: Path) -> None:
+    pem = ensure_ca(tmp_path / "ca").pem
+    key = (tmp_path / "ca/ca.key").read_bytes()
+    ensure_successor(tmp_path / "ca")
+    activate_successor(tmp_path / "ca")
+    assert ensure_ca(tmp_path / "ca").pem == pem
+    assert (tmp_path / "ca/ca.key").read_bytes() == key
