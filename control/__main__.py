@@ -46,7 +46,7 @@ async def _serve_together(components: list[argparse.Namespace]) -> None:
 
 
 async def _serve_when_reachable(args: argparse.Namespace) -> None:
-    """Start a component as soon as its API server listens. Its own retries would notice that seconds later."""
+    """Wait until the local API server listens, then start the component. This avoids slow connection retries."""
     host, _, port = getattr(args, "server", "").rpartition(":")
     while host == "127.0.0.1" and args.kubeconfig is None:
         with socket.socket() as probe:

@@ -45,18 +45,20 @@ def _is_authorized(
 
 
 def _field_selector(selector: pb.FieldSelectorAttributes) -> str:
-    """The selector as text. Only requirements for a single value can grant access, so the others are omitted."""
+    """Format a field selector as text, keeping only the requirements that match a single value."""
+    # The other requirements cannot grant access.
     exact = (term for term in selector.requirements if term.operator == "In" and len(term.values) == 1)
     plain = (term for term in exact if not set(term.key + term.values[0]) & set(",=!\\"))
     return selector.rawSelector or ",".join(f"{term.key}={term.values[0]}" for term in plain)
 
 
 def _list_rules(review: pb.SelfSubjectRulesReview, user: User, feed: Feed) -> None:
-    """List the RBAC rules. The node authorizer grants nodes additional permissions."""
+    """Add the user's RBAC rules to the review's status."""
     for rule in rbac.rules_for(user, review.spec.namespace, feed):
         if rule.nonResourceURLs:
             review.status.nonResourceRules.add(verbs=rule.verbs, nonResourceURLs=rule.nonResourceURLs)
         else:
             fields = {name: getattr(rule, name) for name in ("verbs", "apiGroups", "resources", "resourceNames")}
             review.status.resourceRules.add(**fields)
+    # A node gets further permissions from the node authorizer, which are not listed.
     review.status.incomplete = bool(user.node)

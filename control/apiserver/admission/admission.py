@@ -45,7 +45,7 @@ DEFAULT_CLASSES = {
 ADMISSION_INPUTS = frozenset(
     {NAMESPACES, CLASSES, INGRESS_CLASSES, RUNTIMES, PRIORITIES, RANGES, QUOTAS, DEFINITIONS, *rbac.KINDS}
 )
-"""Kinds whose objects affect other requests, which read them in the watch caches."""
+"""The kinds that admission and authorization read from the watch caches to decide on other requests."""
 
 PROTECTION = {"PersistentVolumeClaim": claims.CLAIM_PROTECTION, "PersistentVolume": claims.VOLUME_PROTECTION}
 PERMANENT = ("default", "kube-system", "kube-public", "kube-node-lease")
@@ -56,7 +56,7 @@ TOPOLOGY_LABELS = ("topology.kubernetes.io/zone", "topology.kubernetes.io/region
 
 Hook = Callable[[Request, Feed], None]
 ALWAYS = ""
-"""In place of the name of a plugin: the hook cannot be disabled."""
+"""A placeholder plugin name for hooks that cannot be disabled."""
 
 
 def run_hooks(hooks: Iterable[tuple[str, Hook]], enabled: Collection[str], request: Request, feed: Feed) -> None:
@@ -108,7 +108,7 @@ def _default_tolerations(request: Request, feed: Feed) -> None:
 
 
 def _restrict_new_object(request: Request, feed: Feed) -> None:
-    """Reject what a node may not create before other hooks look up the objects that it refers to."""
+    """Apply NodeRestriction to create requests early, before other hooks look up any referenced objects."""
     if request.verb == "create":
         restrict_node(request, feed)
 
@@ -169,7 +169,7 @@ def _runtime_class(request: Request, feed: Feed) -> None:
 
 
 def _topology_labels(request: Request, feed: Feed) -> None:
-    """Label a pod that is created with a node. Other pods get the labels when they are bound."""
+    """Copy the node's zone and region labels to a new pod that already specifies ``spec.nodeName``."""
     if request.kind.native == "Pod" and request.verb == "create" and request.obj is not None:
         copy_topology_labels(request.obj, feed)
 
@@ -212,7 +212,7 @@ def check_quotas(
 
 
 def quota_usage(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
-    """The usage of the objects that may count against ``quota``."""
+    """Yield the resource usage of the objects that may count against ``quota``."""
     for kind in feed.kinds.stored():
         if kind.namespaced and quotas.applies_to(quota, kind):
             cache = feed.cache(kind)
@@ -228,7 +228,10 @@ def _in_namespace(kind: Kind, namespace: str, feed: Feed) -> Iterator[Any]:
 
 
 def _default_class(native: str, request: Request, feed: Feed) -> None:
-    """Give a claim or ingress without a class the default class: the newest if several are marked as default."""
+    """Assign the default class to a new claim or Ingress that has no class.
+
+    If there are several defaults, use the newest.
+    """
     if request.verb != "create" or request.obj is None or request.kind.native != native:
         return
     classes, annotation, field = DEFAULT_CLASSES[request.kind.kind]
@@ -241,7 +244,7 @@ def _default_class(native: str, request: Request, feed: Feed) -> None:
 
 
 def ingress_class_warning(request: Request, feed: Feed) -> str:
-    """The warning about an Ingress whose class does not exist; empty for any other object."""
+    """Return a warning if the request writes an Ingress whose class does not exist, or else an empty string."""
     if request.obj is None or request.kind.native != "Ingress":
         return ""
     entries = feed.cache(INGRESS_CLASSES).items(INGRESS_CLASSES.registry_prefix)
@@ -253,7 +256,7 @@ def _creation_time(obj: ApiObject) -> int:
 
 
 def _storage_protection(request: Request, feed: Feed) -> None:
-    """Add the finalizer that keeps a claim while pods use it, or a volume while a claim does. Controllers remove it."""
+    """Add the protection finalizer to a new claim or volume, which prevents its removal while it is in use."""
     finalizer = PROTECTION.get(request.kind.native)
     if not finalizer or request.verb != "create" or request.obj is None:
         return
@@ -328,7 +331,7 @@ def _no_escalation(request: Request, feed: Feed) -> None:
 
 
 def _grants_the_same(new: ApiObject, old: ApiObject | None) -> bool:
-    """Whether an update of a role or binding changes only what the garbage collector changes."""
+    """Return whether an update of a role or binding changes only finalizers, owner references or managed fields."""
     if old is None:
         return False
     both = meta.copy_of(new), meta.copy_of(old)

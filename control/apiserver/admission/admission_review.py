@@ -26,7 +26,7 @@ from knarr.protos.k8s.admissionregistration_v1_pb2 import MatchResources, Mutati
 from knarr.protos.k8s.core_v1_pb2 import Namespace
 
 BODY_SUBRESOURCES = ("scale", "binding", "eviction", "token")
-"""The subresources to which clients send an object of another type than the resource's."""
+"""The subresources whose request body has its own type, such as a Scale or an Eviction."""
 
 
 def matched_kind(
@@ -35,9 +35,10 @@ def matched_kind(
     request: Request,
     feed: Feed,
 ) -> Kind | None:
-    """The version of the request's kind that a webhook or policy matches, or None if it does not match.
+    """Return the version of the request's kind that a webhook or policy matches, or None if there is no match.
 
-    ``criteria`` has its ``matchPolicy`` and selectors; ``concerns`` returns whether its rules name a resource.
+    ``criteria`` supplies the ``matchPolicy`` and the selectors. ``concerns`` tests a resource against the rules of the
+    webhook or policy.
     """
     request_kind = _requested_kind(request)
     others = () if criteria.matchPolicy == "Exact" else feed.kinds.served()
@@ -64,7 +65,7 @@ def _are_equivalent(one: Kind, other: Kind) -> bool:
 
 
 def namespace_of(request: Request, feed: Feed) -> Namespace | None:
-    """The Namespace that the object of a request is in."""
+    """Return the request's Namespace object from the cache, or None if there is none."""
     return feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", request.namespace)) if request.namespace else None
 
 
@@ -80,7 +81,7 @@ def _namespace_labels(request: Request, feed: Feed) -> Mapping[str, str] | None:
 
 
 async def review_of(request: Request, kind: Kind, line: WebhookClient) -> dict[str, JSON]:
-    """The review of a request, with the objects in the version of ``kind``. Raises InternalError."""
+    """Build the ``request`` of an AdmissionReview, with objects in the version of ``kind``. Raises InternalError."""
     request_kind = _requested_kind(request)
     namespace = request.namespace
     if request_kind is NAMESPACES and not (request.old is None and request.obj and request.obj.metadata.generateName):

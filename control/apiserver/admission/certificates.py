@@ -20,7 +20,7 @@ CLIENT = "kubernetes.io/kube-apiserver-client"
 
 
 def admit_certificate_request(request: Request, feed: Feed) -> None:
-    """Record the requester in a new CSR. Reject a decision that bypasses the subresource approval."""
+    """Record the requester in a new CSR, and allow approval or denial only through the ``approval`` subresource."""
     if request.kind.native != "CertificateSigningRequest" or request.obj is None:
         return
     if request.verb == "create":
@@ -60,7 +60,7 @@ def _record_user(obj: CertificateSigningRequest, user: User) -> None:
 
 
 def _groups(obj: CertificateSigningRequest) -> set[str]:
-    """The groups in the requested subject. Empty if the request cannot be parsed, which validation reports."""
+    """Return the groups in the CSR's subject, or an empty set if the CSR cannot be parsed."""
     try:
         subject = x509.load_pem_x509_csr(obj.spec.request).subject
     except (ValueError, TypeError):
@@ -73,7 +73,7 @@ def _decisions(obj: CertificateSigningRequest) -> set[str]:
 
 
 def _set_times(new: CertificateSigningRequest, old: CertificateSigningRequest) -> None:
-    """Set the times of conditions that have none."""
+    """Fill in the missing timestamps of the CSR's conditions."""
     before = {condition.type: condition for condition in old.status.conditions}
     for condition in new.status.conditions:
         if not condition.lastUpdateTime.seconds:

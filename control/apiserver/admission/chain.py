@@ -1,17 +1,20 @@
-"""The order of admission, which is kube-apiserver's.
+"""Run the admission steps in the same order as kube-apiserver.
 
 | step | create, update and patch | delete |
 | --- | --- | --- |
 | 1 | ``receive``: field ownership and defaults | preconditions |
 | 2 | mutating hooks, and the ServiceAccount of a new pod | all hooks |
-| 3 | mutating policies and webhooks; after a change, step 2 and those that ask for it run again | the same, once |
+| 3 | mutating policies and webhooks | mutating webhooks |
 | 4 | ``prepare``: resourceVersion check, generated name, server-owned fields | |
 | 5 | checking hooks, then validation, limit ranges and Pod Security | |
-| 6 | validating policies and webhooks | the same |
+| 6 | validating policies and webhooks | validating policies and webhooks |
 | 7 | quotas | |
 
-So a mutating webhook sees what the client sent, and cannot set what a client could not. The writer has steps 1, 4, 7
-and the validation. Source: apiserver, endpoints/handlers and registry/generic/registry/store.go.
+If step 3 changes the object, step 2 is repeated, and so are the policies and webhooks that request reinvocation. In
+this order, a mutating webhook sees what the client sent, and cannot set fields that a client could not set. The
+``objects`` package implements steps 1, 4 and 7, and the validation.
+
+Source: apiserver, endpoints/handlers and registry/generic/registry/store.go.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -35,11 +38,11 @@ from knarr.protos.k8s.core_v1_pb2 import Pod
 
 DYNAMIC_ADMISSION_KINDS = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
 Step = Callable[[Any], None]
-"""Changes an object in place."""
+"""A function that changes an object in place."""
 
 
 class Steps(NamedTuple):
-    """Steps 1 and 4 of a write."""
+    """The changes that the server makes to an object before mutating admission (``receive``) and after (``prepare``)."""
 
     receive: Sequence[Step]
     prepare: Sequence[Step]
@@ -55,7 +58,7 @@ class Write(Protocol):
 
 
 class AdmissionChain:
-    """The enabled admission plugins of a server. ``assign_account`` is the plugin ServiceAccount."""
+    """Runs the enabled admission plugins. ``assign_account`` implements the ServiceAccount plugin."""
 
     def __init__(self, feed: Feed, enabled: Collection[str], assign_account: Callable[[Pod], Awaitable[Basis]]) -> None:
         self._feed = feed
@@ -63,10 +66,10 @@ class AdmissionChain:
         self._assign_account = assign_account
         self.webhooks = Webhooks(feed, enabled)
         self.disabled_gates: frozenset[str] = frozenset()
-        """The feature gates whose fields are dropped. A cluster keeps and reports these fields instead."""
+        """The disabled feature gates, whose fields are dropped from objects. Empty in a normal knarr cluster."""
 
     async def mutate(self, write: Write) -> Basis:
-        """Run steps 1 to 4 and the checking hooks on the object of a write. Raises ApiError."""
+        """Run mutating admission on the object being written, and then the built-in checks. Raises ApiError."""
         request = write.request
         normalizing = partial(self._normalize, request)
         checking = partial(self._run_hooks, admission.CHECKING_HOOKS, request)
@@ -86,7 +89,8 @@ class AdmissionChain:
         return basis
 
     async def _mutate_built_in(self, request: Request, before: Sequence[Step], after: Sequence[Step] = ()) -> Basis:
-        """Run step 2 between other steps. Each edit copies the object, so there are as few as possible."""
+        """Run the ``before`` steps, the built-in mutating hooks, and then the ``after`` steps."""
+        # Each call of _edit copies the object, so the steps are combined into as few calls as possible.
         mutating = partial(self._run_hooks, admission.MUTATING_HOOKS, request)
         if request.verb != "create" or request.kind.native != "Pod" or plugins.SERVICE_ACCOUNT not in self.enabled:
             await _edit(request.obj, *before, mutating, *after)
@@ -98,7 +102,10 @@ class AdmissionChain:
         return basis
 
     async def validate(self, request: Request) -> list[Finding]:
-        """Run the rest of step 5, and step 6, on a valid object. Returns what :meth:`check` does. Raises ApiError."""
+        """Check limit ranges and Pod Security, then run the validating policies and webhooks.
+
+        Return the unsupported settings that the request adds. Raises ApiError.
+        """
         findings = await compute(self.check, request)
         if self._calls_webhooks(request):
             await self.webhooks.validate(request)
@@ -142,7 +149,7 @@ class AdmissionChain:
         admission.run_hooks((*admission.MUTATING_HOOKS, *admission.CHECKING_HOOKS), self.enabled, request, self._feed)
 
     async def review(self, request: Request) -> None:
-        """Run steps 3 and 6 for a request whose object, if it has one, is not stored. Raises ApiError."""
+        """Run only the policies and webhooks, for a request that does not store an object. Raises ApiError."""
         await self.webhooks.mutate(request)
         await self.webhooks.validate(request)
 

@@ -1,6 +1,6 @@
-"""The fields that the server sets in custom objects on create and update; ``strategy.py`` has the built-in kinds. Pure.
+"""Set the server-owned fields of custom objects on create and update. See ``strategy.py`` for built-in kinds.
 
-Source: apiextensions-apiserver, registry/customresource.
+Source: apiextensions-apiserver, registry/customresource. This module is pure (it does no I/O).
 """
 
 from knarr.control.api.custom.normalization import normalize
@@ -30,7 +30,7 @@ def prepare_update(kind: Kind, new: CustomObject, old: CustomObject) -> None:
 
 
 def prepare_status_update(kind: Kind, new: CustomObject, old: CustomObject) -> None:
-    """Change nothing but the status."""
+    """Discard all changes in ``new`` except changes to the status."""
     changed = type(new)()
     changed.CopyFrom(old)
     changed.metadata.resourceVersion = new.metadata.resourceVersion

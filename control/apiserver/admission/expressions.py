@@ -26,7 +26,7 @@ class _DecisionNeeded(Exception):
 
 
 class Expressions:
-    """The variables and the budget that the expressions of one policy or webhook share."""
+    """Evaluates the CEL expressions of one policy or webhook, with shared variables and a shared cost budget."""
 
     def __init__(self, inputs: Mapping[str, Any], variables: Iterable[Any]) -> None:
         self._budget = Budget()
@@ -35,22 +35,25 @@ class Expressions:
         self._scope = {**inputs, "variables": LazyMap(self._variable)}
 
     def value(self, text: str) -> Any:
-        """The value of an expression. Raises Failed."""
+        """Evaluate an expression. Raises ExpressionError."""
         try:
             return evaluate(text, self._scope, self._budget)
         except ExpressionError as err:
             raise ExpressionError(f"expression '{text.strip()}' resulted in error: {err}") from err
 
     def json(self, text: str) -> JSON:
-        """The value of an expression as JSON. Raises Failed."""
+        """Evaluate an expression and return the result as JSON. Raises ExpressionError."""
         return self._budget.run(as_json, self.value(text))
 
     def message(self, text: str) -> str:
-        """The value of a ``messageExpression``; empty if it has none."""
+        """Evaluate a ``messageExpression``. Return an empty string if it produces no message."""
         return message_of(text, self._scope, self._budget)
 
     def match(self, conditions: Iterable[Any]) -> bool:
-        """Whether all ``matchConditions`` are true. Raises Failed if one fails to evaluate and none is false."""
+        """Return whether all ``matchConditions`` are true.
+
+        Raises ExpressionError if a condition cannot be evaluated, unless another condition is false.
+        """
         failure = None
         for condition in conditions:
             try:
@@ -86,10 +89,11 @@ async def run(
     feed: Feed,
     variables: "Iterable[Variable]" = (),
 ) -> T:
-    """Return the result of ``work``, which must be pure. ``inputs["request"]`` is the review. Raises Failed.
+    """Call ``work`` with a CEL evaluator for the request, and return the result. Raises ExpressionError.
 
-    ``work`` may run in a thread, where it must not read the caches. It is therefore aborted at each new authorization
-    check, and restarted once the decision is known.
+    ``inputs["request"]`` must be the AdmissionReview request. ``work`` may run in a thread, where it cannot read the
+    caches. When an expression needs an authorization decision, ``work`` is therefore aborted and later restarted, so it
+    must have no side effects.
     """
     decisions: Decisions = {}
 

@@ -82,7 +82,7 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
 
 
 def is_reserved(label: str) -> bool:
-    """Whether only administrators may set a label on a node. Pure."""
+    """Return whether only administrators may set the label on a node."""
     domain = "." + label.rpartition("/")[0]
     is_kubernetes = domain.endswith((".kubernetes.io", ".k8s.io"))
     return is_kubernetes and label not in OWN_LABELS and not domain.endswith(OWN_DOMAINS)
@@ -136,7 +136,10 @@ def _claim(node: str, request: Request, feed: Feed) -> Iterator[str]:
 
 
 def _volume(node: str, request: Request, feed: Feed) -> Iterator[str]:
-    """A node is the provisioner of the directories on its own disk."""
+    """Yield the reasons to reject a node's write to a PersistentVolume.
+
+    A node may provision volumes only on its own disk.
+    """
     volume: Any = request.old or request.obj
     if claims.node_of(volume) != node:
         yield f"may write only volumes of {claims.NODE_DISK} on its own disk"
@@ -183,13 +186,13 @@ CHECKS: dict[str, Callable[[str, Request, Feed], Iterator[str]]] = {
 
 
 def audiences_in(pod: core.Pod) -> set[str]:
-    """The audiences of the tokens that a pod mounts; "" is the API itself. Pure."""
+    """Return the audiences of the tokens that a pod mounts. An empty string means the API server."""
     parts = (part for volume in pod.spec.volumes for part in volume.volumeSource.projected.sources)
     return {part.serviceAccountToken.audience for part in parts if part.HasField("serviceAccountToken")}
 
 
 def audiences_for(pod: core.Pod, feed: Feed) -> set[str]:
-    """The audiences for which a node may request tokens of a pod: those that the pod or its CSI drivers ask for."""
+    """Return the token audiences that the pod or its CSI drivers ask for, which the pod's node may request."""
     used = {name for plural, name in references.of_pod(pod) if plural == CLAIMS.plural}
     names = {volume.volumeSource.csi.driver for volume in pod.spec.volumes} | {
         volume.spec.persistentVolumeSource.csi.driver

@@ -1,4 +1,4 @@
-"""The hooks of admission plugins that run only if ``--enable-admission-plugins`` names them.
+"""Admission plugins that run only if they are listed in ``--enable-admission-plugins``.
 
 Source: Kubernetes' reference "Admission Control".
 """
@@ -17,7 +17,7 @@ HOSTNAME = "kubernetes.io/hostname"
 NODE_SELECTOR = "scheduler.alpha.kubernetes.io/node-selector"
 CONTAINER_LISTS = ("initContainers", "containers")
 NO_REASON = ": , <nil>"
-"""How kube-apiserver prints the empty reason and error of a denial by RBAC."""
+"""The suffix of kube-apiserver's error message when RBAC denies a request without a reason."""
 
 
 def _writes(request: Request, native: str) -> bool:
@@ -38,7 +38,11 @@ def require_namespace(request: Request, feed: Feed) -> None:
 
 
 def check_owner_permissions(request: Request, feed: Feed) -> None:
-    """Changing an object's owners needs permission to delete it. Blocking an owner needs that for its finalizers."""
+    """Check that the user may change the object's owner references.
+
+    Changing owner references requires permission to delete the object. Setting ``blockOwnerDeletion`` requires
+    permission to update the owner's finalizers.
+    """
     kind = request.kind
     if request.obj is None or (kind.native, request.subresource) == ("Pod", "status"):
         return
@@ -75,7 +79,10 @@ def _images(pod: Pod) -> set[str]:
 
 
 def _pull_policies(request: Request) -> list[tuple[str, object, str]]:
-    """The path, message and field name of each pull policy, if the request gives a pod a new image."""
+    """Locate the pull policies of a pod, as (path, protobuf message, field name) tuples.
+
+    The list is empty unless the request adds an image to a pod.
+    """
     if not _writes(request, "Pod") or (request.old is not None and _images(request.obj) <= _images(request.old)):
         return []
     spec = request.obj.spec
@@ -96,7 +103,7 @@ def set_pull_always(request: Request, feed: Feed) -> None:
 
 
 def check_pull_always(request: Request, feed: Feed) -> None:
-    """Refuse a pod to which a webhook has given another pull policy."""
+    """Reject a pod if a webhook has changed a pull policy to something other than Always."""
     for path, message, field in _pull_policies(request):
         if (policy := getattr(message, field)) != "Always":
             reason = f'{path}.{field}: Unsupported value: "{policy}": supported values: "Always"'
@@ -126,7 +133,7 @@ def tolerate_extended_resources(request: Request, feed: Feed) -> None:
 
 
 def limit_anti_affinity(request: Request, feed: Feed) -> None:
-    """Refuse required anti-affinity for any other topology than the node."""
+    """Reject a pod whose required anti-affinity uses a topology key other than the hostname."""
     if not _writes(request, "Pod"):
         return
     for term in request.obj.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:

@@ -1,4 +1,4 @@
-"""The names of the admission plugins, which are kube-apiserver's, and which of them a server runs."""
+"""The names of the admission plugins, as in kube-apiserver, and the default sets of enabled plugins."""
 
 NAMESPACE_LIFECYCLE = "NamespaceLifecycle"
 LIMIT_RANGER = "LimitRanger"
@@ -43,8 +43,9 @@ KUBERNETES_DEFAULT = frozenset(
     }
 )
 """The plugins that kube-apiserver enables without flags."""
+# knarr's nodes are ready when they register, and report an infeasible resize themselves.
 IN_CLUSTER = (KUBERNETES_DEFAULT - {TAINT_NODES, POD_RESIZE, NODE_FEATURES}) | {NODE_RESTRICTION, UNSUPPORTED_SETTINGS}
-"""The plugins of a knarr cluster, whose nodes are ready when they register, and report an infeasible resize."""
+"""The admission plugins that are enabled in a knarr cluster."""
 IMPLEMENTED = KUBERNETES_DEFAULT.union(
     IN_CLUSTER,
     (OWNER_PERMISSIONS, NAMESPACE_EXISTS, ALWAYS_PULL, EXTERNAL_IPS, NODE_SELECTOR, EXTENDED_RESOURCES, ANTI_AFFINITY),

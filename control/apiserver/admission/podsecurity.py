@@ -21,11 +21,17 @@ from knarr.protos.k8s.core_v1_pb2 import Pod, PodSpec, PodTemplateSpec
 
 PODS = by_name("pods")
 PODS_MAX = 100
-"""How many pods of a namespace are checked against its new level. Checking more would delay other requests."""
+"""The maximum number of existing pods to check when a namespace's Pod Security level changes.
+
+Checking more would delay other requests.
+"""
 
 
 def check_security(request: Request, feed: Feed) -> None:
-    """Reject or warn about a pod that violates a level. Raises Forbidden, or Invalid for a namespace's labels."""
+    """Reject or warn about a pod that violates its namespace's Pod Security level.
+
+    Raises Forbidden for such a pod, and Invalid for a Namespace with invalid Pod Security labels.
+    """
     if request.kind is NAMESPACES:
         return _check_namespace(request, feed)
     if not request.namespace or request.obj is None or request.subresource not in ("", "ephemeralcontainers"):
@@ -81,7 +87,7 @@ def _checked_fields(pod: Pod | PodTemplateSpec) -> tuple[PodSpec, dict[str, str]
 
 
 def _pod_of(obj: Any, kind: str) -> Any:
-    """A pod, or the template of a workload. None for other kinds."""
+    """Return the object itself for a Pod, the pod template for a workload, and None for other kinds."""
     if kind == "Pod":
         return obj
     if kind == "CronJob":

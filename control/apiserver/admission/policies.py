@@ -53,7 +53,10 @@ ANNOTATION_MAX = 10 * 1024
 
 @dataclass(frozen=True)
 class BoundPolicy:
-    """A policy and a binding that match a request, with the matched version ``kind`` and ``params`` (or None)."""
+    """A policy and binding that match a request.
+
+    ``kind`` is the matched version, and ``params`` is the optional parameter object.
+    """
 
     policy: Any
     binding: Any
@@ -63,7 +66,7 @@ class BoundPolicy:
 
 @dataclass
 class Verdict:
-    """The result of a validating policy. A failure is the index of a validation, its message and its reason."""
+    """The result of a validating policy. Each failure is a (validation index, message, reason) tuple."""
 
     failures: list[tuple[int, str, str]] = field(default_factory=list)
     annotations: dict[str, str] = field(default_factory=dict)
@@ -72,7 +75,7 @@ class Verdict:
 async def _run(
     work: Callable[["Expressions"], T], bound: BoundPolicy, request: Request, feed: Feed, line: WebhookClient
 ) -> T:
-    """Call ``work`` with the expressions of a policy. Raises Failed."""
+    """Call ``work`` with a CEL evaluator for the policy. Raises ExpressionError."""
     from knarr.control.apiserver.admission.expressions import run
 
     inputs = {"params": bound.params, "namespaceObject": namespace_of(request, feed)}
@@ -93,7 +96,7 @@ async def validate(request: Request, feed: Feed, line: WebhookClient) -> None:
 
 
 def _verdict(bound: BoundPolicy, expressions: "Expressions") -> Verdict:
-    """Raises Failed if a match condition fails to evaluate."""
+    """Evaluate a validating policy. Raises ExpressionError if a match condition cannot be evaluated."""
     spec = bound.policy.spec
     verdict = Verdict()
     if not expressions.match(spec.matchConditions):
@@ -145,10 +148,10 @@ def _enforce(bound: BoundPolicy, request: Request, verdict: Verdict) -> None:
 async def mutate(
     request: Request, feed: Feed, line: WebhookClient, results: dict[str, Any], is_reinvocation: bool
 ) -> bool:
-    """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError.
+    """Apply all mutating policies to ``request.obj``, and return whether the object changed. Raises ApiError.
 
-    ``results`` collects the object after each binding. In the second pass (``is_reinvocation``), a policy runs only if
-    it requests reinvocation and the object has changed since it ran.
+    A copy of the object is saved in ``results`` after each binding. In the second pass (``is_reinvocation``), a policy
+    runs only if it requests reinvocation and the object differs from the saved copy.
     """
     changed = False
     earlier = {**results}
@@ -192,7 +195,7 @@ def _apply_mutation(mutation: Mutation, kind: Kind, expressions: "Expressions") 
 
 
 def _matching_policies(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[BoundPolicy]:
-    """The policies with a binding that matches the request, once per parameter object. Raises ApiError."""
+    """Return the policies and bindings that match the request, with one entry per parameter object. Raises ApiError."""
     if request.kind.group == EXEMPT:
         return []
     policies, bindings = kinds
@@ -209,7 +212,10 @@ def _matching_policies(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -
 
 
 def _match_version(criteria: MatchResources, request: Request, feed: Feed) -> Kind | None:
-    """The version that the rules of a policy or binding match. A binding without rules matches all."""
+    """Return the version of the request's kind that the rules match, or None.
+
+    An empty rule list matches any resource.
+    """
 
     def names(rules: Iterable[NamedRuleWithOperations], resource: Resource) -> bool:
         known = (rule.ruleWithOperations for rule in rules if request.name in (rule.resourceNames or (request.name,)))
@@ -230,7 +236,7 @@ def _params(
     request: Request,
     feed: Feed,
 ) -> list[Any]:
-    """The objects with the parameters of a policy; ``[None]`` if it has no parameters. Raises ApiError."""
+    """Return a policy's parameter objects, or ``[None]`` if it takes no parameters. Raises ApiError."""
     param_kind = policy.spec.paramKind
     reference = binding.spec.paramRef
     if not param_kind.kind or not binding.spec.HasField("paramRef"):

@@ -23,7 +23,7 @@ def _node_of(request: Request, feed: Feed) -> Node:
 
 
 def check_node_capacity(request: Request, feed: Feed) -> None:
-    """Refuse requests that exceed what the node can allocate to all pods, and any resize outside Linux."""
+    """Reject a pod resize that exceeds the node's allocatable resources, or whose node does not run Linux."""
     if not _resizes_bound_pod(request):
         return
     node = _node_of(request, feed)

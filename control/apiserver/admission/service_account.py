@@ -9,7 +9,7 @@ from typing import Any
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DEFAULT, ROOT_CA, CA_KEY = "default", "kube-root-ca.crt", "ca.crt"
-"""The service account and the ConfigMap that every namespace has, and the key in the ConfigMap."""
+"""The names of the default service account, the root CA ConfigMap, and the certificate's key in that ConfigMap."""
 
 MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 VOLUME_PREFIX = "kube-api-access-"
@@ -18,11 +18,10 @@ TOKEN_LIFETIME_S = 3607
 
 
 def assign_service_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> None:
-    """Make ``pod`` run as ``account``, and mount the account's token where it is missing.
+    """Make ``pod`` run as ``account``, and mount the account's token in its containers.
 
-    ``volume`` names the token's volume, unless the pod has one from an earlier call.
-
-    The pod or the account can disable the mount with ``automountServiceAccountToken``; the pod takes precedence.
+    ``volume`` is the name to use if a token volume has to be added. The pod or the account can disable the mount with
+    ``automountServiceAccountToken``, and the pod's setting takes precedence.
     """
     spec = pod.spec
     spec.serviceAccountName = spec.serviceAccount = account.metadata.name
