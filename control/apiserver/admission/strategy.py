@@ -1,8 +1,7 @@
-"""The fields that the server sets in an object before it is stored. Pure: objects change in place, the time is passed
-in.
+"""Set the server-owned fields of an object before it is stored. Objects are changed in place.
 
-Clients own spec and metadata, except what identifies the object; ``status`` belongs to the status subresource. Source:
-apiserver, registry/rest/{create,update}.go and each kind's strategy.
+Clients may write the spec and most of the metadata. The status can be written only through the status subresource.
+Source: apiserver, registry/rest/{create,update}.go and each kind's strategy.
 """
 
 import uuid
@@ -41,14 +40,14 @@ IDENTITY = (
 STATUS_METADATA = ("annotations", "labels", "finalizers", "ownerReferences")
 """Metadata that a status update also changes, for built-in kinds."""
 PRESERVED_METADATA = {"Deployment": "labels", "Pod": "ownerReferences"}
-"""Exceptions: metadata that status updates of these kinds do not change."""
+"""For each of these kinds, the metadata field that a status update may not change."""
 
 
 DEPLOYMENT_REVISION = "deployment.kubernetes.io/revision"
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 
 JOB_PREFIX = "batch.kubernetes.io/"
-"""Prefix of the labels on a job's pods. They are also set without it, as older clients expect them."""
+"""The prefix of the labels on a Job's pods. Unprefixed labels are also set for older clients."""
 
 WITHOUT_GENERATION = frozenset(
     [
@@ -72,7 +71,7 @@ WITHOUT_GENERATION = frozenset(
         "VolumeAttachment",
     ]
 )
-"""Kinds whose ``metadata.generation`` starts at 0. Only that of a CSIDriver counts the changes of its spec."""
+"""Kinds whose ``metadata.generation`` starts at 0. Except for CSIDriver, spec changes do not increment it."""
 WITH_GENERATION = {
     "EndpointSlice": ("addressType", "endpoints", "ports", "metadata.labels"),
     "MutatingWebhookConfiguration": ("Webhooks",),
@@ -80,7 +79,7 @@ WITH_GENERATION = {
     "PriorityClass": (),
     "ValidatingWebhookConfiguration": ("Webhooks",),
 }
-"""Kinds without a spec that have a generation, and the fields whose changes it counts."""
+"""For kinds that have no spec, the fields whose changes increment ``metadata.generation``."""
 
 TYPE_SPECIFIC_FIELDS = {
     "externalTrafficPolicy": ("NodePort", "LoadBalancer"),
@@ -88,7 +87,7 @@ TYPE_SPECIFIC_FIELDS = {
     "allocateLoadBalancerNodePorts": ("LoadBalancer",),
     "loadBalancerClass": ("LoadBalancer",),
 }
-"""Fields that only services of these types have."""
+"""Maps a Service field to the Service types that support it."""
 
 NAME_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 SUFFIX_LENGTH, NAME_MAX = 5, 63
@@ -101,9 +100,9 @@ def clear_system_fields(meta: ObjectMeta) -> None:
 
 
 def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
-    """Set the identity and first generation of a new object, and drop its status.
+    """Set the UID, creation time and generation of a new object, and clear its status.
 
-    Only nodes keep it: a kubelet registers its node as it is.
+    A Node keeps its status, because the kubelet reports the status when it registers the Node.
     """
     meta: ObjectMeta = obj.metadata
     clear_system_fields(meta)
@@ -122,7 +121,10 @@ def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
 
 
 def prepare(kind: Kind, new: Any, old: Any, subresource: str, now: Time) -> None:
-    """Restore what a write through this subresource may not change, and set defaults; "" is the object itself."""
+    """Undo the changes that are not allowed through ``subresource``, and set defaults.
+
+    An empty subresource means the main resource.
+    """
     if subresource == "status":
         prepare_status_update(kind, new, old)
         load(kind.on_status)(new, old, now)
@@ -165,7 +167,7 @@ def _is_new_generation(kind: Kind, new: Any, old: Any) -> bool:
 
 
 def _inherited_annotations(deployment: apps.Deployment) -> dict[str, str]:
-    """The annotations that the controller copies to a ReplicaSet. It sets the revision itself."""
+    """Return the annotations that a Deployment's ReplicaSets inherit, which excludes the revision annotation."""
     return {key: value for key, value in deployment.metadata.annotations.items() if key != DEPLOYMENT_REVISION}
 
 
@@ -177,7 +179,7 @@ def _drop_duplicate_owners(meta: ObjectMeta) -> None:
 
 
 def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
-    """Keep everything but ``status`` and STATUS_METADATA; a Deployment keeps its labels, a pod its owners."""
+    """Discard all changes except those to the status and to the metadata that a status update may change."""
     if kind.custom:
         return custom_strategy.prepare_status_update(kind, new, old)
     sent = copy_of(new)
@@ -197,7 +199,7 @@ def copy_metadata(new: ObjectMeta, source: ObjectMeta, fields: Iterable[str] = S
 
 
 def prepare_finalize_update(new: Namespace, old: Namespace) -> None:
-    """Keep everything but ``spec``."""
+    """Discard all changes to a Namespace except changes to ``spec``."""
     sent = copy_of(new)
     new.CopyFrom(old)
     new.spec.CopyFrom(sent.spec)
@@ -205,7 +207,7 @@ def prepare_finalize_update(new: Namespace, old: Namespace) -> None:
 
 
 def prepare_approval_update(kind: Kind, new: CertificateSigningRequest, old: CertificateSigningRequest) -> None:
-    """Keep everything but the conditions, labels and annotations."""
+    """Treat the approval of a CSR as a status update that may not change the certificate."""
     prepare_status_update(kind, new, old)
     new.status.ClearField("certificate")
     if old.status.certificate:
@@ -213,7 +215,7 @@ def prepare_approval_update(kind: Kind, new: CertificateSigningRequest, old: Cer
 
 
 def prepare_ephemeral_update(new: core.Pod, old: core.Pod) -> None:
-    """Keep everything but ``spec.ephemeralContainers``."""
+    """Discard all changes to a pod except changes to ``spec.ephemeralContainers``."""
     added = [*new.spec.ephemeralContainers]
     version = new.metadata.resourceVersion
     new.CopyFrom(old)
@@ -224,7 +226,10 @@ def prepare_ephemeral_update(new: core.Pod, old: core.Pod) -> None:
 
 
 def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
-    """Keep everything but the resources and resize policies, if the containers are those of the old pod."""
+    """Discard all changes to a pod except changes to resources and resize policies.
+
+    If the container names differ, the requested spec is kept so that validation rejects it.
+    """
     sent: core.Pod = copy_of(new)
     new.CopyFrom(old)
     new.metadata.resourceVersion = sent.metadata.resourceVersion
@@ -269,7 +274,7 @@ def _has(obj: ApiObject, field: str) -> bool:
 
 
 def create_pod(pod: core.Pod) -> None:
-    """Complete a new pod."""
+    """Set a new pod's initial status, and the fields that are derived from its labels and annotations."""
     pod.status.phase = "Pending"
     pod.status.qosClass = qos_class(pod)
     if pod.spec.schedulingGates:
@@ -289,7 +294,7 @@ def create_pod(pod: core.Pod) -> None:
 
 
 def create_limit_range(limits: core.LimitRange) -> None:
-    """A LimitRange needs no name."""
+    """Use the UID as the name of a LimitRange that was created without a name."""
     limits.metadata.name = limits.metadata.name or limits.metadata.uid
 
 
@@ -300,19 +305,19 @@ def trim_secret_references(account: core.ServiceAccount, old: core.ServiceAccoun
 
 
 def create_namespace(namespace: core.Namespace) -> None:
-    """Complete a new namespace."""
+    """Mark a new namespace as Active and add the ``kubernetes`` finalizer."""
     namespace.status.phase = "Active"
     if NAMESPACE_FINALIZER not in namespace.spec.finalizers:
         namespace.spec.finalizers.append(NAMESPACE_FINALIZER)
 
 
 def update_namespace(new: core.Namespace, old: core.Namespace) -> None:
-    """Complete an update of a namespace."""
+    """Discard changes to a namespace's spec."""
     new.spec.CopyFrom(old.spec)
 
 
 def update_pod(new: core.Pod, old: core.Pod) -> None:
-    """Complete an update of a pod. Its priority is fixed at creation."""
+    """Keep a pod's QoS class. Also keep its priority and preemption policy if the update omits them."""
     new.status.qosClass = old.status.qosClass
     for name in ("priority", "preemptionPolicy"):
         if old.spec.HasField(name) and not new.spec.HasField(name):
@@ -346,12 +351,12 @@ def update_service_status(new: core.Service, old: core.Service, now: Time) -> No
 
 
 def create_definition(definition: CustomResourceDefinition) -> None:
-    """Complete a new definition."""
+    """Record the storage version of a new CRD in ``status.storedVersions``."""
     definition.status.storedVersions.extend(version.name for version in definition.spec.versions if version.storage)
 
 
 def update_definition(new: CustomResourceDefinition, old: CustomResourceDefinition) -> None:
-    """Complete an update of a definition."""
+    """Add the storage version of an updated CRD to ``status.storedVersions``."""
     stored = new.status.storedVersions
     stored.extend(version.name for version in new.spec.versions if version.storage and version.name not in stored)
 
@@ -363,7 +368,7 @@ def create_range(range_: ServiceCIDR) -> None:
 
 
 def create_job(job: batch.Job) -> None:
-    """Label and select the pods by the job's uid, unless ``manualSelector`` leaves the selector to the client."""
+    """Generate a Job's pod labels and selector from its name and UID, unless ``manualSelector`` is set."""
     if job.spec.manualSelector:
         return
     labels = job.spec.template.metadata.labels
@@ -374,14 +379,14 @@ def create_job(job: batch.Job) -> None:
 
 
 def create_daemon_set(daemons: apps.DaemonSet) -> None:
-    """Complete a new daemon set."""
+    """Initialize the template generation annotation of a new DaemonSet."""
     generation = daemons.metadata.annotations.get(TEMPLATE_GENERATION, "")
     if not generation.isdecimal() or not int(generation):
         daemons.metadata.annotations[TEMPLATE_GENERATION] = "1"
 
 
 def update_daemon_set(new: apps.DaemonSet, old: apps.DaemonSet) -> None:
-    """Count the changes of the template in an annotation, as older clients expect."""
+    """Increment the template generation annotation if the pod template changed. Older clients read this annotation."""
     before = old.metadata.annotations.get(TEMPLATE_GENERATION, "")
     count = int(before) if before.isdecimal() else 1
     is_changed = not equal(new.spec.template, old.spec.template)
@@ -389,7 +394,7 @@ def update_daemon_set(new: apps.DaemonSet, old: apps.DaemonSet) -> None:
 
 
 def update_service(new: core.Service, old: core.Service) -> None:
-    """After a change of type, clear the fields that the new type does not have, if the update left them unchanged."""
+    """When a Service changes type, clear leftover fields that the new type does not support."""
     type_ = new.spec.type or "ClusterIP"
     for name, types in TYPE_SPECIFIC_FIELDS.items():
         if name == "externalTrafficPolicy" and new.spec.externalIPs:
@@ -401,18 +406,18 @@ def update_service(new: core.Service, old: core.Service) -> None:
 
 
 def update_certificate_request(new: CertificateSigningRequest, old: CertificateSigningRequest) -> None:
-    """Complete an update of a CertificateSigningRequest, whose spec is immutable."""
+    """Discard changes to a CertificateSigningRequest's spec, which is immutable."""
     new.spec.CopyFrom(old.spec)
 
 
 def create_volume(volume: core.PersistentVolume) -> None:
-    """Complete a new volume."""
+    """Set the phase of a new PersistentVolume to Pending."""
     volume.status.phase = "Pending"
     volume.status.lastPhaseTransitionTime.CopyFrom(volume.metadata.creationTimestamp)
 
 
 def update_volume_status(new: core.PersistentVolume, old: core.PersistentVolume, now: Time) -> None:
-    """Record when the phase changed, unless the writer has."""
+    """Record the time of a phase change, unless the client supplied a time."""
     new.status.phase = new.status.phase or "Pending"
     if old.status.HasField("lastPhaseTransitionTime") and not new.status.HasField("lastPhaseTransitionTime"):
         new.status.lastPhaseTransitionTime.CopyFrom(old.status.lastPhaseTransitionTime)
@@ -425,13 +430,13 @@ def _has_other_time(new: core.PersistentVolumeStatus, old: core.PersistentVolume
 
 
 def create_claim(claim: core.PersistentVolumeClaim) -> None:
-    """Complete a new claim."""
+    """Set the phase of a new claim to Pending, and synchronize its two data source fields."""
     claim.status.phase = "Pending"
     _sync_data_source(claim.spec)
 
 
 def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim) -> None:
-    """Complete an update of a claim like a new one, so that the manifest it was created from changes nothing."""
+    """Normalize the data source fields of an updated claim, so that reapplying its manifest changes nothing."""
     spec = new.spec
     if not old.spec.HasField("dataSourceRef"):  # Kubernetes and earlier releases drop these sources on creation
         if spec.dataSourceRef.namespace:
@@ -442,12 +447,12 @@ def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClai
 
 
 def update_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, now: Time) -> None:
-    """A claim always has a phase."""
+    """Default a claim's phase to Pending."""
     new.status.phase = new.status.phase or "Pending"
 
 
 def update_resource_claim_status(new: Any, old: Any, now: Time) -> None:
-    """Drop what drivers have reported about the devices that the update deallocates."""
+    """Remove the status entries of the devices that the update deallocates."""
     after, before = (
         {(item.driver, item.pool, item.device) for item in claim.status.allocation.devices.results}
         for claim in (new, old)
@@ -458,7 +463,8 @@ def update_resource_claim_status(new: Any, old: Any, now: Time) -> None:
 
 
 def _sync_data_source(spec: core.PersistentVolumeClaimSpec) -> None:
-    """Mirror ``dataSource`` and ``dataSourceRef``. No source is dropped, or the claim would get an empty volume."""
+    """If only one of ``dataSource`` and ``dataSourceRef`` is set, copy it to the other."""
+    # Unsupported sources are kept, because the claim would otherwise get an empty volume.
     if spec.dataSourceRef.namespace:
         return
     for one, other in ((spec.dataSource, "dataSourceRef"), (spec.dataSourceRef, "dataSource")):
@@ -467,6 +473,9 @@ def _sync_data_source(spec: core.PersistentVolumeClaimSpec) -> None:
 
 
 def generated_name(prefix: str, choose: Callable[[str], str]) -> str:
-    """``prefix`` and five characters that ``choose`` picks from an alphabet without vowels; 63 at most."""
+    """Return ``prefix`` plus five characters picked by ``choose``.
+
+    The prefix is truncated to fit 63 characters in total.
+    """
     suffix = "".join(choose(NAME_ALPHABET) for _ in range(SUFFIX_LENGTH))
     return prefix[: NAME_MAX - SUFFIX_LENGTH] + suffix

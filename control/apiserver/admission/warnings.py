@@ -18,7 +18,10 @@ _collected: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 
 @contextmanager
 def collect_warnings(kind: Kind) -> Iterator[list[str]]:
-    """Yield a list with the warnings about ``kind``. Writes within the block add theirs, without duplicates."""
+    """Yield a list that collects the warnings of writes in the block.
+
+    The list starts with the kind's deprecation warnings.
+    """
     warnings = deprecations(kind)
     token = _collected.set(warnings)
     try:
@@ -39,8 +42,8 @@ def check_and_warn(
 ) -> list[Finding]:
     """Collect the warnings about an object that is about to be stored.
 
-    Returns the unsupported settings that ``old`` did not have. Raises Invalid if one of those must be refused; an
-    object that was stored with one can still be updated.
+    Return the unsupported settings that were added since ``old``. Raises Invalid if an added setting is not allowed.
+    Settings that are already stored never block an update.
     """
     is_same_spec = old is not None and old.metadata.generation == new.metadata.generation != 0
     findings = [] if kind.custom or is_same_spec or not reports_unsupported else find_unsupported(new)

@@ -41,7 +41,7 @@ STREAM_OPTIONS = {
     "attach": ("PodAttachOptions", ("stdin", "stdout", "stderr", "tty", "container")),
     "portforward": ("PodPortForwardOptions", ("ports",)),
 }
-"""The kind and the fields of the options of each stream."""
+"""For each streaming subresource, the kind of its options object and the names of the options."""
 
 
 @dataclass(frozen=True)
@@ -57,7 +57,6 @@ class Webhooks:
     """Calls the webhooks that are registered in a cluster. ``aclose`` closes the connections."""
 
     def __init__(self, feed: Feed, enabled: Collection[str]) -> None:
-        """``enabled`` names the server's admission plugins."""
         self._feed = feed
         self._enabled = enabled
         self._line = WebhookClient(feed)
@@ -101,7 +100,7 @@ class Webhooks:
         return _content(request) != before
 
     async def validate(self, request: Request) -> None:
-        """Run all validating policies, then all webhooks. Raises the ApiError of the first that denies the request."""
+        """Run the validating policies, and then the validating webhooks. Raises ApiError if the request is denied."""
         if plugins.VALIDATING_POLICY in self._enabled:
             await policies.validate(request, self._feed, self._line)
         hooks = list(self._hooks(VALIDATING, request.kind)) if plugins.VALIDATING_WEBHOOK in self._enabled else []
@@ -115,13 +114,13 @@ class Webhooks:
                     raise response
 
     def _hooks(self, configurations: Kind, kind: Kind) -> Iterator[Any]:
-        """The webhooks in the order of their configurations' names."""
+        """Yield the registered webhooks, ordered by configuration name."""
         if kind.group != EXEMPT:
             for item in self._feed.cache(configurations).items(configurations.registry_prefix):
                 yield from item.obj.Webhooks
 
     async def _call(self, hook: MutatingWebhook | ValidatingWebhook, request: Request) -> Call | None:
-        """The review for a webhook, or None if the request does not match it."""
+        """Prepare the call to a webhook, or return None if the webhook does not match the request."""
         kind = await compute(
             matched_kind, hook, partial(matches_rules, hook.rules, request.operation), request, self._feed
         )
@@ -147,7 +146,10 @@ class Webhooks:
     # -- calling -------------------------------------------------------------------------------------------------
 
     async def _invoke(self, call: Call, request: Request, is_mutating: bool) -> dict[str, Any] | None:
-        """The webhook's response if it allows the request. None if the call failed and its policy is Ignore."""
+        """Call a webhook and return its response. Raises ApiError if the request is denied.
+
+        Return None if the call fails and the failure policy is Ignore.
+        """
         hook = call.hook
         if request.dry_run and hook.sideEffects not in ("None", "NoneOnDryRun"):
             raise errors.BadRequest(f'admission webhook "{hook.name}" does not support dry run')
@@ -199,7 +201,7 @@ def _denial_error(name: str, status: Mapping[str, Any]) -> errors.ApiError:
 
 
 def _details(status: Mapping[str, Any]) -> errors.Details | None:
-    """None if they are malformed: the request is denied all the same."""
+    """Parse the details of a webhook's Status, or return None if they are malformed."""
     try:
         return from_status(from_json({"details": status.get("details")}, Status, unknown=[])).details
     except DecodeError:

@@ -29,11 +29,11 @@ IMPERSONATE = "impersonate-"
 AUTHENTICATION = "authentication.k8s.io"
 
 _authorized: ContextVar[tuple[User, Attributes] | None] = ContextVar("authorized", default=None)
-"""The last check of the current request."""
+"""The user and attributes of the current request's most recent authorization check."""
 
 
 def reauthorize(feed: Feed) -> None:
-    """Repeat the last check of the current request, because roles may have changed. Raises Forbidden."""
+    """Authorize the current request again, because roles may have changed. Raises Forbidden."""
     if (last := _authorized.get()) is not None:
         authorize(*last, feed)
 
@@ -56,7 +56,7 @@ def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:
 
 
 def is_allowed_for_component(user: User, request: Attributes, feed: Feed) -> bool:
-    """Whether ``user`` is a node or a proxy that needs ``request`` for the objects that it serves now."""
+    """Return whether ``user`` is a node or proxy that currently needs this access to do its work."""
     if node := user.node:
         return is_node_allowed(node, request, feed)
     return user.name == PROXY and is_proxy_allowed(request, feed)

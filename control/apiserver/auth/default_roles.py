@@ -14,7 +14,7 @@ from knarr.control.apiserver.identity import AUTHENTICATED, MASTERS, PROXY, UNAU
 from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
 AUTOUPDATE = "rbac.authorization.kubernetes.io/autoupdate"
-"""Annotation of a built-in role. With "false", a server that starts does not restore missing rules."""
+"""An annotation on built-in roles. Setting it to "false" stops the server from restoring missing rules at startup."""
 WRITE = "create delete deletecollection patch update"
 
 
@@ -72,7 +72,7 @@ ADMIN = (
     rule(f"{READ} {WRITE}", GROUP, "roles rolebindings"),
 )
 LEVELS = ("view", "edit", "admin")
-"""Roles with a label such as ``aggregate-to-view`` add their rules to these, for example for custom kinds."""
+"""The aggregated ClusterRoles, which other roles can extend with a label such as ``aggregate-to-view``."""
 
 ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
     "cluster-admin": (rule("*", "*", "*"), rbac.PolicyRule(verbs=["*"], nonResourceURLs=["*"])),
@@ -154,7 +154,7 @@ GROUPS = {
     "system:service-account-issuer-discovery": ("system:serviceaccounts",),
     "knarr:proxy": (NODES,),
 }
-"""The user and the groups that each role is bound to, by a binding of the same name."""
+"""The groups that each built-in role is bound to."""
 
 LEGACY_EXCESS_RULES = {
     READ: {"csistoragecapacities", "leases", "localsubjectaccessreviews", "podtemplates"},
@@ -163,8 +163,10 @@ LEGACY_EXCESS_RULES = {
         *("poddisruptionbudgets/status", "resourceclaims/status", "localsubjectaccessreviews"),
     },
 }
-"""Before they had ``AUTOUPDATE``, view, edit and admin had rules that grant more than Kubernetes does. Each such rule
-has these verbs and one of these resources."""
+"""Identifies overly broad rules that earlier releases stored in the view, edit and admin roles.
+
+A rule matches if its verbs equal a key and it includes one of the resources listed for that key.
+"""
 
 
 def built_in() -> Iterator[rbac.ClusterRole | rbac.ClusterRoleBinding]:
@@ -183,7 +185,7 @@ def built_in() -> Iterator[rbac.ClusterRole | rbac.ClusterRoleBinding]:
 
 
 def reconcile_role(stored: rbac.ClusterRole) -> rbac.ClusterRole:
-    """Return a stored built-in role with all built-in rules, and those that an administrator has added."""
+    """Return a copy of a built-in role with missing default rules restored. Rules added by administrators are kept."""
     role: rbac.ClusterRole = meta.copy_of(stored)
     role.metadata.resourceVersion = ""  # another server may be doing the same concurrently
     name = role.metadata.name

@@ -78,7 +78,10 @@ def _allow_reasons(user: User, request: Attributes, feed: Feed) -> Iterator[pb.R
 
 
 def _candidate_roles(request: Attributes, feed: Feed) -> Iterator[tuple[str, str]]:
-    """The roles that allow a request, as flag and name. Those with the fewest rules come first."""
+    """Yield a (command-line flag, role name) pair for each role that would allow the request.
+
+    Roles come before ClusterRoles, and within each kind, narrower roles come first.
+    """
     attributes = (request.verb, request.group, request.resource, request.name)
     for kind, flag in ((rbac.ROLES, "role"), (rbac.CLUSTER_ROLES, "clusterrole")):
         if kind is rbac.ROLES and not request.namespace:

@@ -17,13 +17,13 @@ from knarr.formats import jwt
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 """The issuer of a cluster's tokens."""
 CONFIGURATION, KEYS = "/.well-known/openid-configuration", "/openid/v1/jwks"
-"""The paths of the documents."""
+"""The URL paths of the OIDC discovery document and the JSON Web Key Set."""
 CURVES = {"secp256r1": ("ES256", "P-256"), "secp384r1": ("ES384", "P-384"), "secp521r1": ("ES512", "P-521")}
 """The signing algorithm and the JWK name of each curve."""
 
 
 class Issuer(jwt.Signer):
-    """Signs tokens with an RSA or EC key. ``url`` is their issuer, and the default of the server's ``audiences``."""
+    """Signs service account tokens with an RSA or EC key. ``url`` is the issuer URL, and also the default audience."""
 
     def __init__(
         self, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey, url: str = ISSUER, audiences: tuple[str, ...] = ()
@@ -58,7 +58,7 @@ class Issuer(jwt.Signer):
 
 
 def read_issuer(file: Path, url: str = ISSUER, audiences: tuple[str, ...] = ()) -> Issuer:
-    """The issuer with the private key in a PEM file. Exits with an error message when the file cannot be used."""
+    """Create an Issuer from a PEM private key file. Exit with an error message if the file cannot be used."""
     try:  # the key is the administrator's, and checking its primes would delay the start
         key = load_pem_private_key(file.read_bytes(), None, unsafe_skip_rsa_key_validation=True)
     except (OSError, ValueError, TypeError, UnsupportedAlgorithm) as err:

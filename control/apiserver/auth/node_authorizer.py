@@ -56,7 +56,7 @@ def is_node_allowed(node: str, request: Attributes, feed: Feed) -> bool:
 
 
 def is_proxy_allowed(request: Attributes, feed: Feed) -> bool:
-    """Whether a proxy needs ``request`` now, for a NetworkPolicy, an Ingress or a Gateway."""
+    """Return whether the proxy needs this access to serve an existing NetworkPolicy, Ingress or Gateway."""
     if request.group or request.verb not in READ.split():
         return False
     if request.resource in ("pods", "namespaces") and len(feed.cache(by_name("networkpolicies"))) > 0:
@@ -76,7 +76,7 @@ def is_proxy_allowed(request: Attributes, feed: Feed) -> bool:
 
 
 class _GatewayObjects:
-    """The Gateway API objects in the watch caches, as a ``references.Cluster``. Permissions depend on no others."""
+    """Exposes the cached Gateway API objects through the ``references.Cluster`` interface."""
 
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
@@ -86,17 +86,18 @@ class _GatewayObjects:
             yield from (item.obj for item in self._feed.cache(kind).items(prefix_of(kind, "")))
 
     def get(self, resource: str, key: str) -> None:
+        # The proxy's permissions do not depend on any other objects.
         return None
 
 
 def is_legacy_node(node: str, feed: Feed) -> bool:
-    """Whether the node still runs a version of knarr that needs the wider permissions."""
+    """Return whether the node runs an older version of knarr, which needs broader permissions."""
     obj = _get("nodes", "", node, feed)
     return obj is not None and is_unrestricted(obj)
 
 
 def _is_needed_before_upgrade(request: Attributes) -> bool:
-    """Whether kubelets and proxies that lack the annotation ``nodes.RESTRICTED`` make the request."""
+    """Return whether kubelets and proxies of older knarr versions need to make this request."""
     if request.group or request.verb not in READ.split():
         return False
     if request.resource == "secrets":
@@ -132,11 +133,12 @@ def _selects(node: str, request: Attributes, field: str = "spec.nodeName") -> bo
 
 
 def volumes_of(node: str, feed: Feed) -> Iterator[Any]:
-    """The volumes that are bound to claims of the node's pods. ``spec.claimRef`` decides, since users write claims."""
+    """Yield the PersistentVolumes that are bound to the claims of the node's pods."""
     for namespace, referenced in feed.nodes.references(node).items():
         for name in (name for plural, name in referenced if plural == "persistentvolumeclaims"):
             claim = _get("persistentvolumeclaims", namespace, name, feed)
             volume = _get("persistentvolumes", "", claim.spec.volumeName, feed) if claim is not None else None
+            # A user can put any volume name in a claim, so the volume's claimRef must agree.
             if volume is not None and claims.belongs_to(volume, claim):
                 yield volume
 
@@ -206,4 +208,4 @@ CHECKS: dict[tuple[str, str], Check] = {
     ("storage.k8s.io", "csinodes"): _for_verbs(" ".join(CHANGES), lambda node, request, feed: request.name == node),
     ("storage.k8s.io", "volumeattachments"): _for_verbs("get", _is_on_node),
 }
-"""The check for each API group and resource whose objects belong to nodes."""
+"""Maps (API group, resource) to the function that decides whether a node may access that resource."""

@@ -26,13 +26,19 @@ ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"
 
 
 def rules_for(user: User, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
-    """The rules of ``user`` in a namespace; "" is for cluster-scoped objects and for all namespaces together."""
+    """Yield the rules that apply to ``user`` in a namespace.
+
+    If ``namespace`` is empty, yield only cluster-wide rules.
+    """
     for binding, scope in bindings_of(user, namespace, feed):
         yield from rules_of(binding.roleRef, scope, feed)
 
 
 def bindings_of(user: User, namespace: str, feed: Feed) -> Iterator[tuple[Binding, str]]:
-    """The bindings that give ``user`` a role in a namespace, each with its own namespace, or "" for the cluster."""
+    """Yield (binding, namespace) for each binding that applies to ``user``.
+
+    The namespace is empty for a ClusterRoleBinding.
+    """
     subjects = [("User", user.name), *(("Group", group) for group in user.groups)]
     for kind, scope in ((CLUSTER_BINDINGS, ""), (BINDINGS, namespace))[: 2 if namespace else 1]:
         cache = feed.cache(kind)
@@ -43,7 +49,10 @@ def bindings_of(user: User, namespace: str, feed: Feed) -> Iterator[tuple[Bindin
 
 @lru_cache(maxsize=128)
 def _by_subject(cache: Cache, prefix: str, changes: int) -> dict[tuple[str, str], list[Binding]]:
-    """Index bindings by user and group; ``changes`` invalidates it. Saves 1 ms per request with 1,000 bindings."""
+    """Index bindings by user and group. The ``changes`` argument only serves to invalidate the memoized result.
+
+    The index saves 1 ms per request with 1,000 bindings.
+    """
     index: dict[tuple[str, str], list[Binding]] = {}
     for binding in (entry.obj for entry in cache.items(prefix)):
         for subject in binding.subjects:
@@ -56,13 +65,13 @@ def _by_subject(cache: Cache, prefix: str, changes: int) -> dict[tuple[str, str]
 
 
 def role_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> tuple[Kind, Any | None]:
-    """The kind of the role that a binding names, and the role if it exists."""
+    """Return the kind of the referenced role and the role itself, which is None if it does not exist."""
     kind = ROLES if reference.kind == "Role" else CLUSTER_ROLES
     return kind, feed.cache(kind).get(key_of(kind, namespace, reference.name))
 
 
 def rules_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
-    """The rules of a role; none when it does not exist."""
+    """Yield the rules of the referenced role, including aggregated rules. A missing role has no rules."""
     kind, role = role_of(reference, namespace, feed)
     if role is None:
         return
@@ -82,7 +91,7 @@ def _aggregated_rules(role: rbac.ClusterRole, feed: Feed) -> Iterator[rbac.Polic
 
 
 def allows(rule: rbac.PolicyRule, verb: str, group: str, resource: str, name: str = "") -> bool:
-    """Whether a rule covers one request; ``resource`` is the plural, with ``/subresource`` if there is one. Pure."""
+    """Return whether a rule allows a request. ``resource`` has the form ``pods`` or ``pods/log``."""
     return (
         _has(rule.verbs, verb)
         and _has(rule.apiGroups, group)
@@ -92,7 +101,7 @@ def allows(rule: rbac.PolicyRule, verb: str, group: str, resource: str, name: st
 
 
 def allows_path(rule: rbac.PolicyRule, verb: str, path: str) -> bool:
-    """Whether a rule covers a non-resource URL. Its URLs may end in ``*``. Pure."""
+    """Return whether a rule allows a non-resource URL. The URLs in the rule may end in ``*``."""
     return _has(rule.verbs, verb) and _has_path(rule, path)
 
 
@@ -114,12 +123,10 @@ def _has_path(rule: rbac.PolicyRule, path: str) -> bool:
 
 
 def covers(held: Sequence[rbac.PolicyRule], requested: rbac.PolicyRule) -> bool:
-    """Whether the rules ``held`` allow everything that ``requested`` allows. Pure.
+    """Return whether the ``held`` rules allow everything that ``requested`` allows."""
 
-    A rule with a hundred verbs, groups, resources and names allows 10^8 requests. Each value is therefore mapped to the
-    set of held rules that contain it, and only the few distinct sets are combined.
-    """
-
+    # A rule with a hundred verbs, groups, resources and names allows 10^8 requests. Each value is therefore mapped to
+    # the set of held rules that contain it, and only the few distinct sets are combined.
     def holders(values: Iterable[str], has: Callable[[rbac.PolicyRule, str], bool]) -> set[frozenset[int]]:
         return {frozenset(at for at, rule in enumerate(held) if has(rule, value)) for value in set(values)}
 
@@ -135,7 +142,7 @@ def _intersect(some: set[frozenset[int]], others: set[frozenset[int]]) -> set[fr
 
 
 def account_of(user: str) -> tuple[str, str]:
-    """Namespace and name of the service account that has this user name; empty for other users. Pure."""
+    """Split a service account's user name into (namespace, name). Return empty strings for other users."""
     match user.split(":"):
         case ["system", "serviceaccount", namespace, name] if namespace and name:
             return namespace, name

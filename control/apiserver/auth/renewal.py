@@ -1,7 +1,7 @@
-"""Authenticates a node whose certificate expired while it was off, or is not valid yet, so that it can renew it.
+"""Authenticate a node whose certificate has expired or is not valid yet, so that the node can get a new certificate.
 
-The node proves that it has the certificate's key. That is accepted only if the Node exists, is not revoked, and is not
-sending heartbeats: a superseded key cannot stand in for a node that is running.
+The node proves that it holds the certificate's private key. The proof is accepted only if the Node exists, is not
+revoked, and is not sending heartbeats. The last condition prevents an old key from impersonating a running node.
 """
 
 import time
@@ -23,11 +23,14 @@ from knarr.control.apiserver.store.storage import key_of
 NODES = by_name("nodes")
 LEASES = by_name("leases")
 SILENT_S = 25.0
-"""How long the node must have been silent. Kubelets renew their lease every 10 s."""
+"""How long a node must have sent no heartbeat before its renewal token is accepted. Heartbeats are 10 s apart."""
 
 
 def user_of_renewal_token(token: str, ca: Path | None, feed: Feed) -> User:
-    """The node that sent ``token``. Raises Unauthorized, and Unavailable while the node sends heartbeats."""
+    """Authenticate a node by its renewal token.
+
+    Raises Unauthorized if the token is rejected, and Unavailable if the node is still sending heartbeats.
+    """
     now = time.time()
     certificate = renewaltokens.verify(token, ca.read_bytes(), now) if ca is not None else None
     if certificate is None or not (user := user_of_der(certificate.public_bytes(Encoding.DER))).node:

@@ -23,9 +23,9 @@ def require_not_revoked(user: User, feed: Feed) -> User:
 
 
 def check_caller(feed: Feed) -> None:
-    """Raise Unauthorized if the certificate of the current request has been revoked, or the list is malformed.
+    """Raise Unauthorized if the caller's certificate is revoked, or if the revocation list is malformed.
 
-    The list does not apply to ``system:masters``, so that it cannot lock the administrator out.
+    Members of ``system:masters`` are exempt, so that the administrator cannot be locked out.
     """
     user = _caller.get()
     config_map = feed.cache(CONFIG_MAPS).get(LIST)

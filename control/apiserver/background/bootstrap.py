@@ -33,10 +33,10 @@ DNS_NUMBER = 10
 async def bootstrap(
     registry: Registry, port: int, for_pods: tuple[str, int] | None = None, is_standalone: bool = False
 ) -> None:
-    """Create the initial objects that are missing. Idempotent; raises ApiErrors.
+    """Create any missing initial objects. It is safe to call this repeatedly. Raises ApiError.
 
-    ``port`` is the port of this server's gRPC API. ``for_pods`` is host and port of its HTTP API, if pods can reach it.
-    If ``is_standalone``, the objects that only nodes implement are omitted.
+    ``port`` is this server's gRPC port. ``for_pods`` is the host and port at which pods can reach the HTTP API, if any.
+    A standalone server omits the objects that only work with nodes.
     """
     for name in PERMANENT:
         namespace = Namespace()
@@ -81,7 +81,7 @@ async def _reconcile_role(registry: Registry, name: str) -> None:
 
 
 def _cached(registry: Registry, kind: Kind, namespace: str, name: str) -> Any | None:
-    """An object of the watch cache, which has just been loaded. With it, a restart attempts no needless write."""
+    """Return an object from the watch cache, or None. Checking the cache avoids needless writes after a restart."""
     stored = registry.feed.stored(kind, key_of(kind, namespace, name))
     return stored.obj if stored else None
 

@@ -1,7 +1,7 @@
-"""The CustomResourceDefinition finalizer: when a definition is marked for deletion, delete its objects first.
+"""Delete the custom objects of a CustomResourceDefinition before the definition itself is removed.
 
-Level-triggered: read the caches, delete what exists, and repeat after the next change. It also retries definitions
-whose names were taken, because the names may now be free, and those whose status lists rules as not evaluated.
+The loop reads the caches, deletes the remaining objects, and repeats after the next change. It also refreshes the
+status of definitions that had a name conflict or unevaluated validation rules.
 """
 
 import logging
@@ -18,7 +18,7 @@ from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 log = logging.getLogger(__name__)
 
 RESYNC_S = 5.0
-"""Longest time between two rounds while a definition is being deleted, seconds."""
+"""The maximum number of seconds between cleanup passes while a CRD is being deleted."""
 
 
 async def run_definition_lifecycle(registry: Registry) -> None:
@@ -49,7 +49,7 @@ async def run_definition_lifecycle(registry: Registry) -> None:
 
 
 async def _delete_objects(registry: Registry, definition: CustomResourceDefinition) -> None:
-    """Delete the objects of a definition. When none is left, remove our finalizer from it."""
+    """Delete a CRD's objects, and remove the CRD's cleanup finalizer once they are all gone."""
     if CLEANUP not in definition.metadata.finalizers:
         return
     if definition.status.acceptedNames.kind:
@@ -66,7 +66,7 @@ async def _delete_objects(registry: Registry, definition: CustomResourceDefiniti
 
 
 def _copy_without_version(definition: CustomResourceDefinition) -> CustomResourceDefinition:
-    """A copy without a resourceVersion, which replaces whatever version is stored."""
+    """Return a copy without a resourceVersion, for an unconditional update."""
     changed: CustomResourceDefinition = meta.copy_of(definition)
     changed.metadata.resourceVersion = ""
     return changed
