@@ -23,9 +23,12 @@ if TYPE_CHECKING:
     from knarr.control.client import Client
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-"""The annotation with the last applied manifest. Fields that it has and the new manifest lacks are removed."""
+"""The annotation that stores the last applied manifest, so that fields removed from the manifest can be deleted."""
 CLIENT_SIDE_MANAGER = "kubectl-client-side-apply"
-"""The field manager. It is kubectl's, because tools that migrate objects to server-side apply look for this name."""
+"""The field manager name for client-side apply.
+
+It matches kubectl's, because tools that migrate objects to server-side apply look for this name.
+"""
 
 
 async def apply_one(
@@ -36,10 +39,10 @@ async def apply_one(
     overwrite: bool = True,
     warn: Callable[[str], None] | None = None,
 ) -> tuple[Any, str]:
-    """Apply one manifest; returns the result and what was done. ``mode`` is the value of ``--dry-run``.
+    """Apply one manifest. Return the object and the outcome, which is "created", "configured" or "unchanged".
 
-    Without ``overwrite``, raises BadRequest if it would overwrite a field that was changed since the last apply.
-    ``warn`` receives a warning for each list that kubectl would not update in the same way.
+    ``mode`` is the value of ``--dry-run``. If ``overwrite`` is false, overwriting a field that has changed since the
+    last apply raises BadRequest. ``warn`` is called for each list that kubectl would update differently.
     """
     obj = manifest.obj
     name, namespace = obj.metadata.name, obj.metadata.namespace
@@ -64,7 +67,7 @@ async def apply_one(
 
 
 def _replaced_lists(patch: object, field: str = "") -> Iterator[str]:
-    """The lists that a patch replaces as a whole, because their keys do not identify the items."""
+    """Yield the names of the list fields that a patch replaces instead of merging."""
     if patch == {"$patch": "replace"}:
         yield field
     elif isinstance(patch, dict):
@@ -76,7 +79,10 @@ def _replaced_lists(patch: object, field: str = "") -> Iterator[str]:
 
 
 def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) -> tuple[dict[str, Any], str]:
-    """The patch that applies the manifest to ``live``, and its type. Raises BadRequest. Pure."""
+    """Return the patch that applies the manifest to ``live``, and the patch type.
+
+    Raises BadRequest if there is a conflict and ``overwrite`` is false.
+    """
     from knarr.control.api.patching.threeway import three_way_patch
 
     kind = by_message(live)
@@ -96,7 +102,7 @@ def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) ->
 
 
 def set_last_applied(obj: ApiObject, document: dict[str, Any] | None = None) -> None:
-    """Record the manifest in a new object, as if it had been applied. A generated object has no ``document``."""
+    """Set the last-applied-configuration annotation from ``document``, or from the object if no document is given."""
     obj.metadata.annotations[LAST_APPLIED] = _annotation_of(obj, document)
 
 
@@ -105,7 +111,7 @@ def _annotation_of(obj: ApiObject, document: dict[str, Any] | None) -> str:
 
 
 def configuration_of(obj: ApiObject, document: dict[str, Any]) -> dict[str, Any]:
-    """The user's JSON with the namespace that ``obj`` was placed in, and without an earlier manifest's annotation."""
+    """Return a copy of the manifest with the namespace of ``obj`` and without the last-applied annotation."""
     metadata = {key: value for key, value in (document.get("metadata") or {}).items() if key != "namespace"}
     if obj.metadata.namespace:
         metadata["namespace"] = obj.metadata.namespace
@@ -115,12 +121,12 @@ def configuration_of(obj: ApiObject, document: dict[str, Any]) -> dict[str, Any]
 
 
 def applied_text(configuration: dict[str, Any]) -> str:
-    """The annotation's text, identical to kubectl's, so that users can alternate between the two."""
+    """Serialize the last-applied annotation exactly as kubectl does, so that users can switch between ctl and kubectl."""
     return json_text(configuration) + "\n"
 
 
 def _last_applied(live: ApiObject) -> dict[str, Any]:
-    """The manifest that was applied last; empty if the annotation is missing or damaged."""
+    """Return the last applied manifest, or an empty dict if the annotation is missing or malformed."""
     try:
         applied = json.loads(live.metadata.annotations.get(LAST_APPLIED, ""))
     except ValueError:

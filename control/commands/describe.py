@@ -32,7 +32,7 @@ RelatedT = TypeVar("RelatedT", core.Service, coordination.Lease)
 async def describe_object(
     client: Client, kind: Kind, obj: ApiObject, with_events: bool, run: Callable[..., Awaitable[Any]] = run_inline
 ) -> Lines:
-    """The lines that describe an object. Reads related objects and events."""
+    """Fetch an object's events and related objects, and return the lines that ``ctl describe`` prints."""
     events = await events_about(client, obj, kind.kind) if with_events else None
     related = await _RELATED[kind.resource](client, obj) if kind.resource in _RELATED else ()
     lines: Lines = await run(load(kind.description), obj, *related, events, time.time())
@@ -103,4 +103,4 @@ _RELATED: dict[str, Callable[[Client, Any], Awaitable[Sequence[Any]]]] = {
     "daemonsets.apps": _owned_pods,
     "persistentvolumeclaims": _of_claim,
 }
-"""The kinds that are described together with other objects, and functions that read these from the server."""
+"""Maps a resource to the function that fetches the related objects shown by ``ctl describe``."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def event_sort_key(event: core.Event) -> tuple[int, int, str]:
-    """Sort key: the time when an event last happened, then its name."""
+    """Return a key that sorts events by their last occurrence, and then by name."""
     stamps: list[Any] = [event.lastTimestamp, event.series.lastObservedTime, event.eventTime, event.firstTimestamp]
     seconds, nanos = max(((stamp.seconds, stamp.nanos) for stamp in stamps), default=(0, 0))
     return seconds, nanos, event.metadata.name

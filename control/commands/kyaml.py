@@ -11,12 +11,12 @@ STEP = "  "
 
 
 def dump(document: object) -> str:
-    """A document as kubectl prints it."""
+    """Format a document like ``kubectl -o kyaml``."""
     return f"---\n{_value(document, '')}\n"
 
 
 def _value(value: object, indent: str) -> str:
-    """The text of a value whose first line begins at ``indent``."""
+    """Format a value as KYAML. ``indent`` is the indentation of the line on which the value starts."""
     if isinstance(value, dict):
         lines = [f"{indent}{STEP}{_key(key)}: {_value(value[key], indent + STEP)},\n" for key in sorted(value)]
         return f"{{\n{''.join(lines)}{indent}}}" if lines else "{}"

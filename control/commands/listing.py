@@ -12,18 +12,22 @@ if TYPE_CHECKING:
     from knarr.control.client import Client
 
 page_size = ContextVar("page_size", default=500)
-"""The number of objects per list request, which ``--chunk-size`` sets; 0 for no limit."""
+"""The number of objects per list request, as set by ``--chunk-size``. Zero means no limit."""
 
 
 async def run_inline(function: Callable[..., Any], *args: Any) -> Any:
-    """Call a function inline. The apiserver passes ``offload.compute`` instead, to keep its event loop free."""
+    """Call a function directly on the event loop.
+
+    This is the default for ``run`` parameters. The API server passes ``offload.compute`` instead, to avoid blocking its
+    event loop.
+    """
     return function(*args)
 
 
 async def list_all(
     client: Client, kind: Kind, namespace: str, selector: str = "", field_selector: str = "", version: str = ""
 ) -> list[Any]:
-    """All objects of a kind, read page by page at one version: the newest, or ``version``."""
+    """Fetch all objects of a kind, page by page. If ``version`` is given, list them at that exact resourceVersion."""
     items: list[Any] = []
     token = ""
     while True:

@@ -10,7 +10,7 @@ FORCE_WARNING = (
 
 
 def format_name(kind: Kind, name: str) -> str:
-    """``pod/x``, ``deployment.apps/x``."""
+    """Return an object's name as kubectl prints it, such as ``pod/web`` or ``deployment.apps/web``."""
     return f"{label_of(kind)}/{name}"
 
 
@@ -31,7 +31,7 @@ def format_api_error(err: errors.ApiError) -> str:
 
 
 def _field_errors(err: errors.Invalid) -> str:
-    """As kubectl: ``The Pod "x" is invalid: spec.containers: Required value``, a list when several."""
+    """Format validation errors like kubectl, for example ``The Pod "x" is invalid: spec.containers: Required value``."""
     details = err.details
     causes = [cause for cause in details.causes if cause.field]
     if not causes:

@@ -5,7 +5,7 @@ from typing import Any
 
 
 def json_text(document: object, indent: int | None = None) -> str:
-    """JSON as kubectl writes it: Go's encoder escapes only the characters that are unsafe inside HTML scripts."""
+    """Format JSON like kubectl, with sorted keys and with HTML-unsafe characters escaped."""
     separators = (",", ": " if indent else ":")
     text = json.dumps(document, indent=indent, separators=separators, sort_keys=True, ensure_ascii=False)
     for char in "<>&\u2028\u2029":
@@ -14,7 +14,7 @@ def json_text(document: object, indent: int | None = None) -> str:
 
 
 def to_yaml(document: dict[str, Any]) -> str:
-    """A document as kubectl prints it."""
+    """Format a document like ``kubectl -o yaml``."""
     from knarr.control.commands import yaml_output  # imported lazily: the YAML library is slow to load
 
     return yaml_output.dump(document)

@@ -9,7 +9,7 @@ from typing import Any
 import yaml
 
 BOOLEANS = ("y", "Y", "n", "N")
-"""These are also booleans in YAML 1.1, but the library treats them as strings."""
+"""Strings that YAML 1.1 reads as booleans, although PyYAML does not. They must be quoted."""
 
 
 class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
@@ -17,7 +17,7 @@ class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[mi
 
 
 def is_plain(text: str) -> bool:
-    """Whether the text is still parsed as a string without quotes, and not as a number or another type."""
+    """Return whether YAML would read the unquoted text as a string, rather than as a number or another type."""
     kind = _Dumper(StringIO()).resolve(yaml.ScalarNode, text, (True, False))
     return kind == "tag:yaml.org,2002:str" and text not in BOOLEANS
 
@@ -38,13 +38,13 @@ def _represent_object(dumper: _Dumper, data: dict[str, Any]) -> Any:
 
 
 def sort_keys(keys: Iterable[str]) -> list[str]:
-    """Keys as kubectl orders them: numbers in them by value, so ``a10`` comes after ``a2``."""
+    """Sort keys like kubectl, which compares embedded numbers by value, so that ``a10`` comes after ``a2``."""
     keys = sorted(map(str, keys))
     return keys if all(map(str.isalpha, keys)) else sorted(keys, key=cmp_to_key(_compare))
 
 
 def _compare(one: str, other: str) -> int:
-    """Below zero when ``one`` comes first. Digits and signs come before letters."""
+    """Compare two keys, returning a negative number if ``one`` sorts first. Digits and punctuation precede letters."""
     at = next((i for i, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), None)
     if at is None:
         return len(one) - len(other)
@@ -90,6 +90,6 @@ _resolve_as_go()
 
 
 def dump(document: dict[str, Any]) -> str:
-    """A document as kubectl prints it."""
+    """Format a document like ``kubectl -o yaml``."""
     text: str = yaml.dump(document, Dumper=_Dumper, allow_unicode=True, default_flow_style=False)
     return text.removesuffix("...\n") if text.endswith("\n...\n") else text  # after text that ends in empty lines

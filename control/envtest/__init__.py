@@ -1,1 +1,1 @@
-"""The API server with kube-apiserver's flags, as controller-runtime's envtest starts it."""
+"""A replacement for the kube-apiserver binary in test suites that use controller-runtime's envtest."""

@@ -1,4 +1,4 @@
-"""``python -m knarr.control.envtest``: the ``kube-apiserver`` of ``ctl envtest``."""
+"""The entry point of the ``kube-apiserver`` replacement that ``ctl envtest`` provides."""
 
 import gc
 import os
@@ -9,7 +9,8 @@ from knarr.control.envtest.report import report
 
 
 def main() -> None:
-    """Serve until SIGTERM. envtest first runs ``--help``, so the server is imported only after the flags are parsed."""
+    """Run the API server until SIGTERM."""
+    # envtest first runs --help, so parse the flags before importing the server.
     args, warnings = flags.parse(sys.argv[1:])
     gc.disable()  # imports create no garbage
     _import_aiohttp()

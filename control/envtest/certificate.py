@@ -21,5 +21,6 @@ def ensure_certificate(certificate_file: Path, key_file: Path, address: str) -> 
     begin = datetime.now(UTC) - CLOCK_SKEW
     certificate = self_signed("kube-apiserver", key, hosts, begin, begin + VALIDITY)
     certificate_file.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(key_file, to_pem(key), 0o600)  # first, because a script may take the certificate as a sign of both
+    # Write the key first, because a script may assume that both files are ready once the certificate exists.
+    replace_file(key_file, to_pem(key), 0o600)
     replace_file(certificate_file, certificate, 0o644)

@@ -1,4 +1,4 @@
-"""Parses kube-apiserver's flags. ``unimplemented.py`` lists those that are ignored, warned about or refused. Pure."""
+"""Parse kube-apiserver's command-line flags. Flags that knarr does not implement are listed in ``unimplemented.py``."""
 
 import argparse
 import re
@@ -37,7 +37,7 @@ def _path(text: str) -> Path | None:
 
 
 def _port_range(text: str) -> range:
-    """``FIRST-LAST``, ``FIRST+OFFSET``, or one port."""
+    """Parse a port range, written as ``FIRST-LAST``, ``FIRST+OFFSET`` or a single port."""
     if match := re.fullmatch(r"(\d+)(?:([-+])(\d+))?", text.strip()):
         first = int(match[1])
         last = int(match[3]) if match[2] == "-" else first + int(match[3] or 0)
@@ -100,7 +100,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def parse(arguments: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
-    """The flags, with the enabled ``admission_plugins``, and the warnings about them. Exits if one is refused."""
+    """Parse the command line, and return the flags and a list of warnings. Exit if a flag is invalid or unsupported."""
     # Go's parser reads underscores in names as hyphens. envtest's templates can leave empty arguments.
     words = [re.sub(r"^--[^=]+", lambda name: name[0].replace("_", "-"), word) for word in arguments if word]
     args, unknown = _parser().parse_known_args(words)
@@ -122,7 +122,7 @@ def parse(arguments: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
 
 
 def changed_flags(args: argparse.Namespace, defaults: Mapping[str, str]) -> list[str]:
-    """``--NAME=VALUE`` for those of the unimplemented flags in ``defaults`` that have another value."""
+    """Return ``--NAME=VALUE`` for each flag in ``defaults`` that was given a non-default value."""
     return [
         f"--{name}={value}"
         for name, default in defaults.items()
@@ -153,7 +153,10 @@ def _admission_plugins(args: argparse.Namespace) -> frozenset[str]:
 
 
 def select_gates(settings: Iterable[str], switchable: Collection[str]) -> tuple[frozenset[str], list[str]]:
-    """The ``switchable`` gates that ``--feature-gates`` turns on, and warnings about the others. Exits if invalid."""
+    """Parse ``--feature-gates``, and return the enabled gates and a list of warnings.
+
+    Only gates in ``switchable`` can be enabled. Exit if a setting is malformed.
+    """
     states = {}
     warnings = []
     for setting in settings:
@@ -170,10 +173,10 @@ def select_gates(settings: Iterable[str], switchable: Collection[str]) -> tuple[
 
 
 def select_controllers(text: str, known: Iterable[str]) -> set[str]:
-    """The controllers that a list selects. Raises ValueError.
+    """Parse a comma-separated list of controller names. Raises ValueError for an unknown name.
 
-    As in kube-controller-manager's ``--controllers``, ``*`` is all and ``-NAME`` excludes one. Names may also have its
-    suffix ``-controller``, or omit their hyphens as its older names do.
+    As in kube-controller-manager, ``*`` selects all controllers and ``-NAME`` excludes a controller. Hyphens within a
+    name and the suffix ``-controller`` are ignored.
     """
     by_key = {_key(name): name for name in known}
     selected = set[str]()

@@ -1,6 +1,6 @@
-"""The flags and admission plugins of kube-apiserver that knarr does not implement, by what a test could notice.
+"""The kube-apiserver flags and admission plugins that knarr does not implement, grouped by their effect on tests.
 
-``tests/contract/envtest/test_flags.py`` fails if the real program has one that is neither implemented nor listed here.
+``tests/contract/envtest/test_flags.py`` checks that these lists are complete.
 """
 
 from knarr.installation.release import KUBERNETES_MINOR
@@ -39,7 +39,7 @@ IGNORED = (
     *("requestheader-allowed-names", "requestheader-extra-headers-prefix"),
     *("emulation-forward-compatible", "runtime-config-emulation-forward-compatible"),
 )
-"""Flags that tune kube-apiserver's implementation. The log names them."""
+"""Flags that only tune kube-apiserver's internals. They are ignored with a log message."""
 
 WARNED = {
     **dict.fromkeys(("runtime-config", "min-compatibility-version", "tracing-config-file"), ""),
@@ -57,7 +57,7 @@ WARNED = {
     "storage-media-type": "application/vnd.kubernetes.protobuf",
     "tls-min-version": "VersionTLS12",
 }
-"""Flags that matter only to a test of that very feature, with their defaults. Another value causes a warning."""
+"""Unimplemented flags that few tests depend on, mapped to their defaults. Any other value causes a warning."""
 
 DEFAULT_ONLY = {
     **dict.fromkeys(("admission-control-config-file", "audit-webhook-config-file", "egress-selector-config-file"), ""),
@@ -79,7 +79,7 @@ DEFAULT_ONLY = {
     "service-account-max-token-expiration": "0s",
     "token-auth-file": "",
 }
-"""Flags that change who may do what, or what a request results in, with their defaults. Another value is refused."""
+"""Unimplemented flags that affect permissions or responses, mapped to their defaults. Other values are rejected."""
 
 INERT_PLUGINS = frozenset(
     {"AlwaysAdmit", "ClusterTrustBundleAttest", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"}
@@ -88,4 +88,4 @@ INERT_PLUGINS = frozenset(
 REFUSED_PLUGINS = frozenset(
     {"AlwaysDeny", "EventRateLimit", "ImagePolicyWebhook", "NamespaceAutoProvision", "PodTolerationRestriction"}
 )
-"""Plugins that can only be disabled, as they are by default."""
+"""Admission plugins that knarr does not implement and refuses to enable. They are off by default."""

@@ -22,7 +22,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.serving import new_server, running
 
 FIRST_ADDRESS, ADDRESSES_PER_NODE = 0xC6120000, 128
-"""The pods' addresses: 198.18.0.0/15, which is reserved for such tests (RFC 2544), and each node's share of it."""
+"""The first pod IP, and the number of pod IPs per node. RFC 2544 reserves 198.18.0.0/15 for benchmarks."""
 NODES_MAX = (1 << 17) // ADDRESSES_PER_NODE
 WRITERS = 8
 CPUS, MEMORY_BYTES, STORAGE_BYTES = 32, 128 << 30, 1 << 40
@@ -30,7 +30,7 @@ CPUS, MEMORY_BYTES, STORAGE_BYTES = 32, 128 << 30, 1 << 40
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The flags of ``hollow``."""
+    """Add the command-line flags of the ``hollow`` command."""
     add_client_flags(parser)
     add = parser.add_argument
     add(
@@ -52,7 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Simulate the nodes until canceled. Their objects and pods stay in the API."""
+    """Simulate the nodes until canceled. The Node and Pod objects are not deleted on exit."""
     if not 1 <= args.nodes <= NODES_MAX:
         raise SystemExit(f"error: --nodes {args.nodes} is out of range: 1 to {NODES_MAX}")
     async with client_of(args, "kubelet") as client, running(new_server(), listen=[], insecure=[args.listen]):
@@ -62,7 +62,7 @@ async def serve(args: argparse.Namespace) -> None:
 async def simulate(
     client: Client, number: int, lease_s: float, is_tainted: bool = True, capacities: Sequence[Mapping[str, int]] = ()
 ) -> None:
-    """Run ``number`` nodes until canceled. ``capacities`` are the sizes of the first ones."""
+    """Simulate ``number`` nodes until canceled. ``capacities[i]``, if present, overrides the capacity of node i."""
     recorder = EventRecorder(client, "kubelet")
     known: Informer[core.Node] = Informer(client, core.Node, label_selector=HOLLOW)
     pods: Informer[core.Pod] = Informer(client, core.Pod, field_selector="spec.nodeName!=")
@@ -114,7 +114,7 @@ def _machine(name: str) -> Machine:
 
 
 def _services(client: Client, runtime: HollowRuntime, recorder: EventRecorder, name: str) -> Services:
-    """The services that the workers of a node share. They need no images, volumes or HTTP client."""
+    """Build the dependencies that a node's pod workers share, omitting images, volumes and the HTTP client."""
     nothing = cast(Any, None)
     shared = {"images": nothing, "volumes": nothing, "http": nothing, "service_list": nothing}
     return Services(client, cast(Any, runtime), node=Node(name), recorder=recorder, runtime_name="hollow", **shared)

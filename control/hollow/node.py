@@ -1,4 +1,4 @@
-"""One hollow node: the workers of its pods, as in a kubelet, and its reports to the API."""
+"""A simulated node, which runs the kubelet's pod workers and reports its status to the API server."""
 
 import asyncio
 import logging
@@ -28,14 +28,14 @@ Start = Callable[[Coroutine[Any, Any, None]], object]
 
 @dataclass(frozen=True)
 class ReportPacing:
-    """How often each node renews its lease, seconds, and how many may write at once."""
+    """The lease renewal interval in seconds, and a semaphore that limits how many nodes report at once."""
 
     every_s: float
     slots: asyncio.Semaphore
 
 
 class HollowWorker(PodWorker):
-    """The worker of one pod, on a runtime that uses no files and completes actions instantly."""
+    """A pod worker for the fake runtime, which uses no files and completes every action instantly."""
 
     def __init__(self, services: Services, runtime: HollowRuntime, uid: str) -> None:
         super().__init__(services, uid)
@@ -51,13 +51,13 @@ class HollowWorker(PodWorker):
         """There is nothing to unmount."""
 
     def _clean(self) -> None:
-        """There are no files."""
+        """Do nothing, because a hollow pod has no files to clean up."""
 
 
 class HollowReporter(NodeReporter):
-    """Registers the node, and keeps its lease and status fresh with few requests.
+    """Registers a hollow node and keeps its lease and status up to date, using few API requests.
 
-    ``known``: the nodes that the process watches. ``pacing`` limits how many of them write at once.
+    ``known`` is the shared Node informer. ``pacing`` limits how many nodes write at once.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class HollowReporter(NodeReporter):
                     await self._changed.wait()
 
     def forget(self) -> None:
-        """Read the node again after another client has changed it, and register it if it is gone."""
+        """Discard the cached Node, so that it is read again, or registered again if it was deleted."""
         self.node = None
         self.wake()
 
@@ -98,12 +98,12 @@ class HollowReporter(NodeReporter):
         """A hollow node has no images."""
 
     async def _read(self) -> core.Node:
-        """The node from the shared cache."""
+        """Return the Node, preferably from the shared informer cache."""
         return self._known.get(self.identity.name) or await super()._read()
 
 
 class HollowNode:
-    """The pods of one node, each with its worker. ``start`` runs a task as long as the process."""
+    """Manages one worker for each pod on a simulated node. ``start`` launches a background task."""
 
     def __init__(self, services: Services, runtime: HollowRuntime, reporter: HollowReporter, start: Start) -> None:
         self._services = services

@@ -10,7 +10,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class HollowProvisioner(Provisioner):
-    """The kubelet's provisioner for several nodes. Its volumes have no directories."""
+    """A volume provisioner that serves all hollow nodes and creates no real storage."""
 
     def __init__(self, client: Client, recorder: EventRecorder, nodes: Container[str]) -> None:
         super().__init__(client, recorder, "", Path("/hollow"))

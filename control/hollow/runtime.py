@@ -39,7 +39,7 @@ EXIT = re.compile(r"\bexit (\d+)")
 
 
 class HollowRuntime:
-    """The pods of one node. ``addresses`` are those that its pods may get."""
+    """An in-memory container runtime for one node. ``addresses`` is the pool of pod IPs."""
 
     def __init__(self, addresses: Iterable[str]) -> None:
         self._free = iter(addresses)
@@ -48,15 +48,15 @@ class HollowRuntime:
         self._ids = count(1)
 
     async def version(self) -> cri.VersionResponse:
-        """See ``knarr.control.kubelet.cri.runtime``."""
+        """Return the fake runtime's name and version."""
         return cri.VersionResponse(runtime_name=NAME, runtime_version=VERSION)
 
     async def status(self) -> cri.StatusResponse:
-        """See ``knarr.control.kubelet.cri.runtime``. It is always healthy."""
+        """Report that the runtime is healthy."""
         return cri.StatusResponse()
 
     async def call(self, name: str, request: object, timeout_s: float | None = None) -> None:
-        """Ignore the call. It only sets the pod CIDR, which the node has chosen itself."""
+        """Ignore a CRI call. The kubelet uses this method only to set the pod CIDR, which a hollow node already knows."""
 
     async def observe(self, uid: str) -> PodRuntime:
         """The sandboxes and containers of a pod."""
@@ -69,13 +69,13 @@ class HollowRuntime:
         self._pods[uid] = PodRuntime(uid, sandboxes=(Sandbox(f"{uid}-{attempt}", attempt, True, time.time(), ips),))
 
     def put(self, uid: str, container: Container) -> None:
-        """Add a container, or replace it by its new state."""
+        """Add a container to a pod, or update the container's state."""
         if (pod := self._pods.get(uid)) is not None:
             others = [other for other in pod.containers if other.id != container.id]
             self._pods[uid] = pod_runtime(uid, pod.sandboxes, [*others, container])
 
     def find(self, uid: str, container_id: str) -> Container | None:
-        """A container that still exists."""
+        """Return a pod's container by ID, or None if it does not exist."""
         pod = self._pods.get(uid)
         return (
             next((container for container in pod.containers if container.id == container_id), None)
@@ -90,7 +90,7 @@ class HollowRuntime:
             self._pods[uid] = replace(pod, sandboxes=tuple(replace(sandbox, ready=False) for sandbox in pod.sandboxes))
 
     def remove(self, uid: str, container_id: str = "") -> None:
-        """Forget a container, or the whole pod."""
+        """Remove a container, or the whole pod if ``container_id`` is empty."""
         if container_id and (pod := self._pods.get(uid)) is not None:
             self._pods[uid] = replace(
                 pod, containers=tuple(container for container in pod.containers if container.id != container_id)
@@ -100,19 +100,19 @@ class HollowRuntime:
             self._pods.pop(uid, None)
 
     def new_id(self) -> str:
-        """The id of a new container."""
+        """Generate a container ID."""
         return f"{next(self._ids):064x}"
 
 
 class HollowVolumes(PodVolumes):
-    """A hollow pod has no files."""
+    """A stub for the volumes of a hollow pod, which has no files."""
 
     async def keep_updated(self) -> None:
         """There is nothing to update."""
 
 
 class HollowExecutor(Executor):
-    """Executes a pod's actions in the memory of a ``HollowRuntime``. ``changed`` is called when a container exits."""
+    """Applies a pod's actions to the in-memory runtime. ``changed`` is called when a container exits."""
 
     def __init__(self, subject: PodState, runtime: HollowRuntime, changed: Callable[[], None]) -> None:
         super().__init__(subject)
@@ -197,10 +197,10 @@ def addresses_in(first: int, number: int) -> Iterator[str]:
 
 
 def simulated_exit(pod: core.Pod, spec: core.Container) -> tuple[float, int] | None:
-    """(seconds, exit code) of a container; None if it runs until it is stopped.
+    """Return a simulated container's run time in seconds and its exit code, or None if it runs until stopped.
 
-    Its command decides, as in ``sh -c "sleep 5; exit 1"``. Without such words, containers that run to completion, for
-    example those of a Job, succeed immediately, and all others run forever.
+    Both values are read from the command, as in ``sh -c "sleep 5; exit 1"``. If the command contains neither ``sleep``
+    nor ``exit``, then run-to-completion containers succeed immediately, and all others run forever.
     """
     text = " ".join((*spec.command, *spec.args))
     if FOREVER.search(text) or is_sidecar(spec):

@@ -1,1 +1,1 @@
-"""Assign pods to nodes: queue, filters, scores, binding."""
+"""The scheduler, which assigns pods to nodes."""

@@ -1,7 +1,7 @@
-"""The scheduler's cache of nodes: the resources of each node, and how much its pods use. Updates cost O(changed).
+"""The scheduler's cache of each node's capacity and usage. It is updated incrementally.
 
-A pod that is being bound is *assumed* to be on its node before the watch confirms it. So the next decision counts its
-resources as used.
+While a pod is being bound, the cache *assumes* that the pod is already on its node. The next scheduling decision
+therefore counts the pod's resources as used, even before the watch confirms the binding.
 """
 
 from collections.abc import Container, Hashable, Iterable
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 SHAPES_MAX = 64
-"""The maximum number of pod shapes for which a node caches filter results."""
+"""The maximum number of cached filter results per node. Pods with the same placement constraints share a result."""
 Port = tuple[str, str, int]
-"""(host ip, protocol, host port)"""
+"""A host port, as a tuple of (host IP, protocol, port number)."""
 
 
 @dataclass(frozen=True, slots=True)
 class PodRecord:
-    """The resources that one pod uses, and what else the scheduler needs to know about it."""
+    """A summary of one pod's resource requests and scheduling constraints."""
 
     key: str
     node: str
@@ -49,7 +49,7 @@ class PodRecord:
 
 
 def record_of(pod: core.Pod, node: str = "") -> PodRecord:
-    """The record of ``pod`` on ``node`` (default: the node in its spec)."""
+    """Build a PodRecord for ``pod``. ``node`` defaults to the pod's ``spec.nodeName``."""
     return PodRecord(
         key=f"{pod.metadata.namespace}/{pod.metadata.name}",
         node=node or pod.spec.nodeName,
@@ -65,7 +65,7 @@ def record_of(pod: core.Pod, node: str = "") -> PodRecord:
 
 
 def host_ports(pod: core.Pod) -> tuple[Port, ...]:
-    """The host ports that the pod uses; with hostNetwork every container port is one."""
+    """Return the host ports that the pod uses. With hostNetwork, every container port counts as a host port."""
     ports = []
     for spec in pod.spec.containers:
         for port in spec.ports:
@@ -77,7 +77,7 @@ def host_ports(pod: core.Pod) -> tuple[Port, ...]:
 
 @dataclass
 class NodeInfo:
-    """One node, and the total of what its pods use. Invariant: the totals equal the sums over ``pods``."""
+    """A node, its pods, and running totals of the resources that those pods use."""
 
     name: str
     node: core.Node | None = None
@@ -95,14 +95,14 @@ class NodeInfo:
     groups: dict[str, int] = field(default_factory=dict)
     anti_affinity_pods: set[str] = field(default_factory=set)
     refusals: dict[Hashable, Any] = field(default_factory=dict)
-    """The cached results of the filters that depend only on the node, by pod shape. Valid until the node changes."""
+    """Cached filter results, keyed by a pod's placement constraints. The cache is cleared when the node changes."""
     is_avoided: bool = False
     """Whether the node has a PreferNoSchedule taint."""
     _shares: dict[tuple[int, int], tuple[float, float]] = field(default_factory=dict)
 
     def share(self, expected: tuple[int, int]) -> tuple[float, float]:
-        """The fractions of CPU and memory, 0 to 1, that would be in use with one more pod. Cached until the node
-        changes, because most pods have the same requests as others."""
+        """Return the CPU and memory utilization, from 0 to 1, after adding a pod with the ``expected`` requests."""
+        # The result is cached, because many pods have the same requests.
         share = self._shares.get(expected)
         if share is None:
             cpu = self.allocatable.get("cpu", 0)
@@ -126,7 +126,7 @@ class NodeInfo:
         self.refusals.clear()
 
     def remember(self, shape: Hashable, refusal: object) -> None:
-        """Cache a filter result for later pods of this shape."""
+        """Cache a filter result for later pods with the same placement constraints (``shape``)."""
         if len(self.refusals) >= SHAPES_MAX:
             self.refusals.clear()
         self.refusals[shape] = refusal
@@ -144,7 +144,7 @@ class NodeInfo:
         self._count(self.pods.pop(key), -1)
 
     def copy_with(self, without: Container[str] = (), more: Iterable[PodRecord] = ()) -> "NodeInfo":
-        """A copy of the node without the pods whose keys are in ``without``, and with the pods ``more``."""
+        """Return a copy of the node, with the pods in ``without`` removed and the pods in ``more`` added."""
         other = NodeInfo(self.name)
         if self.node is not None:
             other.set_node(self.node)
@@ -173,7 +173,7 @@ def _tally(counts: dict[K, int], key: K, sign: int) -> None:
 
 
 class Cache:
-    """All nodes by name, and the node of each pod."""
+    """Tracks all nodes and the pods that are assigned to them."""
 
     def __init__(self) -> None:
         self._infos: dict[str, NodeInfo] = {}
@@ -187,7 +187,7 @@ class Cache:
         """The cached result of ``nodes``, until a node is added or removed."""
 
     def nodes(self) -> list[NodeInfo]:
-        """The nodes that exist, in the order in which they were added. Names that only pods mention are left out."""
+        """Return the nodes that currently exist, in the order in which they were added."""
         if self._nodes is None:
             self._nodes = [info for info in self._infos.values() if info.node is not None]
         return self._nodes
@@ -215,7 +215,7 @@ class Cache:
         self._drop_if_empty(info)
 
     def set_pod(self, pod: core.Pod) -> None:
-        """Add or update an assigned pod. What the watch reports replaces an assumption."""
+        """Add or update a pod that the API server reports as assigned to a node."""
         record = record_of(pod)
         self._assumed.discard(record.key)
         here = self._node_by_pod.get(record.key)

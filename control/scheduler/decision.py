@@ -1,6 +1,6 @@
-"""One scheduling decision with its reasons: for each node, the filter that rejected it or its scores. Pure.
+"""Choose a node for a pod, and record why each node was rejected or how it scored. Pure.
 
-Events and pod conditions get their text from this record. No other module decides.
+The messages in events and pod conditions are built from this record.
 """
 
 import re
@@ -49,18 +49,21 @@ class Verdict:
 
 @dataclass(frozen=True)
 class Decision:
-    """The chosen node or None, the rejected nodes, and the feasible nodes with a row of points for each score."""
+    """The outcome of a scheduling attempt. ``node`` is the chosen node, or None if no node fits.
+
+    ``points`` has one list per scoring function, with a score for each node in ``feasible``.
+    """
 
     node: str | None
     refused: tuple[Verdict, ...]
     feasible: tuple[str, ...]
     points: tuple[list[int], ...]
     evaluated: int = 0
-    """How many nodes were checked. The next decision may begin with the others."""
+    """The number of nodes that were checked, so that the next search can start where this search stopped."""
 
     @cached_property
     def verdicts(self) -> tuple[Verdict, ...]:
-        """Every node's verdict, by name. Computed lazily, because only explanations need them."""
+        """The result for each checked node, sorted by node name. It is computed on demand, to explain a decision."""
         scored = (
             Verdict(name, scores=dict(zip(SCORES, row, strict=True)), total=_total(row))
             for name, row in zip(self.feasible, zip(*self.points, strict=True), strict=True)
@@ -85,10 +88,10 @@ class Decision:
 def decide(
     pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo], first: int = 0, feasible_max: int = FEASIBLE_NODES_MAX
 ) -> Decision:
-    """Choose a node for ``pod``. Among equal totals, the node with the fewest pods wins, then the first by name.
+    """Choose the highest-scoring node for ``pod``. Ties go to the node with the fewest pods, and then by name.
 
-    Nodes are checked in order, from index ``first`` on and then from the beginning, until ``feasible_max`` of them fit.
-    The best of a hundred is good enough, and a decision costs no more in a cluster of thousands (as in Kubernetes).
+    The search starts at index ``first``, wraps around, and stops once ``feasible_max`` nodes fit. As in Kubernetes,
+    this limit keeps scheduling fast in large clusters.
     """
     verdicts: list[Verdict] = []
     candidates: list[NodeInfo] = []
@@ -118,10 +121,11 @@ def decide(
 def inter_pod_constraints(
     pod: core.Pod, nodes: Sequence[NodeInfo], pod_of: Callable[[str], core.Pod | None], labels_of: LabelsOf
 ) -> Neighbors:
-    """The constraints from the pods on ``nodes``. ``pod_of`` finds a pod by its key.
+    """Compute the affinity, anti-affinity and topology spread constraints that existing pods place on ``pod``.
 
-    If the pod itself has no such constraints, only pods with required anti-affinity matter.
+    ``pod_of`` looks up a pod by ``namespace/name``.
     """
+    # If the pod has no such constraints of its own, only other pods' required anti-affinity matters.
     needs_all_pods = depends_on_others(pod)
     hosts = [(info, _host(pod, info)) for info in nodes if needs_all_pods or info.anti_affinity_pods]
     if not hosts and not needs_all_pods:
