@@ -1,6 +1,7 @@
-"""Filters decide whether a pod can run on a node. Each checks one condition and returns reasons against it. Pure.
+"""Filters that decide whether a pod can run on a node. Pure.
 
-The reasons have the wording of Kubernetes, because users and tools read them in FailedScheduling events.
+Each filter returns its reasons for rejecting the node, or an empty list. The reasons use Kubernetes' wording, because
+users and tools read them in FailedScheduling events.
 """
 
 from collections.abc import Callable, Hashable
@@ -23,13 +24,13 @@ Filter = Callable[[core.Pod, PodRecord, NodeInfo], list[str]]
 
 
 def node_name(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """spec.nodeName, if the pod requests a node by name."""
+    """Reject the node if the pod's ``spec.nodeName`` asks for a different node."""
     requested = pod.spec.nodeName
     return ["node(s) didn't match the requested node name"] if requested and requested != info.name else []
 
 
 def node_unschedulable(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """spec.unschedulable (cordon)."""
+    """Reject a cordoned node, unless the pod tolerates the unschedulable taint."""
     if not info.unschedulable:
         return []
     taint = core.Taint(key=UNSCHEDULABLE, effect="NoSchedule")
@@ -37,7 +38,10 @@ def node_unschedulable(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list
 
 
 def node_ready(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """The node's Ready condition, in case the node does not have the matching taint yet."""
+    """Reject a node that is not ready, unless the pod tolerates that state.
+
+    This covers the time before the node is tainted.
+    """
     if info.ready == "True":
         return []
     taint = core.Taint(key=NOT_READY if info.ready == "False" else UNREACHABLE, effect="NoSchedule")
@@ -45,7 +49,7 @@ def node_ready(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
 
 
 def taint_toleration(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """Taints NoSchedule and NoExecute that the pod does not tolerate."""
+    """Reject a node with a NoSchedule or NoExecute taint that the pod does not tolerate."""
     if not info.taints:
         return []
     left = untolerated(info.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute"))
@@ -55,7 +59,7 @@ def taint_toleration(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[s
 
 
 def node_affinity(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """nodeSelector and required node affinity."""
+    """Reject a node that does not match the pod's nodeSelector or required node affinity."""
     fits = all(info.labels.get(key) == value for key, value in record.selector)
     if fits and pod.spec.HasField("affinity"):
         fits = required_fits(pod, info.labels, info.name)
@@ -63,7 +67,7 @@ def node_affinity(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]
 
 
 def node_ports(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """Host ports that another pod on the node uses."""
+    """Reject a node on which one of the pod's host ports is already in use."""
     clash = bool(record.ports) and any(_clashes(port, held) for port in record.ports for held in info.ports)
     return ["node(s) didn't have free ports for the requested pod ports"] if clash else []
 
@@ -74,7 +78,7 @@ def _clashes(left: Port, right: Port) -> bool:
 
 
 def node_resources_fit(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """Resource requests and the number of pods, compared with what is free on the node."""
+    """Reject a node that has reached its pod limit, or lacks the free resources that the pod requests."""
     reasons = []
     if len(info.pods) + 1 > info.allocatable.get("pods", 110):
         reasons.append("Too many pods")
@@ -85,9 +89,9 @@ def node_resources_fit(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list
 
 
 def volume_restrictions(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """ReadWriteOncePod claims that another pod uses. This node's pods are taken from ``info``, so that preemption can
-    try the node without some of them."""
+    """Reject the node if one of the pod's ReadWriteOncePod claims is in use by another pod."""
     exclusive = record.storage.exclusive
+    # This node's pods are read from ``info``, so that preemption can try the node without some of them.
     if not exclusive or not (
         record.storage.exclusive_nodes - {info.name}
         or any(exclusive.intersection(other.volume_claims) for other in info.pods.values())
@@ -100,25 +104,25 @@ def volume_restrictions(pod: core.Pod, record: PodRecord, info: NodeInfo) -> lis
 
 
 def volume_binding(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """The pod's claims: the node must reach the volumes of bound claims, and have a volume for each other claim."""
+    """Reject a node that cannot access the pod's bound volumes, or cannot get volumes for the pod's unbound claims."""
     reason = record.storage.refusal(info.labels, info.name)
     return [reason] if reason else []
 
 
 def dynamic_resources(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """The pod's resource claims: the node must access the allocated devices, and have free ones for other claims."""
+    """Reject a node that cannot provide the devices for the pod's ResourceClaims."""
     reason = record.claimed.refusal(info.labels, info.name) if record.claimed is not None else ""
     return [reason] if reason else []
 
 
 def inter_pod_affinity(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """Required pod affinity and anti-affinity, of this pod and of those on the nodes."""
+    """Reject a node if placing the pod there would violate a required pod affinity or anti-affinity."""
     reason = record.neighbors.affinity_refusal(info.labels)
     return [reason] if reason else []
 
 
 def pod_topology_spread(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """Topology spread constraints with DoNotSchedule."""
+    """Reject a node if placing the pod there would violate a DoNotSchedule topology spread constraint."""
     reason = record.neighbors.spread_refusal(info.labels)
     return [reason] if reason else []
 
@@ -137,15 +141,17 @@ FILTERS: dict[Filter, str] = {
     inter_pod_affinity: "InterPodAffinity",
     pod_topology_spread: "PodTopologySpread",
 }
-"""The filters in the order in which they run, with the names of kube-scheduler's plugins. The first one that rejects a
-node gives the reason."""
+"""All filters in execution order, mapped to their kube-scheduler plugin names.
+
+Filtering stops at the first rejection.
+"""
 CACHEABLE_FILTERS: tuple[Filter, ...] = (node_name, node_unschedulable, node_ready, taint_toleration, node_affinity)
-"""The filters that compare the node itself with the shape of a pod. Their result is valid until the node changes."""
+"""The filters that do not depend on other pods, so their results can be cached until the node changes."""
 UNCACHED_FILTERS = tuple(check for check in FILTERS if check not in CACHEABLE_FILTERS)
 
 
 def shape_of(pod: core.Pod) -> Hashable:
-    """Everything that the ``CACHEABLE_FILTERS`` read from a pod. Pods of one template have the same shape."""
+    """Return the cache key for a pod's filter results. It covers every pod field that the cacheable filters read."""
     spec = pod.spec
     tolerations = b"".join(toleration.SerializeToString() for toleration in spec.tolerations)
     affinity = spec.affinity.SerializeToString() if spec.HasField("affinity") else b""
@@ -153,7 +159,7 @@ def shape_of(pod: core.Pod) -> Hashable:
 
 
 def uncached_filters(record: PodRecord) -> list[Filter]:
-    """The uncached filters that can reject a node for this pod. Most pods request nothing that they check."""
+    """Return the non-cacheable filters to run for a pod, skipping filters for features that the pod does not use."""
     idle: dict[Filter, bool] = {
         node_ports: not record.ports,
         volume_restrictions: not record.storage.exclusive,

@@ -1,4 +1,4 @@
-"""``python -m knarr.control scheduler``: the elected leader assigns pods to nodes."""
+"""The entry point of ``python -m knarr.control scheduler``. Only the elected leader schedules pods."""
 
 import argparse
 
@@ -14,7 +14,7 @@ LEASE = "kube-scheduler"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The flags of ``scheduler``."""
+    """Add the command-line flags of the ``scheduler`` command."""
     add_client_flags(parser)
     parser.add_argument(
         "--listen", default="127.0.0.1:10259", help="address of the gRPC health service and of /metrics (plaintext)"

@@ -6,7 +6,7 @@ from knarr.processes.metrics import Histogram, Text
 
 
 class SchedulerMetrics:
-    """Attempts to schedule a pod, by their result, and how long the decisions took."""
+    """Counts scheduling attempts by result, and records their duration."""
 
     def __init__(self) -> None:
         self._attempts: Counter[str] = Counter({"scheduled": 0, "unschedulable": 0})

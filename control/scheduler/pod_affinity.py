@@ -1,7 +1,7 @@
-"""Constraints on a pod that depend on where other pods run: affinity, anti-affinity and topology spread. Pure.
+"""Evaluate pod affinity, pod anti-affinity and topology spread constraints. Pure.
 
-All three refer to *domains*: the nodes that have the same value of a label. So each term becomes either a rule, which
-allows only nodes whose label has one of some values (or none of them), or points for values of the label.
+All three work on topology domains, which are groups of nodes with the same value of a label. A required term becomes a
+rule that allows or forbids certain label values. A preferred term assigns points to label values.
 """
 
 from collections import Counter
@@ -16,7 +16,7 @@ from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 Labels = Mapping[str, str]
 LabelsOf = Callable[[str], Labels]
-"""The labels of a namespace."""
+"""A function that returns a namespace's labels, given its name."""
 
 
 class Host(NamedTuple):
@@ -24,20 +24,23 @@ class Host(NamedTuple):
 
     labels: Labels
     is_selected: bool = True
-    """Whether it matches the pod's node selector and required node affinity."""
+    """Whether the node matches the pod's node selector and required node affinity."""
     is_tolerated: bool = True
-    """Whether the pod tolerates its NoSchedule and NoExecute taints."""
+    """Whether the pod tolerates the node's NoSchedule and NoExecute taints."""
 
 
 class Placed(NamedTuple):
-    """A pod that has a node."""
+    """A scheduled pod together with its node."""
 
     pod: core.Pod
     node: Host
 
 
 class Rule(NamedTuple):
-    """Allows only nodes whose label ``key`` has one of ``values``, or none of them if ``among`` is False."""
+    """Requires the node label ``key`` to be in ``values``.
+
+    If ``among`` is False, the label must not be in ``values``.
+    """
 
     key: str
     values: frozenset[str]
@@ -47,22 +50,25 @@ class Rule(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Neighbors:
-    """The constraints on a node's labels. ``points`` has the points for each (label, value)."""
+    """A pod's inter-pod affinity and topology spread constraints, expressed in terms of node labels.
+
+    ``points`` maps a (label, value) pair to the score that it adds to a node.
+    """
 
     affinity_rules: tuple[Rule, ...] = ()
     spread_rules: tuple[Rule, ...] = ()
     points: Mapping[tuple[str, str], int] = field(default_factory=dict)
 
     def affinity_refusal(self, labels: Labels) -> str:
-        """The affinity or anti-affinity that keeps the pod off this node, in Kubernetes' wording; "" if none does."""
+        """Return the reason why pod affinity or anti-affinity rules out a node with these labels, or "" if it fits."""
         return _refusal(self.affinity_rules, labels)
 
     def spread_refusal(self, labels: Labels) -> str:
-        """The same for topology spread constraints."""
+        """Return the reason why topology spread rules out a node with these labels, or "" if it fits."""
         return _refusal(self.spread_rules, labels)
 
     def score(self, labels: Labels) -> int:
-        """The node's points. They are negative near pods that this pod prefers to avoid."""
+        """Return the preference score of a node with these labels. The score can be negative."""
         return sum(worth for (key, value), worth in self.points.items() if labels.get(key) == value)
 
 
@@ -87,7 +93,7 @@ def depends_on_others(pod: core.Pod) -> bool:
 
 
 def neighbors_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbors:
-    """The constraints on ``pod`` from the ``placed`` pods. ``nodes``: all nodes of the cluster."""
+    """Compute the constraints that the already ``placed`` pods impose on where ``pod`` can run."""
     affinity_rules = (*_affinity_rules(pod, placed, nodes, labels_of), *_anti_affinity_rules(pod, placed, labels_of))
     spread_rules = []
     points: Counter[tuple[str, str]] = Counter()
@@ -114,7 +120,10 @@ def neighbors_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host],
 def _affinity_rules(
     pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf
 ) -> Iterable[Rule]:
-    """The rules for required affinity. The first pod of a group, which matches its own terms, may go anywhere."""
+    """Yield the rules for required pod affinity.
+
+    If no existing pod matches the terms but the new pod itself does, every topology domain is allowed.
+    """
     terms = pod.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution
     hosts = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
     if not hosts and all(_selects(term, pod, pod, labels_of) for term in terms):
@@ -124,7 +133,7 @@ def _affinity_rules(
 
 
 def _anti_affinity_rules(pod: core.Pod, placed: Sequence[Placed], labels_of: LabelsOf) -> Iterable[Rule]:
-    """The rules for required anti-affinity, which works both ways: that of the pod and that of the placed pods."""
+    """Yield the rules for the required anti-affinity of both the new pod and the existing pods."""
     for term in pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
         hosts = [other.node for other in placed if _selects(term, pod, other.pod, labels_of)]
         reason = "node(s) didn't match pod anti-affinity rules"
@@ -154,7 +163,7 @@ def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, label
 
 
 def _label_key_requirements(pod: core.Pod, keys: Iterable[str], operator: str) -> tuple[Requirement, ...]:
-    """Conditions on other pods: their labels ``keys`` must have the values of ``pod``, or with NotIn other values."""
+    """Convert matchLabelKeys or mismatchLabelKeys to selector requirements, using the pod's own label values."""
     labels = pod.metadata.labels
     return tuple(Requirement(key, operator, frozenset([labels[key]])) for key in keys if key in labels)
 
@@ -198,7 +207,7 @@ def _counts(constraint: core.TopologySpreadConstraint, owner: core.Pod, other: c
 
 
 def _spread_rule(constraint: core.TopologySpreadConstraint, pod: core.Pod, counts: Mapping[str, int]) -> Rule:
-    """Allow only domains that would have at most maxSkew pods more than the emptiest one, with the pod included."""
+    """Return a rule that allows only the topology domains in which adding the pod would not exceed maxSkew."""
     least = min(counts.values(), default=0) if len(counts) >= constraint.minDomains else 0
     limit = least + constraint.maxSkew - _counts(constraint, pod, pod)
     fitting = frozenset(value for value, count in counts.items() if count <= limit)

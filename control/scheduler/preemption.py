@@ -41,7 +41,11 @@ def _cost(plan: Plan) -> tuple[int, int, int, int]:
 
 
 def _plan(pod: core.Pod, record: PodRecord, info: NodeInfo, budgets_of: BudgetsOf) -> Plan:
-    """Evict pods of lower priority until the pod fits. Spares as many as possible, by budget and then by priority."""
+    """Choose the lower-priority pods to evict from one node so that ``pod`` fits.
+
+    As many pods as possible are spared. Pods protected by a disruption budget are spared first, followed by the pods
+    with the highest priority.
+    """
     lower = sorted(
         (other for other in info.pods.values() if other.priority < record.priority),
         key=lambda other: (-other.priority, other.key),

@@ -1,4 +1,4 @@
-"""Preemption: evict pods for one of higher priority that fits nowhere, and reserve their node until it is bound."""
+"""Evict lower-priority pods to make room for an unschedulable pod, and reserve the space until that pod is bound."""
 
 import logging
 from collections.abc import Sequence
@@ -31,12 +31,12 @@ class Preemptor:
         return self._reservations[key].node if key in self._reservations else ""
 
     def forget(self, key: str) -> bool:
-        """Drop the reservation of a pod that is bound or gone. Returns whether there was one."""
+        """Drop a pod's node reservation. Return True if the pod had a reservation."""
         self._victims.pop(key, None)
         return self._reservations.pop(key, None) is not None
 
     def with_reservations(self, record: PodRecord, nodes: Sequence[NodeInfo]) -> Sequence[NodeInfo]:
-        """``nodes`` as a pod sees them: reservations for other pods of equal or higher priority count as used."""
+        """Return ``nodes``, with the space reserved for other pods of equal or higher priority counted as used."""
         others = [
             other
             for other in self._reservations.values()
@@ -47,9 +47,9 @@ class Preemptor:
         return [info.copy_with(more=(other for other in others if other.node == info.name)) for info in nodes]
 
     def plan(self, pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> Plan | None:
-        """Choose the pods to evict for a pod that fits nowhere, and reserve their node.
+        """Choose the pods to evict for an unschedulable pod, and reserve the freed space.
 
-        None if that does not help, or if pods that were evicted for it are still terminating.
+        Return None if preemption is disabled or would not help, or if earlier victims are still terminating.
         """
         if any(self._victims.get(record.key, frozenset()) & info.pods.keys() for info in nodes):
             return None

@@ -1,4 +1,4 @@
-"""Where a claim's volume can be provisioned: the topologies of its class, and the capacity of its driver. Pure.
+"""Decide on which nodes a PVC's volume can be provisioned, given allowed topologies and storage capacity. Pure.
 
 Source: Kubernetes' pages "Storage Classes" (allowed topologies) and "Storage Capacity".
 """
@@ -14,17 +14,17 @@ from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, Stora
 
 @dataclass(frozen=True, slots=True)
 class Provisioning:
-    """The requirements for the node of a claim that has no volume yet."""
+    """The conditions that a node must meet to get a volume for an unbound PVC."""
 
     existing: tuple[core.PersistentVolume, ...] = ()
-    """Volumes that match the claim. One that the node can access is preferred to provisioning a new one."""
+    """Existing volumes that match the claim. No provisioning is needed on a node that can access such a volume."""
     topologies: tuple[Mapping[str, frozenset[str]], ...] = ()
-    """The node has the labels of one of these."""
+    """The StorageClass's allowedTopologies terms. If there are any, the node must match at least one term."""
     places: tuple[selectors.Selector, ...] | None = None
-    """The topology segments with enough free storage; None if the driver does not report capacity."""
+    """Selectors for the nodes with enough free storage, or None if the driver does not report capacity."""
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
-        """Why the node cannot have a volume for the claim, in Kubernetes' wording; "" if it can."""
+        """Return the reason why the claim cannot get a volume on a node, or "" if it can."""
         if any(claims.is_reachable(volume, labels, node) for volume in self.existing):
             return ""
         if self.topologies and not any(
@@ -43,10 +43,7 @@ def provisioning_of(
     driver: CSIDriver | None,
     capacities: Callable[[], Iterable[CSIStorageCapacity]],
 ) -> Provisioning | None:
-    """The requirements for the node of a claim whose class has a provisioner; None if any node will do.
-
-    ``driver`` is the provisioner's CSIDriver, if it has one.
-    """
+    """Return the conditions that a node must meet to provision a PVC's volume, or None if any node will do."""
     topologies = tuple(
         {expression.key: frozenset(expression.values) for expression in term.matchLabelExpressions}
         for term in storage_class.allowedTopologies
@@ -67,7 +64,7 @@ def provisioning_of(
 
 
 def _max_volume_size(capacity: CSIStorageCapacity) -> int:
-    """The size of the largest volume that can be provisioned, in bytes; -1 if the driver does not report it."""
+    """Return the size in bytes of the largest volume that can be provisioned, or -1 if the size is unknown."""
     for field in ("maximumVolumeSize", "capacity"):
         if capacity.HasField(field):
             return quantity.ceil_value(getattr(capacity, field).string)

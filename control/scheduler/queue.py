@@ -1,8 +1,8 @@
-"""Pods waiting for a node: highest priority first, then oldest. Pure: the clock is an argument.
+"""The queue of pods that wait for a node, ordered by priority and then by age.
 
-A pod for which no node fits is *unschedulable* until a relevant change (``wake``). After an error, or after its first
-few attempts, it also waits for its back-off: 1 s, doubling up to 10 s. It is retried after ``RETRY_AFTER_S`` in any
-case, since a change may not be recognized as relevant.
+A pod that fits on no node is set aside until ``wake`` reports a relevant change in the cluster. After an error, or
+after the first few attempts, retries also back off from 1 to 10 seconds. Every pod is retried after five minutes, in
+case a relevant change was missed. This module is pure (it does no I/O).
 """
 
 import heapq
@@ -13,7 +13,10 @@ BACKOFF_INITIAL_S = 1.0
 BACKOFF_MAX_S = 10.0
 RETRY_AFTER_S = 300.0
 IMMEDIATE_RETRIES = 3
-"""How many retries have no back-off. A new node becomes usable in several steps, and each of them causes a retry."""
+"""The number of retries before back-off starts.
+
+A new node becomes usable in several steps, and each step triggers a retry.
+"""
 
 
 @dataclass
@@ -27,11 +30,12 @@ class Entry:
     refused_by: frozenset[str] = field(default_factory=frozenset)
     ready_at: float = 0.0
     """The earliest time of the next attempt."""
+    # Incremented each time the pod is pushed onto a heap. Heap items with an older generation are skipped.
     generation: int = 0
 
 
 class Queue:
-    """Active pods (a heap by priority), unschedulable pods (a set of keys), and timed retries (a heap by time)."""
+    """Tracks which pending pods are ready to be tried, which are unschedulable, and which wait for a timed retry."""
 
     def __init__(self) -> None:
         self._entries: dict[str, Entry] = {}
@@ -66,7 +70,7 @@ class Queue:
         self._missed.pop(key, None)
 
     def pop(self, now: float) -> Entry | None:
-        """The next pod to try, or None. It stays in the queue until ``remove`` or ``rest``."""
+        """Return the next pod to try, or None. After the attempt, the caller must call ``remove`` or ``rest``."""
         self._promote(now)
         while self._active:
             _, _, key, generation = heapq.heappop(self._active)
@@ -77,7 +81,7 @@ class Queue:
         return None
 
     def rest(self, key: str, refused_by: Iterable[str], now: float) -> None:
-        """Park a pod for which no node fits. After a relevant change during the attempt, only its back-off applies."""
+        """Set a pod aside after a failed attempt. ``refused_by`` lists the filters that rejected nodes."""
         entry = self._entries.get(key)
         if entry is None:
             return
@@ -86,6 +90,8 @@ class Queue:
         entry.refused_by = frozenset(refused_by)
         failures = entry.attempts - (IMMEDIATE_RETRIES if entry.refused_by else 0)
         entry.ready_at = now + (min(BACKOFF_INITIAL_S * 2 ** (failures - 1), BACKOFF_MAX_S) if failures > 0 else 0)
+        # If a relevant change happened during the attempt, retry after the back-off instead of waiting for another
+        # change.
         missed = self._missed.pop(key, set())
         if _is_relevant(missed, entry.refused_by):
             self._schedule(entry, entry.ready_at)
@@ -94,7 +100,7 @@ class Queue:
             self._schedule(entry, now + RETRY_AFTER_S)
 
     def wake(self, causes: Iterable[str], now: float) -> None:
-        """Retry unschedulable pods after a change. ``causes`` names the filters that it may affect; ``*`` means all."""
+        """Retry the pods that were rejected by any of the filters named in ``causes``. ``*`` matches every filter."""
         filters = set(causes)
         for key in self._in_flight:
             self._missed.setdefault(key, set()).update(filters)

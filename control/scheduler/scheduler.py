@@ -1,7 +1,7 @@
-"""The scheduler's loop: informers report changes, the loop decides on one pod after the other, tasks write bindings.
+"""The scheduler's main loop.
 
-Decisions are serial, because each depends on the one before: a pod that was just placed uses resources of its node (it
-is *assumed* there). Bindings are written concurrently, so their latency does not limit the rate.
+Pods are placed one at a time, because each placement changes the resources that are left for the next pod. Bindings are
+written in background tasks, so API latency does not limit the scheduling rate.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 NAME = "default-scheduler"
 BINDINGS_MAX = 64
-"""Bindings in flight at once; further decisions wait."""
+"""The maximum number of bindings in progress. Scheduling pauses while this limit is reached."""
 
 VOLUME_CAUSES = ("VolumeRestrictions", "VolumeBinding")
 INTER_POD_CAUSES = ("InterPodAffinity", "PodTopologySpread")
@@ -156,7 +156,7 @@ class Scheduler:
 
     @property
     def devices(self) -> "DeviceBinder":
-        """Allocates the devices that pods claim. It is loaded for the first such pod."""
+        """The device allocator. It is created when the first pod with a ResourceClaim is scheduled."""
         if self._devices is None:
             from knarr.control.scheduler.devices.binder import DeviceBinder
 
@@ -182,7 +182,7 @@ class Scheduler:
             start_task(tasks, self._write_condition(pod, decision.message, node), name=f"condition-{key}")
 
     async def _write_condition(self, pod: core.Pod, message: str, node: str) -> None:
-        """Write to the pod's status why it waits, and which node is reserved for it. Runs during the next decision."""
+        """Mark the pod as unschedulable in its status, and set its nominated node."""
         changed: core.Pod = meta.copy_of(pod)
         changed.status.nominatedNodeName = node
         meta.set_pod_condition(changed, "PodScheduled", "False", "Unschedulable", message)
@@ -270,7 +270,7 @@ def _same_spec(old: core.Pod, new: core.Pod) -> bool:
 
 
 def _scheduling_fields(node: core.Node) -> tuple[Any, ...]:
-    """The fields of a node that matter to the filters. Its heartbeats do not."""
+    """Return the node fields that affect scheduling, so that mere heartbeat updates can be ignored."""
     ready = meta.condition_is(node.status.conditions, "Ready")
     allocatable = sorted((name, value.string) for name, value in node.status.allocatable.items())
     taints = [(taint.key, taint.value, taint.effect) for taint in node.spec.taints]

@@ -13,24 +13,24 @@ Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
 
 
 def node_resources_fit(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """More free CPU and memory is better (the strategy LeastAllocated)."""
+    """Prefer nodes with more free CPU and memory, like kube-scheduler's LeastAllocated strategy."""
     return [(_free(cpu) + _free(memory)) // 2 for cpu, memory in (info.share(record.expected) for info in nodes)]
 
 
 def balanced_allocation(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Equal use of CPU and memory is better, so that neither runs out while much of the other is free."""
+    """Prefer nodes whose CPU and memory would be equally utilized, so that neither runs out early."""
     return [round(MAX * (1 - abs(cpu - memory) / 2)) for cpu, memory in (info.share(record.expected) for info in nodes)]
 
 
 def selector_spread(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Fewer pods of the same controller is better. kube-scheduler now does this with default spread constraints."""
+    """Prefer nodes with fewer pods of the same controller, similar to kube-scheduler's default spread constraints."""
     counts = [info.groups.get(record.group, 0) if record.group else 0 for info in nodes]
     most = max(counts, default=0)
     return [MAX if most == 0 else MAX * (most - count) // most for count in counts]
 
 
 def node_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Preferred node affinity terms, relative to the candidate that satisfies most."""
+    """Score nodes by the pod's preferred node affinity, relative to the best candidate."""
     if not pod.spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution:
         return [0] * len(nodes)
     return _relative([preferred_weight(pod, info.labels, info.name) for info in nodes])
@@ -46,7 +46,7 @@ def inter_pod_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInf
 
 
 def taint_toleration(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Fewer untolerated PreferNoSchedule taints is better."""
+    """Prefer nodes with fewer untolerated PreferNoSchedule taints."""
     if not any(info.is_avoided for info in nodes):
         return [MAX] * len(nodes)
     counts = [len(untolerated(info.taints, pod.spec.tolerations, ("PreferNoSchedule",))) for info in nodes]
@@ -70,4 +70,4 @@ SCORES: dict[str, tuple[Score, int]] = {
     "InterPodAffinity": (inter_pod_affinity, 2),
     "TaintToleration": (taint_toleration, 3),
 }
-"""Each score and its weight, by the name of kube-scheduler's plugin."""
+"""Maps a kube-scheduler plugin name to its scoring function and weight."""

@@ -1,4 +1,4 @@
-"""Which nodes a pod's claims allow, and which claims are bound only after the pod has a node. Pure."""
+"""Work out how a pod's PersistentVolumeClaims restrict the choice of node. Pure."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, Stora
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """The constraints of a pod's claims on its node."""
+    """The restrictions that a pod's PersistentVolumeClaims place on the choice of node."""
 
     missing: str = ""
     """Why the pod cannot run on any node yet."""
@@ -19,7 +19,7 @@ class Storage:
     choices: tuple[tuple[core.PersistentVolume, ...], ...] = ()
     """For each unbound claim without a provisioner: the existing volumes that fit."""
     nodes: frozenset[str] = frozenset()
-    """The nodes on which volumes for the claims are already being created, or that have the source of a clone."""
+    """The nodes that the claims are tied to, because provisioning has started there or a clone's source is there."""
     waiting: tuple[str, ...] = ()
     """The names of claims that are bound once the pod's node is known."""
     provisioned: tuple[Provisioning, ...] = ()
@@ -29,10 +29,10 @@ class Storage:
     exclusive: frozenset[str] = frozenset()
     """The keys of the claims with the access mode ReadWriteOncePod."""
     exclusive_nodes: frozenset[str] = frozenset()
-    """The nodes on which other pods use one of these."""
+    """The nodes on which other pods use any of this pod's ReadWriteOncePod claims."""
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
-        """Why the pod cannot run on this node, in Kubernetes' wording; "" if it can."""
+        """Return the reason why the pod's volumes rule out a node, or "" if the node is suitable."""
         if self.missing:
             return self.missing
         if not all(claims.is_reachable(volume, labels, node) for volume in self.bound) or self.nodes - {node}:
@@ -58,10 +58,9 @@ def storage_of(
     driver_of: Callable[[str], CSIDriver | None] = lambda name: None,
     capacities: Callable[[], Iterable[CSIStorageCapacity]] = tuple,
 ) -> Storage:
-    """The constraints of the claims ``names`` of a pod.
+    """Return the restrictions that the PVCs in ``names`` place on a pod's node.
 
-    ``volumes`` has all volumes by name. ``node_of`` returns the node on which a claim's volume is being created, or "".
-    ``driver_of`` finds a storage driver, and ``capacities`` returns where drivers have free storage.
+    ``volumes`` maps names to PersistentVolumes. ``node_of`` returns the node already selected for a claim, or "".
     """
     bound: list[core.PersistentVolume] = []
     choices: list[tuple[core.PersistentVolume, ...]] = []

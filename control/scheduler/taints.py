@@ -1,4 +1,4 @@
-"""Match taints with tolerations. Pure. The node controller also uses this, to evict pods."""
+"""Match taints against tolerations, for the scheduler and the node controller. Pure."""
 
 from collections.abc import Iterable
 
@@ -13,7 +13,10 @@ PID_PRESSURE = "node.kubernetes.io/pid-pressure"
 
 
 def tolerates(toleration: core.Toleration, taint: core.Taint) -> bool:
-    """Whether ``toleration`` matches ``taint``. An empty effect matches every one, as does an empty key with Exists."""
+    """Return whether ``toleration`` matches ``taint``.
+
+    An empty effect matches all effects. An empty key with the operator Exists matches all keys.
+    """
     if toleration.effect and toleration.effect != taint.effect:
         return False
     if toleration.key and toleration.key != taint.key:

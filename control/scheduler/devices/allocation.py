@@ -19,12 +19,12 @@ DEVICES_MAX = 32
 
 
 class CannotAllocate(ValueError):
-    """No choice of devices satisfies the claims. The message has the reason."""
+    """Raised when no combination of devices satisfies the claims."""
 
 
 @dataclass(frozen=True)
 class Choice:
-    """A device for a request of a claim. ``claim`` is the index of the claim."""
+    """A device chosen for one request in a ResourceClaim. ``claim`` is an index into the claims being allocated."""
 
     claim: int
     request: str
@@ -38,11 +38,11 @@ class Subrequest:
 
     claim: int
     name: str
-    """``request``, or ``request/alternative``."""
+    """The request's name, or ``request/subrequest`` for an entry of ``firstAvailable``."""
     devices: tuple[PoolDevice, ...]
     """The devices that match the request, ignoring constraints between devices."""
     count: int
-    """The number of devices requested; 0 for all."""
+    """The number of devices requested. Zero means all matching devices."""
     is_admin: bool
 
 
@@ -107,7 +107,7 @@ def _build_subrequest(
 
 
 class _Search:
-    """The state of one search: the choices so far. A step that fails leaves the state unchanged."""
+    """A backtracking search for devices that satisfy all requests. A failed step undoes its own choices."""
 
     def __init__(
         self,
@@ -129,7 +129,7 @@ class _Search:
                     self._count(offered, 1)
 
     def solve(self, number: int) -> bool:
-        """Satisfy the requests from ``number`` on."""
+        """Try to satisfy the request at index ``number`` and all later requests. Return True on success."""
         if number == len(self._requests):
             return True
         return any(
@@ -138,7 +138,10 @@ class _Search:
         )
 
     def _choose(self, subrequest: Subrequest, number: int, first: int, left: int) -> bool:
-        """Choose ``left`` more devices for a request, from index ``first`` on, and satisfy the requests after it."""
+        """Try to choose ``left`` more devices for a request, and then to satisfy all later requests.
+
+        Only devices at index ``first`` or later are considered.
+        """
         if not subrequest.devices or len(self.selected) > DEVICES_MAX * len(self._claims):
             return False
         if not left:
@@ -187,7 +190,9 @@ class _Search:
                 yield constraint
 
     def _satisfies_constraint(self, choice: Choice, constraint: resource.DeviceConstraint) -> bool:
-        """Whether the device's attribute matches, or is distinct from, that of the other devices of a constraint."""
+        """Return whether a device satisfies a matchAttribute or distinctAttribute constraint, given the earlier
+        choices.
+        """
         name = constraint.matchAttribute or constraint.distinctAttribute
         value = attribute_of(choice.offered, name)
         if value is None:
@@ -201,5 +206,5 @@ class _Search:
 
 
 def applies_to(requests: Collection[str], name: str) -> bool:
-    """Whether a list of requests includes a request or one of its alternatives. An empty list includes all."""
+    """Return whether ``requests`` contains ``name`` or its parent request. An empty list matches every request."""
     return not requests or name in requests or name.partition("/")[0] in requests

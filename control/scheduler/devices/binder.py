@@ -16,7 +16,11 @@ from knarr.protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, Reso
 
 
 class DeviceBinder:
-    """Idle until the first pod with a resource claim. Calls ``changed`` when such a pod may have become schedulable."""
+    """Allocates devices for the ResourceClaims of pods.
+
+    The informers start only when a pod first needs them. ``changed`` is called whenever a waiting pod may have become
+    schedulable.
+    """
 
     def __init__(self, client: Client, changed: Callable[[], None]) -> None:
         self.client = client
@@ -27,7 +31,7 @@ class DeviceBinder:
         self._lazy_informers = LazyInformers(self.claims, self.classes, self.slices)
         self._inventory: Inventory | None = None
         self._assumed: dict[str, tuple[str, AllocationResult]] = {}
-        """(uid, allocation) of claims by their keys, until the informer has it."""
+        """The allocations that the informer has not seen yet. Maps a claim's key to (claim UID, allocation)."""
         self.claims.add_handler(self._claim_changed)
         self.classes.add_handler(lambda old, new: self._on_change())
         self.slices.add_handler(self._slice_changed)
@@ -58,7 +62,7 @@ class DeviceBinder:
         return pod_claims_of(pod, claims.get, self._inventory, self.classes.get, taken)
 
     def _with_assumed_allocation(self, claim: ResourceClaim) -> ResourceClaim:
-        """The claim with the allocation that is being written for another pod."""
+        """Return the claim, including any allocation that has been decided but that the informer has not seen yet."""
         uid, allocation = self._assumed.get(meta.key(claim), ("", None))
         if allocation is None or uid != claim.metadata.uid or claim.status.HasField("allocation"):
             return claim
@@ -67,7 +71,7 @@ class DeviceBinder:
         return changed
 
     def assume(self, claimed: PodClaims, node: str) -> None:
-        """Assume the pod's devices on ``node`` as allocated, so that later decisions do not allocate them again."""
+        """Mark the devices chosen on ``node`` as taken, so that they are not allocated to another pod."""
         uids = {meta.key(claim): claim.metadata.uid for claim in claimed.unallocated}
         self._assumed.update({key: (uids[key], result) for key, result in claimed.results(node).items()})
 
@@ -110,7 +114,10 @@ class DeviceBinder:
             await self.client.update_status(changed)
 
     async def give_back(self, pod: core.Pod, claimed: PodClaims) -> None:
-        """Deallocate a claim that no other pod uses: its devices keep the pod off all otherwise feasible nodes."""
+        """Deallocate one of an unschedulable pod's claims, so that the pod can get devices on another node.
+
+        Claims that are reserved for other pods are left alone.
+        """
         for claim in claimed.allocated:
             known = self.claims.get(meta.key(claim))
             if known is None or not known.status.HasField("allocation"):

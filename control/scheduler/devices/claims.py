@@ -1,4 +1,4 @@
-"""The resource claims of one pod: which nodes they allow, and their allocation on the chosen node. Pure."""
+"""Decide which nodes can satisfy a pod's ResourceClaims, and build the allocation for the chosen node."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,11 +26,11 @@ class PodClaims:
     inventory: Inventory = field(default_factory=Inventory)
     classes: ClassOf = lambda name: None
     taken: Collection[Key] = ()
-    """Devices of other claims."""
+    """The devices that are already allocated."""
     _choices: dict[str, list[Choice]] = field(default_factory=dict)
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
-        """Why the pod cannot run on this node; "" if it can."""
+        """Return the reason why the pod's claims cannot be satisfied on a node, or "" if they can."""
         if self.missing:
             return self.missing
         for claim in self.allocated:
@@ -47,7 +47,7 @@ class PodClaims:
         return ""
 
     def results(self, node: str) -> dict[str, resource.AllocationResult]:
-        """The allocation of each claim without one, by the claim's key. ``refusal`` has accepted the node."""
+        """Return the new allocations on ``node``, by claim key. ``refusal`` must have accepted the node beforehand."""
         return {
             meta.key(claim): allocation_of(
                 claim, [choice for choice in self._choices[node] if choice.claim == number], node, self.classes
@@ -63,7 +63,7 @@ def pod_claims_of(
     classes: ClassOf,
     taken: Collection[Key],
 ) -> PodClaims:
-    """The claims of a pod. ``claim_of`` finds one by its name."""
+    """Collect a pod's ResourceClaims. ``claim_of`` looks up a claim by name."""
     claims = []
     for name in devices.claim_names(pod).values():
         claim = claim_of(name) if name else None
@@ -80,7 +80,7 @@ def pod_claims_of(
 
 
 def taken_by(allocations: Iterable[resource.AllocationResult]) -> frozenset[Key]:
-    """The devices that are allocated. Those allocated with admin access remain available to others."""
+    """Return the devices that the allocations occupy. Admin access does not occupy a device."""
     results = (result for allocation in allocations for result in allocation.devices.results)
     return frozenset((result.driver, result.pool, result.device) for result in results if not result.adminAccess)
 
@@ -126,7 +126,7 @@ def _class_of(claim: resource.ResourceClaim, name: str) -> str:
 
 
 def _node_selector(choices: Sequence[Choice], node: str) -> core.NodeSelector | None:
-    """A selector for the nodes that can access all the devices; None if all nodes can."""
+    """Return a selector for the nodes that can access all chosen devices, or None if every node can."""
     if any(choice.offered.node for choice in choices):
         own = core.NodeSelector()
         own.nodeSelectorTerms.add().matchFields.add(key="metadata.name", operator="In", values=[node])

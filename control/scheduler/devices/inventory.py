@@ -1,4 +1,4 @@
-"""The devices that drivers publish, by the nodes that can access them. Pure.
+"""Index the devices that DRA drivers publish, by the nodes that can access them. Pure.
 
 Source: the API reference of ResourceSlice.
 """
@@ -12,7 +12,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import resource_v1_pb2 as resource
 
 Key = tuple[str, str, str]
-"""(driver, pool, device)"""
+"""A device's identity, as (driver, pool, device name)."""
 Counters = dict[tuple[str, str, str, str], float]
 """Amounts by (driver, pool, counter set, counter)."""
 
@@ -26,7 +26,7 @@ class PoolDevice:
     node: str = ""
     """The only node that can access the device."""
     selector: core.NodeSelector | None = None
-    """The nodes that can access the device. If neither field is set, all nodes can."""
+    """Selects the nodes that can access the device. Without ``selector`` or ``node``, every node has access."""
 
     def reachable(self, labels: Mapping[str, str], node: str) -> bool:
         """Whether a node can use the device."""
@@ -35,7 +35,7 @@ class PoolDevice:
         return self.selector is None or selectors.node_selector_matches(self.selector, labels, {"metadata.name": node})
 
     def uses(self) -> Iterator[tuple[tuple[str, str, str, str], float]]:
-        """The amounts that the device consumes of the counters that it shares with others."""
+        """Yield (counter key, amount) for each shared counter that the device consumes."""
         for consumption in self.device.consumesCounters:
             for name, counter in consumption.counters.items():
                 yield (*self.key[:2], consumption.counterSet, name), float(quantity.parse(counter.value.string))
@@ -50,7 +50,7 @@ class Inventory:
     counters: Counters = field(default_factory=dict)
     """The capacity of the shared counters of each pool."""
     incomplete: list[tuple[str, str, resource.ResourceSlice]] = field(default_factory=list)
-    """(driver, pool, one of its slices)"""
+    """The pools that are not fully published yet, as (driver, pool name, a ResourceSlice of the pool)."""
 
     def on(self, node: str, labels: Mapping[str, str]) -> list[PoolDevice]:
         """The devices that a node can access, its local devices first."""
@@ -64,7 +64,7 @@ class Inventory:
 
 
 def inventory_of(slices: Iterable[resource.ResourceSlice]) -> Inventory:
-    """Gather the slices of each pool's newest generation."""
+    """Build the device inventory from ResourceSlices, using only the newest generation of each pool."""
     pools: defaultdict[tuple[str, str], list[resource.ResourceSlice]] = defaultdict(list)
     for slice_ in slices:
         pools[slice_.spec.driver, slice_.spec.pool.name].append(slice_)

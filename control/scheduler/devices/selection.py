@@ -15,7 +15,7 @@ BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
 
 class SelectorFailed(ValueError):
-    """An expression cannot be evaluated for a device. The message has the reason."""
+    """Raised when a CEL selector cannot be evaluated for a device."""
 
 
 @lru_cache(16384)
@@ -40,7 +40,7 @@ def satisfies(offered: PoolDevice, expressions: tuple[str, ...]) -> bool:
 
 
 def _to_cel_value(offered: PoolDevice) -> dict[str, Any]:
-    """The device as an expression sees it: attributes and capacities by domain. A domain that it lacks is empty."""
+    """Build the ``device`` variable for CEL selectors. Looking up an unknown domain in it returns an empty map."""
     from knarr.control.api.cel.library.kubernetes import quantity_of, version_of
     from knarr.control.api.cel.values import LazyMap
 
@@ -70,7 +70,7 @@ def value_of(attribute: resource.DeviceAttribute, read_version: Callable[[str], 
 
 
 def attribute_of(offered: PoolDevice, name: str) -> Any:
-    """The value of an attribute by its full name, ``domain/name``; None if the device lacks it."""
+    """Return the value of the device attribute ``domain/name``, or None if the device has no such attribute."""
     domain, _, plain = name.rpartition("/")
     attributes = offered.device.attributes
     if name in attributes:
