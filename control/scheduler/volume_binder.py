@@ -15,7 +15,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass
 
 PROVISION_S = 60.0
-"""How long to wait for the volumes of a pod before the pod is scheduled again, seconds."""
+"""The number of seconds to wait for a pod's volumes before scheduling the pod again."""
 
 
 class VolumeBinder:
@@ -58,7 +58,7 @@ class VolumeBinder:
             await self._csi_informers.ready(tasks)
 
     def storage(self, pod: core.Pod) -> Storage:
-        """Which nodes the pod's claims allow."""
+        """Return the restrictions that the pod's PVCs place on the choice of node."""
         names = claims.used_by(pod)
         if not names:
             return NO_STORAGE
@@ -94,14 +94,14 @@ class VolumeBinder:
         return self._assumed.get(meta.key(claim)) or claim.metadata.annotations.get(claims.SELECTED_NODE, "")
 
     def assume(self, pod: core.Pod, storage: Storage, node: str) -> None:
-        """Assume that the pod runs on ``node``. From now on, pods that share its claims can only run there."""
+        """Tie the pod's unbound claims to ``node``, so that other pods that share the claims are placed there too."""
         self._assumed.update({f"{pod.metadata.namespace}/{name}": node for name in storage.waiting})
 
     async def provide(self, pod: core.Pod, storage: Storage, node: str) -> None:
-        """Wait until the claims that depend on the pod's placement are bound to volumes on ``node``.
+        """Select ``node`` for the pod's WaitForFirstConsumer claims, and wait until they are bound.
 
-        Raises ApiError, also when this takes longer than ``PROVISION_S`` or a provisioner rejects the node. The claims
-        can then be bound on another node.
+        Raises ApiError if a request fails, provisioning times out, or a provisioner rejects the node. After a timeout
+        or a rejection, the claims can be bound on another node.
         """
         try:
             selected = await asyncio.gather(*(self._select(pod, name, node) for name in storage.waiting))
@@ -123,7 +123,7 @@ class VolumeBinder:
 
 
 def _is_rejected(current: core.PersistentVolumeClaim | None, written: core.PersistentVolumeClaim) -> bool:
-    """Whether a provisioner has removed the node from a claim since it was written there."""
+    """Return whether a provisioner has rejected the node by removing the claim's selected-node annotation."""
     if current is None or int(current.metadata.resourceVersion) <= int(written.metadata.resourceVersion):
         return False
     return not claims.is_bound(current) and claims.SELECTED_NODE not in current.metadata.annotations

@@ -1,5 +1,7 @@
-"""How many volumes of a storage driver a node can have attached. Pure. Source: Kubernetes' page "Node-specific Volume
-Limits"."""
+"""Check the limit on how many volumes each CSI driver can attach to a node. Pure.
+
+Source: Kubernetes' page "Node-specific Volume Limits".
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -9,7 +11,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSINode, StorageClass
 
 Volume = tuple[str, str]
-"""A volume of a driver: (driver, name). A volume that is not provisioned yet has the name of its claim."""
+"""A CSI volume, as (driver, volume name). Before provisioning, the claim's key is used as the name."""
 
 
 def volumes_of(
@@ -18,7 +20,7 @@ def volumes_of(
     volume_of: Callable[[str], core.PersistentVolume | None],
     class_of: Callable[[str], StorageClass | None],
 ) -> set[Volume]:
-    """The volumes of storage drivers that a pod claims. ``claim_of`` finds a claim by ``namespace/name``."""
+    """Return the CSI volumes behind a pod's PVCs. ``claim_of`` looks up a claim by ``namespace/name``."""
     volumes = set()
     for name in claims.used_by(pod):
         key = f"{pod.metadata.namespace}/{name}"
@@ -35,7 +37,10 @@ def volumes_of(
 
 
 def has_room(node: CSINode | None, requested: set[Volume], others: Callable[[], Iterable[set[Volume]]]) -> bool:
-    """Whether a node can attach the ``requested`` volumes in addition to its pods', which ``others`` returns."""
+    """Return whether a node can attach the ``requested`` volumes.
+
+    ``others`` returns the volumes already in use there.
+    """
     if node is None:
         return True
     drivers = {driver for driver, _ in requested}
