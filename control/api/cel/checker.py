@@ -37,13 +37,22 @@ LITERALS = {
 
 
 RESTRICTED = {"jsonpatch.escapeKey": "JSONPatch{}", "bind": "device"}
-"""Functions that exist only beside this variable: in mutating policies, and in device selectors."""
+"""Maps a CEL function to the variable that must be in scope for the function to be available.
+
+This limits the functions to mutating policies or device selectors.
+"""
 ONLY_EVALUATED = ("isCanonical", "sign")
-"""Methods that Kubernetes documents but lacks. Expressions that an earlier release has stored may call them."""
+"""Methods that the type checker rejects, because Kubernetes documents but does not implement them.
+
+They can still be evaluated, since earlier knarr releases may have stored expressions that call them.
+"""
 
 
 class CheckResult(NamedTuple):
-    """The type of an expression, and the types and matching overloads of its nodes, by their ``id``."""
+    """The result of type-checking an expression.
+
+    ``types`` and ``overloads`` are keyed by the ``id()`` of tree nodes.
+    """
 
     type: Type
     tree: Node
@@ -179,7 +188,7 @@ class _Checker:
         return self._expect(entry.parts[-1], optional_of(Type("A")), type_)["A"] if entry.value else type_
 
     def _aggregate(self, node: Node, scope: Scope) -> Type:
-        """A list or map. All items have one type, except in the arguments of ``format``."""
+        """Infer the type of a list or map literal. Items must share one type, except in the arguments of ``format``."""
         key, value = OPEN, OPEN
         for entry in node.parts:
             if node.kind == "map":
@@ -196,9 +205,10 @@ class _Checker:
         return merged
 
     def _struct(self, node: Node, scope: Scope) -> Type:
-        """``JSONPatch{op: "add"}``. A type without ``fields`` allows any field, and nested types: ``Object.spec``."""
+        """Type-check an object literal such as ``JSONPatch{op: "add"}``."""
         head, dot, _ = node.value.partition(".")
         type_ = scope.get(f"{head}{{}}")
+        # A type without declared fields allows any field, and also nested type names such as Object.spec.
         if type_ is None or (dot and type_.fields):
             return self._undeclared_error(node)
         for entry in node.parts:

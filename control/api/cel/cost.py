@@ -32,7 +32,10 @@ FORMAT_PATTERN_COST = 32
 
 
 class Estimate(NamedTuple):
-    """What is known about a value. ``entries`` has the sizes of the keys and values of a constructed list or map."""
+    """The estimated cost of a subexpression and the maximum size of its value.
+
+    For a list or map that the expression builds, ``entries`` holds the maximum key size and value size.
+    """
 
     cost: int
     size: int | None = None
@@ -198,7 +201,10 @@ def _list_call(node: Node, overload: Overload, sizes: Sequence[int]) -> Estimate
 
 
 def _call_cost(node: Node, overload: Overload, sizes: Sequence[int]) -> int:
-    """For most functions, the estimate is the run-time cost for the largest arguments."""
+    """Estimate the cost of a call.
+
+    For most functions, this is the run-time cost with the largest possible arguments.
+    """
     match node.value:
         case "containsIP" | "containsCIDR":
             return (4 if node.value == "containsIP" else 7) + scan(sizes[1]) * (overload.params[1].name == "string")

@@ -82,7 +82,7 @@ RESULTS = {
     "jsonPatch": (list_of(JSON_PATCH),),
     "variable": (),
 }
-"""The types that an expression may have, by its purpose."""
+"""The allowed result types for each use of an expression. An empty tuple allows any type."""
 
 
 def _by_domain(value: Type) -> Type:
@@ -99,7 +99,7 @@ DEVICE = object_of(
 
 
 def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str, Type]:
-    """The variables that the expressions of a policy can use, except its ``variables``."""
+    """Return the types of the built-in variables, such as ``object``, that an admission policy's expressions can use."""
     return ADMISSION | {"object": object_, "oldObject": object_} | ({"params": params} if spec.paramKind.kind else {})
 
 
@@ -114,7 +114,7 @@ def with_variables(scope: Scope, variables: Iterable[Any], errors: FieldErrors) 
 
 
 def validate_expression(text: str, purpose: str, scope: Scope, path: str, errors: FieldErrors) -> Type:
-    """Check an expression that has one of the purposes of ``RESULTS``. Returns its type."""
+    """Type-check an expression and return its type. ``purpose``, such as "condition", determines the allowed types."""
     if purpose == "message":
         scope = {name: type_ for name, type_ in scope.items() if not name.startswith("authorizer")}
     checked = _try_check(text, scope, path, errors)

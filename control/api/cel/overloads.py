@@ -33,12 +33,16 @@ def scan(length: int, *_: int) -> int:
 
 
 def first(length: int = 1, *_: int) -> int:
-    """The length of the first argument."""
+    """Return a call's cost as the length of its first argument."""
     return length
 
 
 def define(signature: str, run: Callable[..., Any], cost: Callable[..., int] | None = None) -> None:
-    """Add a function, ``size(string) int``, or a method, ``string:size() int``. ``[, int]`` is optional."""
+    """Register a CEL function or method.
+
+    A function's signature looks like ``size(string) int``, and a method's like ``string:size() int``. Optional
+    parameters go in square brackets.
+    """
     if optional := re.fullmatch(r"(.*\(.*)\[(.*)\](\).*)", signature):
         define(optional[1] + optional[3], run, cost)
         signature = "".join(optional.groups())
@@ -50,7 +54,7 @@ def define(signature: str, run: Callable[..., Any], cost: Callable[..., int] | N
 
 
 def defines(*signatures: str, cost: Callable[..., int] | None = None) -> Callable[[F], F]:
-    """``define`` as a decorator."""
+    """Return a decorator that registers a function under the given CEL signatures."""
 
     def add(run: F) -> F:
         for signature in signatures:

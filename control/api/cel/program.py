@@ -1,7 +1,7 @@
-"""Evaluate expressions. Each node of the tree becomes a Python function of the variables.
+"""Evaluate CEL expressions by compiling each syntax tree node to a Python closure.
 
-The evaluator selects overloads by the runtime values of the arguments and needs no static types, so it also runs
-stored expressions that were never checked. Source: cel-spec, "Language Definition", Evaluation.
+Overloads are selected by the run-time types of the arguments, so stored expressions that were never type-checked can
+also run. Source: cel-spec, "Language Definition", Evaluation.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -25,7 +25,7 @@ SIZED = (str, bytes, list, dict)
 
 
 class Code(NamedTuple):
-    """A compiled node. The caller charges ``cost``; ``run`` charges only the cost that depends on values."""
+    """A compiled syntax node. The caller must charge the fixed ``cost``, while ``run`` charges data-dependent costs."""
 
     run: Function
     cost: int
@@ -42,7 +42,7 @@ def evaluate(text: str, variables: Mapping[str, Any], budget: Budget | None = No
 
 
 def message_of(text: str, variables: Mapping[str, Any], budget: Budget) -> str:
-    """The value of a ``messageExpression``. Empty if there is none, or if its value is not one short line."""
+    """Evaluate a ``messageExpression``. Return "" if it is empty, fails, or does not produce one short line of text."""
     try:
         message = evaluate(text, variables, budget) if text else None
     except ExpressionError:
@@ -95,7 +95,7 @@ def _name(node: Node) -> Code:
 
 
 def _select(node: Node) -> Code:
-    """``a.b``, ``a.?b`` and ``has(a.b)``. A field of an optional value is optional."""
+    """Compile a field access, which is ``a.b``, ``a.?b`` or ``has(a.b)``."""
     operand, cost = _compile(node.parts[0])
     field = node.value
     plain = unescape(node.value)
@@ -152,7 +152,7 @@ def _call(node: Node) -> Code:
 
 @lru_cache(maxsize=4096)
 def _overload(name: str, is_method: bool, *classes: type) -> Overload:
-    """The overload for values of these classes."""
+    """Find the overload of a function that accepts arguments of the given Python classes."""
     for overload in OVERLOADS.get(name, ()):
         if (overload.is_method, len(overload.params)) == (is_method, len(classes)) and all(
             param.name in (TYPE_NAMES[class_], "dyn", *VARIABLES) or (param.name, name[:2]) == ("int", "_[")
@@ -165,7 +165,7 @@ def _overload(name: str, is_method: bool, *classes: type) -> Overload:
 
 
 def _equality(left: Function, right: Function, if_equal: bool) -> Function:
-    """``==`` and ``!=`` without an overload lookup. They account for most calls in loops."""
+    """Compile ``==`` or ``!=``. These operators skip the overload lookup, because they are the commonest in loops."""
 
     def compare(scope: Scope) -> bool:
         one, other = left(scope), right(scope)
@@ -204,7 +204,10 @@ def _boolean(value: Any) -> bool:
 
 
 def _decide(decisive: bool, tests: Iterable[Function], scope: Scope) -> bool:
-    """Return ``decisive`` if any test does, even if other tests fail, as ``||`` and ``&&`` require."""
+    """Evaluate ``||`` if ``decisive`` is True, or ``&&`` if it is False.
+
+    As CEL requires, an error in one operand is ignored if another operand determines the result.
+    """
     error = None
     for test in tests:
         try:
@@ -302,7 +305,10 @@ def _macro(node: Node) -> Code:
 
 
 def _steps(container: Any, names: tuple[str, ...], scope: Scope) -> Iterator[Any]:
-    """Set the variables of a loop for each item in turn, and yield the first of them."""
+    """Iterate over a list or map, binding the loop variables in ``scope``.
+
+    Yield the first variable's value each time.
+    """
     if not isinstance(container, list | dict):
         raise WrongTypes
     first, second = names[0], names[-1]

@@ -1,4 +1,4 @@
-"""The functions and operators of expressions. Each module adds its own to ``OVERLOADS`` when it is imported."""
+"""The CEL functions and operators. Importing a module of this package registers its functions in ``OVERLOADS``."""
 
 from knarr.control.api.cel.library import addresses, authorizer, kubernetes, lists, standard, strings, timestamps
 from knarr.control.api.cel.overloads import OVERLOADS

@@ -9,7 +9,7 @@ from knarr.control.api.cel.values import value_class
 
 PREFIX = "kubernetes.authorization"
 CHECK_COST = 350_000
-"""Kubernetes' cost of an authorization check. The limit allows two per expression."""
+"""The CEL cost of one authorization check, as in Kubernetes. An expression can afford at most two checks."""
 
 
 @value_class(f"{PREFIX}.Decision")

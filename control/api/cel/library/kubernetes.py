@@ -19,7 +19,7 @@ from knarr.control.api.formats import quantity, semver
 TEXT_MAX = 1000
 """The maximum length of a quantity or version. Longer input would be slow to parse."""
 MALFORMED_VERSION = re.compile(r"^(?:[^+]*\.|[^+-]*-)?0\d+(?:[.+]|$)|^[\d.]*\b0\d+-|\.(?:[.+]|$)|^[\d.]*-\.|\+\.")
-"""A number with a leading zero, or an empty part."""
+"""Matches a version that contains an empty part or a number with a leading zero."""
 
 
 @value_class("kubernetes.Quantity")
@@ -29,13 +29,13 @@ class Quantity:
 
     value: Fraction
     has_fraction: bool = field(default=False, compare=False)
-    """Whether it is written with decimal places, like ``1.0`` or ``1000m``. Then it never counts as an integer."""
+    """Whether the quantity was written as a fraction, like ``1.0`` or ``1000m``. If so, ``isInteger()`` is false."""
 
 
 @value_class("kubernetes.Semver")
 @dataclass(frozen=True, order=True)
 class Version:
-    """A semantic version. ``order`` begins with its three numbers."""
+    """A semantic version. ``order`` is a sort key that starts with the major, minor and patch numbers."""
 
     order: tuple[Any, ...]
 
@@ -128,7 +128,7 @@ for index, name in enumerate(("major", "minor", "patch")):
 
 
 def _prefix(check: Callable[[str], list[str]]) -> Format:
-    """The format for prefixes of such names, which may end in a dash."""
+    """Turn a name check into a format for name prefixes, which may also end in a dash."""
     return Format(lambda text: check(f"{text[:-2]}a" if len(text) > 1 and text.endswith("-") else text))
 
 

@@ -107,7 +107,7 @@ def _is_in_map(key: Any, entries: dict[Any, Any]) -> bool:
 
 @defines("_[?_](list<A>, int) optional_type<A>", "_[?_](map<A,B>, A) optional_type<B>")
 def lookup(container: Any, key: Any) -> Optional:
-    """The item of a list or the value of a map, if there is one."""
+    """Look up a list index or a map key, and return the result as a CEL optional."""
     if isinstance(container, dict):
         try:
             return Optional(container[key])

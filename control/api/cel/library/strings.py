@@ -16,7 +16,10 @@ SPACES = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(map
 QUOTED = {ord(char): f"\\{letter}" for char, letter in zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True)}
 CLAUSE = re.compile(r"%(?:\.(\d{1,3}))?(.?)", re.DOTALL)
 STEPS_PER_COST = 300
-"""Kubernetes' search cost grows with the pattern's length. ``x{1000}`` is short but slow, so steps count too."""
+"""The number of regex matching steps charged as one cost unit.
+
+Kubernetes charges by pattern length, which underestimates short but slow patterns such as ``x{1000}``.
+"""
 
 
 def _scan_twice(length: int, *_: int) -> int:
@@ -125,7 +128,7 @@ def _format(template: str, values: list[Any]) -> str:
 
 
 def _clause(verb: str, precision: int, remaining: Iterator[Any]) -> str:
-    """The text for one ``%`` of a template."""
+    """Format the next argument for one placeholder, such as ``%d``."""
     if verb == "%":
         return verb
     try:
@@ -147,7 +150,7 @@ def _clause(verb: str, precision: int, remaining: Iterator[Any]) -> str:
 
 
 def _text(value: Any) -> str:
-    """A value for ``%s``."""
+    """Format a value for the ``%s`` placeholder."""
     match TYPE_NAMES[type(value)]:
         case "list":
             return f"[{', '.join(map(_item_text, value))}]"

@@ -54,14 +54,14 @@ def _seconds_text(nanos: int) -> str:
 
 @defines("string(timestamp) string")
 def timestamp_text(at: Timestamp) -> str:
-    """``2026-01-31T12:00:00.5Z``."""
+    """Format a timestamp as RFC 3339, such as ``2026-01-31T12:00:00.5Z``."""
     seconds, nanos = divmod(at.nanos, SECOND)
     return f"{times.format_seconds(seconds)[:-1]}{_seconds_text(nanos)[1:]}Z"
 
 
 @defines("string(duration) string")
 def duration_text(span: Duration) -> str:
-    """``90.5s``."""
+    """Format a duration in seconds, such as ``90.5s``."""
     sign = "-" if span.nanos < 0 else ""
     return f"{sign}{_seconds_text(abs(span.nanos))}s"
 
