@@ -34,7 +34,7 @@ MACROS = {
     **{(f"transform{what}", count): 2 for what in ("List", "Map", "MapEntry") for count in (3, 4)},
     ("map", 3): 1,
 }
-"""For the name of a macro and its number of arguments: how many of them are variables."""
+"""Maps (macro name, argument count) to the number of leading arguments that declare variables."""
 
 
 class Node(NamedTuple):
@@ -61,7 +61,7 @@ class Node(NamedTuple):
     depth: int = 0
 
     def walk(self) -> Iterator["Node"]:
-        """This node and all below it."""
+        """Yield this node and all its descendants."""
         stack = [self]
         while stack:
             node = stack.pop()
@@ -89,14 +89,14 @@ def format_error(text: str, at: int, message: str) -> str:
 
 
 def dotted_name(node: Node) -> str:
-    """``a.b.c`` if the node is such a chain of names, else empty."""
+    """Return the dotted name that a node represents, such as ``a.b.c``, or "" if the node is not a name."""
     if node.kind == "select" and (head := dotted_name(node.parts[0])):
         return f"{head}.{node.value}"
     return str(node.value) if node.kind == "name" else ""
 
 
 class _Parser:
-    """Recursive descent. ``_kind``, ``_word`` and ``_at`` describe the next token."""
+    """A recursive descent parser. ``_kind``, ``_word`` and ``_at`` hold the next token's type, text and offset."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -298,7 +298,7 @@ class _Parser:
 
 
 def _unescape(part: re.Match[str], is_bytes: bool) -> bytes:
-    """Encode an escape sequence, or the text between two, as UTF-8. Raises KeyError or ValueError."""
+    """Convert an escape sequence or a run of plain text to bytes. An invalid escape raises KeyError or ValueError."""
     octal, byte, short, long, letter = part.groups()
     if octal or byte:
         code = int(octal, 8) if octal else int(byte, 16)

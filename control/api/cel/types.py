@@ -67,7 +67,7 @@ def is_dynamic(type_: Type) -> bool:
 
 
 def common_type(one: Type, other: Type) -> Type | None:
-    """The type that covers the values of both types. None if they are incompatible."""
+    """Return a type that can hold values of both types, or None if the types are incompatible."""
     spend(1)
     if OPEN in (one, other):
         return other if one == OPEN else one
@@ -83,7 +83,7 @@ def common_type(one: Type, other: Type) -> Type | None:
 
 
 def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
-    """Whether ``actual`` is assignable to ``expected``. Records the bindings of ``A`` and ``B`` in ``bound``."""
+    """Return whether ``actual`` is assignable to ``expected``, and record the inferred type parameters in ``bound``."""
     if expected.name in VARIABLES:
         merged = common_type(bound.get(expected.name, OPEN), actual)
         bound[expected.name] = merged or actual
@@ -96,7 +96,7 @@ def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
 
 
 def substitute(type_: Type, bound: dict[str, Type]) -> Type:
-    """Replace ``A`` and ``B`` in a type with their bindings."""
+    """Replace the type parameters in ``type_`` with their values from ``bound``."""
     if type_.name in VARIABLES:
         return bound.get(type_.name, OPEN)
     return Type(type_.name, tuple(substitute(param, bound) for param in type_.params))

@@ -27,11 +27,11 @@ RESERVED = frozenset(_KEYWORDS.split())
 ESCAPED = re.compile(rf"__(underscores|dot|dash|slash)__|^__({'|'.join(RESERVED)})__$")
 TYPE_NAMES: dict[type, str] = {type(None): "null", str: "string", float: "double", dict: "map"}
 TYPE_NAMES |= {class_: class_.__name__ for class_ in (bool, int, bytes, list)}
-"""The name of the type for each class of values."""
+"""Maps a Python class to the name of its CEL type."""
 
 
 def value_class(name: str) -> Callable[[C], C]:
-    """Declare the instances of a class as values of the type ``name``."""
+    """Return a class decorator that registers the class as the CEL type ``name``."""
 
     def declare(class_: C) -> C:
         TYPE_NAMES[class_] = name
@@ -71,7 +71,7 @@ class Duration:
 @value_class("optional_type")
 @dataclass(frozen=True, eq=False)
 class Optional:
-    """A value that may be absent. ``NONE`` is the absent one."""
+    """A CEL optional value. The constant ``NONE`` represents the empty optional."""
 
     value: Any
 
@@ -98,7 +98,7 @@ TYPE_VALUES = {
 
 @value_class("list")
 class KeyedList(list[Any]):
-    """An unordered list: ``x-kubernetes-list-type`` is ``map``, or ``set`` if ``keys`` is empty."""
+    """A list whose order does not matter, because its ``x-kubernetes-list-type`` is ``map`` or ``set``."""
 
     def __init__(self, items: Any, keys: tuple[str, ...]) -> None:
         super().__init__(items)
@@ -138,7 +138,7 @@ def to_uint64(number: int) -> Uint:
 
 
 def equal(one: Any, other: Any) -> bool:
-    """``==``. Numbers of different types can be equal; unlike in Python, booleans are not numbers."""
+    """Implement CEL's ``==``. Numbers of different types can be equal, but a boolean never equals a number."""
     if isinstance(one, list) and isinstance(other, list):
         if len(one) != len(other):
             return False
@@ -153,7 +153,7 @@ def equal(one: Any, other: Any) -> bool:
 
 
 def equal_item(one: Any, other: Any) -> bool:
-    """``==`` for functions that compare many items. Each comparison has a cost."""
+    """Compare two collection items for equality, and charge the comparison to the cost budget."""
     spend(1 + len(one) // 1000 if isinstance(one, str | bytes) else 1)
     return equal(one, other)
 
@@ -171,7 +171,7 @@ def identity(value: Any) -> Hashable:
 
 
 def as_json(value: Any) -> Any:
-    """A copy of a value as JSON. Raises ExpressionError."""
+    """Convert a CEL value to JSON data. Raises ExpressionError if the value has no JSON form."""
     spend(1 + (len(value) // 10 if isinstance(value, str | bytes) else 0))
     if isinstance(value, list):
         return [as_json(item) for item in value]

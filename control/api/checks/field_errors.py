@@ -43,11 +43,11 @@ class FieldErrors:
         return FieldErrors()
 
     def required(self, path: str, detail: str = "") -> None:
-        """A required value is missing."""
+        """Report that a required value is missing."""
         self._add("FieldValueRequired", path, "Required value", detail)
 
     def invalid(self, path: str, value: object, detail: str) -> None:
-        """The value violates a rule. Pass None for a value that the error should not show."""
+        """Report an invalid value. Pass None as ``value`` to leave the value out of the message."""
         self._add(
             "FieldValueInvalid",
             path,
@@ -56,35 +56,35 @@ class FieldErrors:
         )
 
     def invalid_type(self, path: str, value: object, detail: str) -> None:
-        """The value has the wrong type."""
+        """Report that a value has the wrong type."""
         self._add("FieldValueTypeInvalid", path, f"Invalid value: {format_value(value)}", detail)
 
     def not_supported(self, path: str, value: object, supported: Iterable[str], in_order: bool = False) -> None:
-        """The value is not one of ``supported``."""
+        """Report that a value is not one of the ``supported`` values."""
         known = ", ".join(map(go_quote, supported if in_order else sorted(supported)))
         self._add(
             "FieldValueNotSupported", path, f"Unsupported value: {format_value(value)}", f"supported values: {known}"
         )
 
     def not_found(self, path: str, value: object, detail: str = "") -> None:
-        """The value refers to a name that does not exist."""
+        """Report a reference to something that does not exist."""
         self._add("FieldValueNotFound", path, f"Not found: {format_value(value)}", detail)
 
     def duplicate(self, path: str, value: object, detail: str = "") -> None:
-        """The value must be unique, but occurs twice."""
+        """Report a duplicate of a value that must be unique."""
         self._add("FieldValueDuplicate", path, f"Duplicate value: {format_value(value)}", detail)
 
     def forbidden(self, path: str, detail: str) -> None:
-        """The field may not be set, or not be changed, here."""
+        """Report that a field may not be set or changed."""
         self._add("FieldValueForbidden", path, "Forbidden", detail)
 
     def too_long(self, path: str, limit: int, unit: str = "byte") -> None:
-        """The value is longer than ``limit``."""
+        """Report that a value is longer than ``limit``."""
         units = unit if limit == 1 else f"{unit}s"
         self._add("FieldValueTooLong", path, "Too long", f"may not be more than {limit} {units}")
 
     def too_many(self, path: str, count: int, limit: int) -> None:
-        """The list or map has more than ``limit`` items."""
+        """Report that a list or map has more than ``limit`` items."""
         items = "item" if limit == 1 else "items"
         self._add("FieldValueTooMany", path, f"Too many: {count}", f"must have at most {limit} {items}")
 
@@ -96,7 +96,7 @@ class FieldErrors:
     def one_of(
         self, path: str, value: str, supported: Sequence[str], required: bool = True, in_order: bool = False
     ) -> None:
-        """Required when empty, NotSupported when not in ``supported``."""
+        """Check that ``value`` is one of ``supported``. An empty value is an error only if ``required`` is true."""
         if not value:
             if required:
                 self.required(path)
@@ -104,26 +104,26 @@ class FieldErrors:
             self.not_supported(path, value, supported, in_order)
 
     def enum(self, parent: str, message: Message, name: str) -> None:
-        """NotSupported when a field has a value that is not in its enum. An optional field may be unset."""
+        """Check that the field ``name`` holds one of its enum values. An optional field may be unset."""
         field = fields_of(message.DESCRIPTOR).members[name][1]
         value = getattr(message, field.name)
         if value not in field.enum and (not field.pointer or message.HasField(field.name)):
             self.not_supported(f"{parent}.{name}", value, field.enum, in_order=True)
 
     def max_items(self, path: str, items: Sized, limit: int) -> None:
-        """TooMany when a list or map has more than ``limit`` items."""
+        """Check that a list or map has at most ``limit`` items."""
         if len(items) > limit:
             self.too_many(path, len(items), limit)
 
     def name(self, path: str, name: str, rule: Callable[[str], Iterable[str]], detail: str = "") -> None:
-        """Required, with ``detail``, when empty. Otherwise the name must satisfy ``rule``."""
+        """Check that ``name`` is set and satisfies ``rule``. ``detail`` is added to the error for a missing name."""
         if name:
             self.invalid_for_each(path, name, rule(name))
         else:
             self.required(path, detail)
 
     def unique(self, path: str, values: Iterable[Hashable]) -> None:
-        """Duplicate for each item of a list that repeats an earlier one."""
+        """Report each list item that duplicates an earlier item."""
         seen = set()
         for index, value in enumerate(values):
             if value in seen:
@@ -141,14 +141,17 @@ class FieldErrors:
         seen.add(name)
 
     def immutable(self, path: str, new: object, old: object, detail: str = IMMUTABLE) -> None:
-        """Invalid when ``new`` differs from ``old``. Messages are compared semantically, see ``meta.equal``."""
+        """Report an error if ``new`` differs from ``old``. Protobuf messages are compared by their JSON form."""
         if new != old and not (isinstance(new, Message) and isinstance(old, Message) and equal(new, old)):
             self.invalid(path, new, detail)
 
     def immutable_field(
         self, name: str, new: Message, old: Message, parent: str = "spec", detail: str = IMMUTABLE
     ) -> None:
-        """Invalid when the field ``name`` of the message ``new`` differs from that of ``old``. Absent is null."""
+        """Report an error if the field ``name`` differs between ``new`` and ``old``.
+
+        An unset field is shown as null.
+        """
         after, before = (
             getattr(message, name) if not _has_presence(message, name) or message.HasField(name) else NULL
             for message in (new, old)
@@ -156,7 +159,7 @@ class FieldErrors:
         self.immutable(f"{parent}.{name}" if parent else name, after, before, detail)
 
     def at_least(self, path: str, value: int, minimum: int) -> None:
-        """Invalid when below ``minimum``."""
+        """Check that ``value`` is at least ``minimum``."""
         if value < minimum:
             self.invalid(path, value, f"must be greater than or equal to {minimum}")
 

@@ -20,11 +20,11 @@ NAMES = {
 }
 """Fields whose Go name is not simply the capitalized JSON name."""
 TAGGED = "k8s.io.apimachinery."
-"""The package whose types have JSON tags, and so keep their usual JSON form."""
+"""The protobuf package whose types keep their normal JSON field names in errors, because they have JSON tags in Go."""
 
 
 def go_json(message: Message) -> Verbatim:
-    """``{"Type":"Recreate","RollingUpdate":null}``."""
+    """Format a message as JSON with Go's field names, such as ``{"Type":"Recreate","RollingUpdate":null}``."""
     return Verbatim(json.dumps(_form(message), ensure_ascii=False, separators=(",", ":")))
 
 

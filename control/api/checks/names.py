@@ -1,4 +1,4 @@
-"""Check the syntax of names. Each function returns the problems as error messages; none if the name is valid.
+"""Check the syntax of names. Each check returns a list of error messages, which is empty if the name is valid.
 
 The messages are Kubernetes'. Source: apimachinery, util/validation and api/validate/content; RFC 1035, RFC 1123.
 """
@@ -7,7 +7,10 @@ import ipaddress
 import re
 
 MATCHED_MAX = 8192
-"""A longer name is rejected only as too long, because no other thread runs while Python matches a pattern."""
+"""The maximum length of text that is matched against a regex, since matching blocks all other threads.
+
+Longer text is simply reported as too long.
+"""
 LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 DNS_LABEL = re.compile(LABEL)
 DNS_SUBDOMAIN = re.compile(rf"{LABEL}(\.{LABEL})*")
@@ -107,40 +110,40 @@ def _check_pattern(
 
 
 def dns_label(text: str) -> list[str]:
-    """RFC 1123 label: namespaces, containers, volumes."""
+    """Validate an RFC 1123 label, as used for the names of namespaces, containers and volumes."""
     is_dotted = len(text) <= MATCHED_MAX and DNS_SUBDOMAIN.fullmatch(text)
     return _check_pattern(text, DNS_LABEL, 63, "must not contain dots" if is_dotted else NOT_LABEL)
 
 
 def dns_subdomain(text: str) -> list[str]:
-    """RFC 1123 subdomain: most objects."""
+    """Validate an RFC 1123 subdomain, as used for most object names."""
     return _check_pattern(text, DNS_SUBDOMAIN, 253, NOT_SUBDOMAIN)
 
 
 def dns_search(text: str) -> list[str]:
-    """An entry of a resolver's search list, which may have underscores."""
+    """Validate a DNS search domain, which may contain underscores."""
     return _check_pattern(text, DNS_SEARCH, 253, NOT_SEARCH)
 
 
 def dns_wildcard(text: str) -> list[str]:
-    """``*.`` and a subdomain."""
+    """Validate a wildcard domain such as ``*.example.com``."""
     return _check_pattern(text, DNS_WILDCARD, 253, NOT_WILDCARD)
 
 
 def dns_1035(text: str) -> list[str]:
-    """DNS-1035 label."""
+    """Validate an RFC 1035 label, which must start with a letter."""
     return _check_pattern(text, DNS_1035, 63, NOT_1035)
 
 
 def path_segment(text: str) -> list[str]:
-    """A name that is safe in a URL path: RBAC objects."""
+    """Check that a name is safe to use as a URL path segment. RBAC objects use this rule."""
     if text in (".", ".."):
         return [f"may not be '{text}'"]
     return [f"may not contain '{char}'" for char in "/%" if char in text]
 
 
 def qualified(text: str) -> list[str]:
-    """``[prefix/]name``: label and annotation keys, resource names, finalizers."""
+    """Validate a name of the form ``[prefix/]name``, such as a label key or a finalizer."""
     if text.count("/") > 1:
         return [NOT_KEY]
     prefix, slash, name = text.rpartition("/")
@@ -157,12 +160,12 @@ def qualified(text: str) -> list[str]:
 
 
 def label_value(text: str) -> list[str]:
-    """The value of a label."""
+    """Validate a label value."""
     return _check_pattern(text, LABEL_VALUE, 63, NOT_LABEL_VALUE, "bytes")
 
 
 def port_name(text: str) -> list[str]:
-    """An IANA service name: a named container port."""
+    """Validate a port name, which must be an IANA service name."""
     problems = [too_long(15)] if len(text) > 15 else []
     if not re.fullmatch("[-a-z0-9]+", text):
         problems.append("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)")
@@ -176,7 +179,7 @@ def port_name(text: str) -> list[str]:
 
 
 def env_name(text: str) -> list[str]:
-    """The name of an environment variable: printable ASCII without '='."""
+    """Check that an environment variable's name consists of printable ASCII characters other than '='."""
     if not text:
         return ["environment variable name must be non-empty"]
     message = "a valid environment variable name must consist only of printable ASCII characters other than '='"
@@ -184,7 +187,7 @@ def env_name(text: str) -> list[str]:
 
 
 def config_key(text: str) -> list[str]:
-    """A key of a ConfigMap or Secret, also a file name."""
+    """Validate a ConfigMap or Secret key, which must also be usable as a file name."""
     problems = _check_pattern(text, CONFIG_KEY, 253, NOT_CONFIG_KEY)
     if text in (".", ".."):
         return [*problems, f"must not be '{text}'"]
@@ -192,48 +195,48 @@ def config_key(text: str) -> list[str]:
 
 
 def header(text: str) -> list[str]:
-    """The name of an HTTP header."""
+    """Validate an HTTP header name."""
     return [] if HEADER.fullmatch(text) else [NOT_HEADER]
 
 
 def percent(text: str) -> list[str]:
-    """A percentage, such as ``25%``."""
+    """Validate a percentage such as ``25%``."""
     return [] if PERCENT.fullmatch(text) else [NOT_PERCENT]
 
 
 def no_backsteps(text: str) -> list[str]:
-    """A path without ``..`` segments."""
+    """Check that a path has no ``..`` segments."""
     return ["must not contain '..'"] if ".." in text.split("/") else []
 
 
 def relative_path(text: str) -> list[str]:
-    """A path below a directory."""
+    """Check that a path is relative and has no ``..`` segments."""
     return [*(["must be a relative path"] if text.startswith("/") else []), *no_backsteps(text)]
 
 
 def file_path(text: str) -> list[str]:
-    """The path of a file in a volume. Names that begin with ``..`` are reserved for the kubelet."""
+    """Validate a file's path within a volume. Paths that begin with ``..`` are reserved for the kubelet."""
     is_reserved = text.startswith("..") and not text.startswith("../")
     return [*relative_path(text), *(["must not start with '..'"] if is_reserved else [])]
 
 
 def port(number: int) -> list[str]:
-    """A TCP, UDP or SCTP port."""
+    """Validate a port number."""
     return in_range(number, 1, 65535)
 
 
 def in_range(number: int, minimum: int, maximum: int) -> list[str]:
-    """A number from ``minimum`` to ``maximum``."""
+    """Check that a number is between ``minimum`` and ``maximum``, inclusive."""
     return [] if minimum <= number <= maximum else [f"must be between {minimum} and {maximum}, inclusive"]
 
 
 def url_path(text: str) -> list[str]:
-    """The path of a URL."""
+    """Validate the path part of a URL."""
     return [] if URL_PATH.fullmatch(text) else [regex_error("Invalid path", URL_PATH.pattern)]
 
 
 def domain_path(text: str) -> list[str]:
-    """``domain/path``: the controller that manages an object."""
+    """Validate a domain-prefixed path such as ``acme.io/foo``, as used for controller names."""
     domain, _, rest = text.partition("/")
     if not domain or not rest:
         return ['must be a domain-prefixed path (such as "acme.io/foo")']
@@ -241,7 +244,7 @@ def domain_path(text: str) -> list[str]:
 
 
 def ip(text: str) -> list[str]:
-    """An IP address."""
+    """Validate an IP address."""
     if (address := parse_address(text)) is not None:
         return ["must not be an IPv4-mapped IPv6 address"] if getattr(address, "ipv4_mapped", None) else []
     bare = re.sub(r"(^|\.)0+(?=\d)", r"\1", text)
@@ -251,7 +254,7 @@ def ip(text: str) -> list[str]:
 
 
 def parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Parse an IP address; None if ``text`` is not one."""
+    """Parse an IP address, or return None if ``text`` is invalid."""
     try:
         return None if "%" in text else ipaddress.ip_address(text)
     except ValueError:
@@ -259,7 +262,7 @@ def parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | 
 
 
 def endpoint_ip(text: str) -> list[str]:
-    """An IP address that other hosts can connect to."""
+    """Validate an endpoint's IP address, which must not be unspecified, loopback or link-local."""
     address = parse_address(text)
     if address is None:
         return ["must be a valid IP address"]
@@ -275,14 +278,14 @@ def endpoint_ip(text: str) -> list[str]:
 
 
 def canonical_ip(text: str) -> list[str]:
-    """An IP address in its shortest form: IPAddress objects."""
+    """Check that an IP address is in canonical form, as required for the names of IPAddress objects."""
     problems = ip(text)
     canonical = text if problems else str(ipaddress.ip_address(text))
     return problems if text == canonical else [f'must be in canonical form ("{canonical}")']
 
 
 def cidr(text: str) -> list[str]:
-    """A range of IP addresses in CIDR notation. The address need not be the first of the range."""
+    """Validate a CIDR. Host bits may be set, as in ``10.0.0.1/24``."""
     problem = ["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"]
     try:
         ipaddress.ip_network(text, strict=False)
@@ -292,7 +295,7 @@ def cidr(text: str) -> list[str]:
 
 
 def first_cidr(text: str) -> list[str]:
-    """A range of IP addresses in CIDR notation, written with its first address."""
+    """Validate a CIDR that must have no host bits set."""
     problems = cidr(text)
     if problems or ipaddress.ip_interface(text).ip == ipaddress.ip_network(text, strict=False).network_address:
         return problems
@@ -300,16 +303,16 @@ def first_cidr(text: str) -> list[str]:
 
 
 def group_version(text: str) -> list[str]:
-    """An apiVersion."""
+    """Validate an apiVersion."""
     return [f"unexpected GroupVersion string: {text}"] if text.count("/") > 1 else []
 
 
 def kind(text: str) -> list[str]:
-    """The name of a kind."""
+    """Validate the name of a kind."""
     problems = dns_1035(text.lower())
     return [f"may have mixed case, but should otherwise match: {','.join(problems)}"] if problems else []
 
 
 def joined(problems: list[str]) -> list[str]:
-    """All problems as one message."""
+    """Join error messages into a list with a single message. An empty list stays empty."""
     return [",".join(problems)] if problems else []

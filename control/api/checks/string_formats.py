@@ -52,7 +52,7 @@ def _matches(pattern: str) -> Callable[[str], bool]:
 
 
 def schema_duration(text: str) -> int:
-    """The nanoseconds of a duration in Go's syntax, or with words as in ``2 weeks 1d``. Raises ValueError."""
+    """Parse a duration such as ``1h30m`` or ``2 weeks 1d`` into nanoseconds. Raises ValueError if it is invalid."""
     text = text[:DURATION_MAX]
     with suppress(ValueError):
         return parse_duration(text)
@@ -82,7 +82,7 @@ def _date(text: str) -> None:
 
 
 def parse_url(text: str) -> SplitResult:
-    """Like ``urlsplit``, but raise ValueError for what Go refuses."""
+    """Split a URL like ``urlsplit``, but raise ValueError for invalid characters, ports and escapes, as Go does."""
     parts = urlsplit(text)
     host = parts.netloc.rpartition("@")[2].rpartition("]")[2]
     if text.startswith(" ") or " " in host or not text.isprintable():
@@ -95,7 +95,7 @@ def parse_url(text: str) -> SplitResult:
 
 
 def _without_zeros(text: str) -> str:
-    """An address without the leading zeros that these formats allow."""
+    """Strip leading zeros from the octets of an IPv4 address."""
     return re.sub(r"(?<![^.])0{1,9}(?=\d)", "", text)
 
 

@@ -1,4 +1,4 @@
-"""The objects that describe what knarr's nodes provide, with either control plane. Pure."""
+"""Build the DNS Service, StorageClass and IngressClass that a knarr cluster starts with. Pure."""
 
 from knarr.control.api.networking import ingress
 from knarr.control.api.storage.claims import DEFAULT_CLASS, NODE_DISK

@@ -11,21 +11,21 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 REFUSED = "ConnectionRefused"
-"""A proxy found that no pod of a service accepted a connection."""
+"""The event reason used when none of a Service's pods accepted a connection from the proxy."""
 PORT_IN_USE = "PortInUse"
-"""A proxy cannot open a port of a Service, because another process has it. The message names that process."""
+"""The event reason used when a proxy cannot open a Service port because another process is using the port."""
 LISTEN_FAILED = "ListenFailed"
-"""A proxy cannot open a port of a Service for another reason."""
+"""The event reason used when a proxy cannot open a Service port, although the port is not in use."""
 LISTENING = "Listening"
-"""A proxy has opened a port for which it had reported PortInUse or ListenFailed."""
+"""The event reason used when a proxy opens a port that it had earlier failed to open."""
 FIRST_CONNECTION = "FirstConnection"
-"""A proxy has opened the first connection to a pod, at ``eventTime``. ``ctl trace`` shows it."""
+"""The reason of the event that records a proxy's first connection to a pod, for ``ctl trace``."""
 SCHEDULED = "Scheduled"
-"""The scheduler has chosen a node for a pod."""
+"""The event reason used when the scheduler has chosen a node for a pod."""
 
 
 def reference_to(obj: ApiObject, field_path: str = "") -> core.ObjectReference:
-    """A reference to ``obj``, or with ``field_path`` to a part of it (``spec.containers{web}``)."""
+    """Return a reference to ``obj``. ``field_path`` can point to a part of it, such as ``spec.containers{web}``."""
     kind = by_message(obj)
     metadata = obj.metadata
     reference = core.ObjectReference(

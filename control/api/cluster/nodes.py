@@ -1,19 +1,22 @@
-"""Node labels and annotations: which host a node runs on (a host may run several), and whose kubelet it uses. Pure."""
+"""The labels and annotations that knarr sets on nodes, and helpers to read them. Pure."""
 
 from knarr.protos.k8s.core_v1_pb2 import Node
 
 MACHINE = "knarr.dev/machine"
-"""Node annotation: the address of its host, if other hosts cannot reach the node's own address."""
+"""The node annotation with the host's address. It is set if other hosts cannot reach the node's own address."""
 RELEASE = "knarr.dev/release"
-"""Node annotation: the version of knarr that its host runs."""
+"""The node annotation with the knarr version that the host runs."""
 TUNNEL = "knarr.dev/wireguard"
-"""Node annotation: the public key and port of its host, as ``KEY:PORT``, if traffic is encrypted."""
+"""The node annotation with the host's WireGuard public key and port, as ``KEY:PORT``, if traffic is encrypted."""
 RESTRICTED = "knarr.dev/restricted"
-"""Node annotation: its kubelet and proxy need only what the node authorizer grants. A node cannot remove it."""
+"""The annotation that marks a node as needing only the node authorizer's permissions. The node cannot remove it."""
 LEFT = "knarr.dev/left"
-"""Node annotation: its host has left the cluster. A node may not delete itself, so a controller deletes it."""
+"""The annotation that marks a node whose host has left the cluster.
+
+A controller then deletes the Node, because a node may not delete itself.
+"""
 ROOTLESS = "knarr.dev/rootless"
-"""Label of a rootless node. Its host does not route packets for its pods, so other nodes use the tunnel."""
+"""The label of a rootless node. Its host cannot route pod traffic, so other nodes reach its pods through a tunnel."""
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 """Label of the nodes on control plane hosts, as with kubeadm."""
 
@@ -29,7 +32,7 @@ VERSION_SUFFIX = "-knarr"
 
 
 def runs_knarr_kubelet(node: Node) -> bool:
-    """Whether the node runs knarr's kubelet, which speaks gRPC: it reports a knarr version, or no version yet."""
+    """Return whether the node runs knarr's kubelet. A node that has not reported a version yet is assumed to."""
     version = node.status.nodeInfo.kubeletVersion
     return not version or version.endswith(VERSION_SUFFIX)
 

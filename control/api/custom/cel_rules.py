@@ -30,7 +30,10 @@ NO_FURTHER = "no further validation rules will be run"
 
 @lru_cache(maxsize=2048)
 def _names_in(rule: str) -> frozenset[str] | None:
-    """The variables that a rule uses. None if it cannot run, which happens only in a CRD that was never validated."""
+    """Return the variables that a CEL rule uses, or None if the rule has a syntax error or calls an unknown function.
+
+    Only a CRD that was never validated can contain such a rule.
+    """
     try:
         nodes = [*parse(rule).walk()]
     except ExpressionError:
@@ -48,7 +51,7 @@ def unevaluated_rules(schema: Schema, path: str = "") -> Iterator[str]:
 
 
 def _field_path(schema: Schema, text: str) -> str | None:
-    """A rule's ``fieldPath`` as errors show it. None if it does not refer to a field of the schema."""
+    """Format a rule's ``fieldPath`` for error messages. Return None if the schema has no such field."""
     path = ""
     at = 0
     while step := PATH_STEP.match(text, at):
@@ -69,10 +72,11 @@ def _field_path(schema: Schema, text: str) -> str | None:
 
 
 class _SchemaNode(NamedTuple):
-    """A node of a schema.
+    """A subschema and its position in a CRD's schema.
 
-    ``copies`` is the maximum number of its values in an object, or None if unbounded. ``unordered`` is the path of the
-    outermost enclosing list whose items have no keys. The previous value of such an item is unknown.
+    ``copies`` is the maximum number of times that the value can occur in one object, or None if unbounded.
+    ``unordered`` is the path of the outermost enclosing list without map keys. Rules inside such a list cannot use
+    ``oldSelf``.
     """
 
     schema: Schema
@@ -116,7 +120,7 @@ def _child_nodes(node: _SchemaNode) -> Iterator[_SchemaNode]:
 
 
 def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: FieldErrors) -> dict[str, int]:
-    """Returns the estimated costs of the rule's expressions, by their paths."""
+    """Validate one CEL rule, and return the estimated cost of each of its expressions, keyed by field path."""
     self = type_of(node.schema, "selfType")
     if self is None:
         errors.invalid(f"{path}.rule", rule["rule"], "a rule needs a schema with a type")
@@ -180,7 +184,10 @@ class _Value(NamedTuple):
     parent: "_Value | None" = None
 
     def is_ratcheted(self) -> bool:
-        """Whether the update leaves the value unchanged. It may then violate rules, which may have been added later."""
+        """Return whether the update leaves the value unchanged.
+
+        Unchanged values may violate rules that were added later.
+        """
         if self.old is None:
             return self.parent is not None and self.parent.is_ratcheted()
         return is_unchanged(self.new, self.old, self.schema)
@@ -227,7 +234,7 @@ def _title(rule: Schema) -> str:
 
 
 def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: FieldErrors, ratchets: bool) -> None:
-    """Raises CostLimitExceeded."""
+    """Evaluate one CEL rule and report any violation. Raises CostLimitExceeded if the budget runs out."""
     names = _names_in(rule["rule"])
     old = value.old
     if rule.get("optionalOldSelf"):

@@ -31,7 +31,7 @@ from knarr.control.api.serialization.scalars import JSON
 Schema = Mapping[str, Any]
 
 REQUEST_BYTES_MAX = 3 * 1024 * 1024
-"""Bounds the length of a string, list or map whose schema sets no limit."""
+"""The maximum request size. It is used to estimate the size of strings, lists and maps that have no declared limit."""
 SCALARS = {"boolean": BOOL, "integer": INT, "number": DOUBLE}
 FORMATS: dict[str, tuple[Type, Callable[[str], Any]]] = {
     "byte": (BYTES, base64.b64decode),
@@ -40,7 +40,7 @@ FORMATS: dict[str, tuple[Type, Callable[[str], Any]]] = {
     "date-time": (TIMESTAMP, timestamp),
 }
 BYTES_MIN = {"boolean": 4, "integer": 1, "number": 1, "duration": 3, "date": 12, "date-time": 21}
-"""The length of the shortest JSON of a type or format. For all others it is 2."""
+"""The minimum length of a JSON value, by schema type or format. The default is 2."""
 _TEXT = {"type": "string"}
 HEAD = {"apiVersion": _TEXT, "kind": _TEXT}
 NAMES = {"name": _TEXT, "generateName": _TEXT}
@@ -54,7 +54,7 @@ def as_resource(schema: Schema) -> Schema:
 
 
 def type_of(schema: Schema, name: str, named: Mapping[str, Schema] | None = None) -> Type | None:
-    """The type of a schema's values; None if the schema has no type. A ``$ref`` refers to an entry of ``named``."""
+    """Return the CEL type for a schema, or None if it has no type. Each ``$ref`` is looked up in ``named``."""
     if reference := schema.get("$ref") or schema.get("allOf", [{}])[0].get("$ref"):
         name = reference.rpartition("/")[2]
         return type_of((named or {}).get(name, {}), name, named)
@@ -102,7 +102,10 @@ def bytes_min(schema: Schema) -> int:
 
 
 def value_of(data: JSON, schema: Schema) -> Any:
-    """Convert JSON to a value of the schema's type. Mismatched data is left unchanged: it may predate the schema."""
+    """Convert JSON to a CEL value.
+
+    Data that does not match the schema is left as is, since it may predate the schema.
+    """
     if not schema:  # such as managedFields, which are often most of an object
         return data
     if isinstance(data, dict):

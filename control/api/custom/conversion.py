@@ -22,13 +22,13 @@ MUTABLE_METADATA = ("labels", "annotations")
 
 
 def version_of(kind: Kind, obj: ApiObject) -> str:
-    """The apiVersion of an object of any version of a custom kind."""
+    """Return the apiVersion of a custom object, which may differ from the version of ``kind``."""
     assert kind.custom is not None
     return next((version for version, cls in kind.custom.versions.items() if cls is type(obj)), kind.api_version)
 
 
 def document(kind: Kind, obj: ApiObject) -> dict[str, Any]:
-    """The JSON form of an object of any version of a custom kind, including versions that are not served."""
+    """Convert a custom object to JSON, even if its API version is not served."""
     return {"apiVersion": version_of(kind, obj), "kind": kind.kind, **encode(obj)}
 
 

@@ -15,11 +15,11 @@ from knarr.control.api.serialization.scalars import JSON
 LIST_TYPE = "x-kubernetes-list-type"
 LIST_KEYS = "x-kubernetes-list-map-keys"
 ABSENT: Any = object()
-"""Stands for the previous version of a value that has none. Unlike None, it is not a JSON value."""
+"""A sentinel meaning that there is no previous value. None cannot be used, because it represents JSON null."""
 
 
 def old_member(old: JSON, name: str) -> JSON:
-    """The previous version of an object's member, or ABSENT."""
+    """Return the field ``name`` of the old object, or ABSENT if there is no such field."""
     return old.get(name, ABSENT) if isinstance(old, dict) else ABSENT
 
 
