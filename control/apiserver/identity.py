@@ -24,9 +24,10 @@ SERVER_MANAGER = "kube-apiserver"
 
 @dataclass(frozen=True)
 class User:
-    """A user's name and groups. The journal records ``program`` for each write, and managedFields ``manager``.
+    """An authenticated user.
 
-    Service accounts have a ``uid``, and ``extra`` describes their credential.
+    ``program`` is the client program that is recorded in the write history, and ``manager`` is the field manager.
+    ``extra`` describes the user's credential.
     """
 
     name: str
@@ -36,22 +37,25 @@ class User:
     uid: str = field(default="", compare=False)
     extra: Mapping[str, Sequence[str]] = field(default_factory=dict, compare=False)
     asker: "User | None" = field(default=None, compare=False)
-    """The user who impersonates this user."""
+    """The real caller, if this user is being impersonated."""
     valid_from_s: float | None = field(default=None, compare=False)
-    """When the user's certificate became valid, in seconds since 1970; None without a certificate."""
+    """The Unix time at which the user's certificate became valid, or None if there is no certificate."""
 
     @property
     def node(self) -> str:
-        """The name of the node whose kubelet the user is; "" for other users."""
+        """The node's name if the user is a kubelet, or else an empty string."""
         is_node = self.name.startswith(nodecertificates.PREFIX) and nodecertificates.GROUP in self.groups
         return self.name.removeprefix(nodecertificates.PREFIX) if is_node else ""
 
     def using(self, program: str, manager: str = "") -> "User":
-        """The same user, writing with ``program``. That is also the field manager, unless ``manager`` is given."""
+        """Return a copy of the user with the given client program and field manager.
+
+        ``manager`` defaults to ``program``.
+        """
         return replace(self, program=program, manager=manager_name(manager or program) or "unknown")
 
     def info(self) -> UserInfo:
-        """The user as clients and webhooks see it."""
+        """Convert the user to a UserInfo message."""
         extra = {name: ExtraValue(items=values) for name, values in self.extra.items()}
         return UserInfo(username=self.name, uid=self.uid, groups=self.groups, extra=extra)
 
@@ -62,7 +66,7 @@ def account_groups(namespace: str) -> tuple[str, str]:
 
 
 LOCAL = User("system:local", (MASTERS, AUTHENTICATED))
-"""The user of every request on a plaintext listener, which has no authentication: keep it on loopback."""
+"""The administrator identity given to all requests on a plaintext listener, which does not authenticate clients."""
 
 
 ANONYMOUS = User("system:anonymous", (UNAUTHENTICATED,))

@@ -1,8 +1,10 @@
-"""The endpoint reconciler: keeps exactly the live apiservers in the endpoints of the service ``kubernetes``.
+"""Keep the endpoints of the ``kubernetes`` Service in sync with the running API servers.
 
-Each apiserver has a key in the store that is attached to a lease, and writes the endpoints from all keys. A server
-that crashes is removed when its lease expires, and one that shuts down removes itself immediately. Keys and values
-are those of Kubernetes, whose apiservers can run beside ours. Source: its lease endpoint reconciler.
+Each API server stores its address under a key with a lease, and builds the endpoints from the keys of all servers. A
+server that crashes is removed when its lease expires. A server that shuts down removes itself immediately. The keys and
+values use Kubernetes' format, so kube-apiserver can share the store.
+
+Source: Kubernetes' lease endpoint reconciler.
 """
 
 import asyncio
@@ -33,8 +35,10 @@ PREFIX = b"/registry/masterleases/"
 TTL_S, ROUND_S = 15, 5.0
 """How long a dead server's key remains, and how often each server checks for others, in seconds."""
 STORE_TIMEOUT_S = 10.0
-"""After this time without a response from the store, watches are closed, because clients could not detect that they
-are stale. On a slow host, one response can take seconds."""
+"""If the store does not respond for this many seconds, all watches are closed.
+
+Otherwise clients could not tell that their watches are stale. On a slow host, a response can take several seconds.
+"""
 WRITE_TRIES = 5
 LEAVE_S = 2.0
 """How long a stopping server tries to remove itself, in seconds."""
@@ -49,7 +53,10 @@ Address = tuple[str, int]
 
 
 def endpoints_of(servers: Iterable[Address]) -> tuple[Endpoints, dict[str, EndpointSlice]]:
-    """The endpoints, and the slices by name: one for each port and IP family. The first is named like the service."""
+    """Build the Endpoints and the EndpointSlices (by name) for the API servers.
+
+    There is one slice per port and IP family.
+    """
     groups: dict[tuple[int, int], list[str]] = defaultdict(list)
     for ip, port in sorted(set(servers)):
         groups[port, ip_address(ip).version].append(ip)
@@ -81,7 +88,7 @@ class EndpointReconciler:
         """When the store last responded."""
 
     async def run(self) -> None:
-        """Reconcile until canceled. While the store is unavailable, clients have to watch at another server."""
+        """Reconcile the endpoints until canceled. Suspend this server's watches while the store is unavailable."""
         feed = self._registry.feed
         while not self._is_leaving:
             await asyncio.sleep(until_tick(ROUND_S))
@@ -148,7 +155,7 @@ class EndpointReconciler:
                 await self._registry.update(emptied)
 
     async def _write(self) -> None:
-        """Write the objects that differ. The last server stays in the endpoints, because it may restart."""
+        """Update the Endpoints and EndpointSlices if they are out of date."""
         feed = self._registry.feed
         for _ in range(WRITE_TRIES):
             current = {
@@ -156,8 +163,10 @@ class EndpointReconciler:
                 for kind in (ENDPOINTS, SLICES)
                 for entry in feed.cache(kind).items(key_of(kind, NAMESPACE, NAME))
             }
-            servers = await self._servers()  # after the versions that are overwritten, so that no newer list is lost
+            # Read the servers after the objects, so that a concurrent update causes a conflict and is not overwritten.
+            servers = await self._servers()
             try:
+                # The last server stays in the endpoints, because it may restart.
                 return await self._replace(current, servers) if servers else None
             except (errors.AlreadyExists, errors.Conflict, errors.NotFound):
                 await feed.reach(await self._registry.revision(), ROUND_S)
@@ -187,7 +196,10 @@ class EndpointReconciler:
 
 
 def _addresses(value: bytes) -> Iterator[Address]:
-    """The address in the value of a key. Kubernetes' apiservers omit the port, so the default port is assumed."""
+    """Yield the addresses in an API server's lease entry.
+
+    The port defaults to 6443, because kube-apiserver omits it.
+    """
     try:
         endpoints = from_envelope(value, Endpoints) if value.startswith(MAGIC) else Endpoints()
     except DecodeError:

@@ -24,7 +24,7 @@ async def run_flow_status(registry: Registry, fairness: Fairness) -> None:
 
 
 async def complete_schema(server: Registry, schema: FlowSchema) -> Basis:
-    """Set the condition of a new object, which saves a second write."""
+    """Set the Dangling condition of a new FlowSchema before it is stored, to avoid a second write."""
     level = schema.spec.priorityLevelConfiguration.name
     exists = True
     if not level:  # the validation refuses it

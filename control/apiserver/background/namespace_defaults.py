@@ -1,6 +1,6 @@
-"""Create the objects that pods need in every namespace to call the API: the ServiceAccount ``default`` and the root CA.
+"""Ensure that every namespace has the ``default`` ServiceAccount and the root CA ConfigMap.
 
-Level-triggered: read the caches, write what is missing, and repeat after the next change.
+The loop reads the caches, creates any missing objects, and repeats after the next change.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ WATCHED_KINDS = (NAMESPACES, *map(by_name, ("serviceaccounts", "configmaps", "ro
 CONFIG_MAPS = by_name("configmaps")
 
 RESYNC_S = 300.0
-"""Longest time between two rounds, seconds."""
+"""The number of seconds without any change after which all namespaces are checked again."""
 
 
 async def run_namespace_defaults(registry: Registry, read_ca: Callable[[], str]) -> None:
@@ -65,7 +65,7 @@ def _namespace_of(change: Change) -> str:
 
 
 async def _ensure_defaults(registry: Registry, namespace: str, ca: str) -> bool:
-    """Create what is missing in a namespace. False if that failed and should be tried again."""
+    """Create a namespace's missing default objects. Return False if a write failed and should be retried."""
     is_done = True
     published = registry.feed.cache(CONFIG_MAPS).get(key_of(CONFIG_MAPS, namespace, ROOT_CA))
     if published is not None and covers(published.data.get(CA_KEY, ""), ca):
@@ -96,7 +96,7 @@ def _default_objects(namespace: str, ca: str) -> Iterator[ServiceAccount | Confi
 
 
 def _extension_auth_objects(ca: str) -> Iterator[ConfigMap | Role]:
-    """The settings with which extension API servers authenticate us and our users, and the role for reading them."""
+    """Yield the ConfigMap with authentication settings for extension API servers, and the Role that allows reading it."""
     name, namespace = "extension-apiserver-authentication", "kube-system"
     headers = {
         "username-headers": "X-Remote-User",

@@ -1,7 +1,7 @@
-"""Delete namespaces: when one is marked for deletion, delete everything in it, then the namespace itself.
+"""Delete the contents of terminating namespaces, and then the namespaces themselves.
 
-Level-triggered: read the caches, delete what exists, and repeat after the next change. Pods are deleted first, since
-they may need the other objects until they have terminated. The namespace's conditions report what remains.
+The loop reads the caches, deletes the remaining objects, and repeats after the next change. Pods are deleted first,
+because they may need the other objects until they have terminated. The namespace's conditions report what remains.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from knarr.protos.k8s.core_v1_pb2 import Namespace
 log = logging.getLogger(__name__)
 
 RESYNC_S = 5.0
-"""Longest time between two rounds while a namespace is terminating, seconds."""
+"""The maximum number of seconds between cleanup passes while a namespace is terminating."""
 
 CONCURRENCY = 10
 """How many namespaces are processed concurrently, as in Kubernetes."""
@@ -36,7 +36,7 @@ FINISHED = "All content-preserving finalizers finished"
 
 @dataclass
 class RemainingContent:
-    """The content of a namespace after a round: objects by resource and by finalizer, and deletion errors."""
+    """Counts the objects and finalizers that remain in a terminating namespace, and collects deletion errors."""
 
     objects: Counter[str] = field(default_factory=Counter)
     finalizers: Counter[str] = field(default_factory=Counter)
@@ -50,7 +50,7 @@ class RemainingContent:
         self.finalizers.update(set(obj.metadata.finalizers))
 
     def conditions(self) -> Iterator[tuple[str, str, str, str]]:
-        """Type, status, reason and message of each condition, in Kubernetes' words, which people search for."""
+        """Yield (type, status, reason, message) for each namespace condition, with the same wording as Kubernetes."""
         if self.unknown:
             text = f"Discovery failed for some groups, 1 failing: {self.unknown}"
             yield ("NamespaceDeletionDiscoveryFailure", "True", "DiscoveryFailed", text)
@@ -127,7 +127,7 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
 
 
 async def _delete(registry: Registry, selection: Selection, remaining: RemainingContent) -> None:
-    """Delete the objects of one kind, and add to ``remaining`` those that are still there."""
+    """Delete the selected objects, and record any that still exist in ``remaining``."""
     if not registry.feed.cache(selection.kind).count(selection.prefix):
         return
     try:
@@ -153,7 +153,6 @@ async def _delete_aggregated(registry: Registry, namespace: str, remaining: Rema
 
 
 async def _update_conditions(registry: Registry, namespace: Namespace, remaining: RemainingContent) -> None:
-    """Write the conditions if they differ."""
     changed: Namespace = meta.copy_of(namespace)
     changed.metadata.resourceVersion = ""
     differs = [meta.set_condition(changed.status.conditions, *condition) for condition in remaining.conditions()]
@@ -162,7 +161,7 @@ async def _update_conditions(registry: Registry, namespace: Namespace, remaining
 
 
 async def _finalize(registry: Registry, namespace: Namespace) -> None:
-    """Remove our finalizer. The namespace is deleted with its last one."""
+    """Remove the ``kubernetes`` finalizer. The namespace is deleted once it has no finalizers left."""
     updated: Namespace = meta.copy_of(namespace)
     updated.metadata.resourceVersion = ""
     if NAMESPACE_FINALIZER in updated.spec.finalizers:

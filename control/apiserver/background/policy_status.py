@@ -1,6 +1,6 @@
-"""Check the expressions of each ValidatingAdmissionPolicy against the kinds that it matches: ``status.typeChecking``.
+"""Type-check the expressions of each ValidatingAdmissionPolicy, and report the result in ``status.typeChecking``.
 
-The result only warns: the policy is in force either way. Source: Kubernetes' page "Validating Admission Policy".
+Type errors are only warnings, and do not disable the policy. Source: Kubernetes' page "Validating Admission Policy".
 """
 
 import logging
@@ -49,7 +49,7 @@ async def _update(registry: Registry, policy: ValidatingAdmissionPolicy) -> None
 
 
 async def complete_policy(server: Registry, policy: ValidatingAdmissionPolicy) -> Basis:
-    """Set the status. For a new policy, that saves a second write."""
+    """Type-check a policy's expressions and put the warnings in its status, without storing the policy."""
     spec = policy.spec
     table = server.feed.kinds
     rules = [resource_rule.ruleWithOperations.rule for resource_rule in spec.matchConstraints.resourceRules]

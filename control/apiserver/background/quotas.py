@@ -12,9 +12,9 @@ from knarr.protos.k8s.core_v1_pb2 import ResourceQuota
 log = logging.getLogger(__name__)
 
 RESYNC_S = 300.0
-"""Longest time between two rounds while there are quotas, seconds."""
+"""The maximum number of seconds to wait for a change before recounting quota usage."""
 PAUSE_S = 0.005
-"""The pause after a round, per quota. Without it, every write in the cluster would cause a recount of all quotas."""
+"""The seconds to pause after a recount, per quota. The pause keeps every write from triggering its own recount."""
 
 
 async def run_quota_counting(registry: Registry) -> None:

@@ -1,7 +1,7 @@
-"""Keep the ``rules`` of each ClusterRole with an ``aggregationRule`` equal to those of the roles that it selects.
+"""Copy rules into each aggregated ClusterRole from the roles that its ``aggregationRule`` selects.
 
-The roles view, edit and admin also have rules of their own. An annotation records which of their rules were aggregated,
-so that only those are replaced.
+The view, edit and admin roles also have rules of their own. An annotation records which rules were copied, so that only
+the copied rules are replaced.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 log = logging.getLogger(__name__)
 
 AGGREGATED = "knarr.dev/aggregated-rules"
-"""Annotation of view, edit and admin: the digests of the rules that come from other roles."""
+"""The annotation that lists the hashes of the rules that were aggregated into the view, edit or admin role."""
 RETRY_S = 5.0
 
 
@@ -28,7 +28,7 @@ def _digest(rule: PolicyRule) -> str:
 
 
 def aggregate(role: ClusterRole, roles: Iterable[ClusterRole]) -> ClusterRole:
-    """A copy of ``role`` with the rules of the ``roles`` that it selects. Pure."""
+    """Return a copy of ``role`` that includes the rules of all roles selected by its ``aggregationRule``."""
     result: ClusterRole = meta.copy_of(role)
     name = role.metadata.name
     annotations = result.metadata.annotations
@@ -65,7 +65,7 @@ async def run_role_aggregation(registry: Registry) -> None:
 
 
 async def _update(registry: Registry, role: ClusterRole, roles: list[ClusterRole]) -> bool:
-    """Update one role. False if that has to be retried."""
+    """Update an aggregated role. Return False if the update should be retried."""
     try:
         if (desired := aggregate(role, roles)) != role:
             await registry.update(desired)

@@ -1,8 +1,7 @@
-"""Maintain the ServiceCIDRs, and repair the IPAddresses that earlier releases or failures have left inconsistent.
+"""Maintain the ServiceCIDRs, and repair IPAddress objects that are inconsistent with the Services.
 
-The range in this server's flag is the ServiceCIDR ``kubernetes``. Users can add others, which remain until none of
-their addresses is in use. Each repair round creates missing IPAddresses, deletes those without a service, and reports
-addresses and ports that are allocated to several services.
+The ServiceCIDR named ``kubernetes`` reflects ``--service-cluster-ip-range``. Users can add further ranges, whose
+deletion is delayed while their addresses are in use.
 """
 
 import asyncio
@@ -34,13 +33,13 @@ log = logging.getLogger(__name__)
 
 EVENTS = by_name("events")
 REPAIR_S = 60.0
-"""Time between two rounds of repairs, seconds."""
+"""The number of seconds between repair passes."""
 TERMINATING_S = 2.0
-"""The interval while a deleted range waits for the last services that use its addresses."""
+"""The number of seconds between checks while a ServiceCIDR is waiting to be deleted."""
 
 
 async def run_ranges(registry: Registry) -> None:
-    """Keep the objects up to date until canceled."""
+    """Keep the ServiceCIDRs and IPAddresses up to date until canceled."""
     ranges = registry.feed.cache(RANGES)
     await registry.feed.ready.wait()
     await _log_api_errors(_replace_range(registry))
@@ -64,7 +63,7 @@ async def _log_api_errors(work: Awaitable[object]) -> None:
 
 
 async def _replace_range(registry: Registry) -> None:
-    """Delete the range ``kubernetes`` if it differs from the flag. Runs only at startup, so the latest start wins."""
+    """At startup, delete the default ServiceCIDR if it differs from ``--service-cluster-ip-range``."""
     current = registry.feed.cache(RANGES).get(RANGES.registry_prefix + NAME)
     if current is not None and [*current.spec.cidrs] != [str(registry.allocator.network)]:
         await registry.delete(RANGES, "", NAME)
@@ -104,7 +103,7 @@ async def _set_ready(registry: Registry, range_: ServiceCIDR, status: str, reaso
 
 
 async def repair(registry: Registry) -> None:
-    """One round of repairs."""
+    """Create missing IPAddresses, delete orphaned IPAddresses, and report duplicate IPs and node ports."""
     services = [entry.obj for entry in registry.feed.cache(SERVICES).items(SERVICES.registry_prefix)]
     existing = {entry.obj.metadata.name: entry.obj for entry in registry.feed.cache(ADDRESSES).items("")}
     desired = await compute(
@@ -122,7 +121,7 @@ async def repair(registry: Registry) -> None:
 
 
 def _event(service: core.Service, reason: str, message: str) -> core.Event:
-    """An event whose name is derived from its text, so that repeated reports by any server create only one."""
+    """Build a warning event for a Service. The name is derived from the message, which prevents duplicate events."""
     reference = {name: getattr(service.metadata, name) for name in ("namespace", "name", "uid")}
     name = f"{service.metadata.name}.{hashlib.sha256((service.metadata.uid + message).encode()).hexdigest()[:16]}"
     now = times.now()

@@ -15,7 +15,7 @@ from knarr.rpc.tls import default_context
 log = logging.getLogger(__name__)
 
 SETTLE_S = 3.0
-"""Delay between a pod's readiness and its trace, in seconds, so that its last writes are in the journal."""
+"""The seconds to wait before tracing a ready pod, so that its latest writes have been recorded."""
 
 POST_S = 5.0
 WAITING_MAX = 200

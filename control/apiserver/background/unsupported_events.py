@@ -1,7 +1,7 @@
-"""Record an event for each write that has given an object unsupported settings.
+"""Record an event when a write adds unsupported settings to an object.
 
-The client got them as warnings, but many clients show none. A setting that an object inherits from its controller was
-reported there, so a Deployment gets one event, and its ReplicaSets and pods get none.
+The client also receives warnings, but many clients do not show them. Settings inherited from a controller are not
+reported again, so a Deployment gets an event but its ReplicaSets and pods do not.
 """
 
 import logging
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 REASON = "UnsupportedField"
 MESSAGE_MAX = 1024
 NAME_PREFIX_MAX = 200
-"""An event's name is that of its object and a suffix, and must be a valid name itself."""
+"""The maximum number of characters of an object's name to use in an event's name, leaving room for a suffix."""
 WORKLOADS = {
     (kind.api_version, kind.kind): kind
     for kind in SERVED

@@ -19,7 +19,7 @@ VERSIONS, WRITES = 50, 100
 """The default numbers of versions and writes to return."""
 
 CanRead = Callable[[Kind, str], bool]
-"""Whether the caller may read the objects of a kind in a namespace."""
+"""A function that returns whether the caller may read a kind in a namespace."""
 
 
 async def moment(registry: Registry, request: pb.MomentRequest) -> pb.Moment:
@@ -70,7 +70,7 @@ def _expired_message(oldest: int, first: Mark | None, retention_s: float) -> str
 
 
 async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) -> pb.HistoryResponse:
-    """The versions of an object, newest first. Raises NotFound if the store has none."""
+    """Return the versions of an object, newest first. Raises NotFound if the object has no history."""
     ref = request.object
     stored = stored_kind(kind)
     past, oldest = await registry.past(stored, ref.namespace, ref.name)
@@ -102,7 +102,7 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
 
 
 async def _add_changes(version: pb.Version, before: Past | None, now: Past, is_first: bool) -> None:
-    """Add the verb and what changed."""
+    """Fill in the verb and the list of changes of ``version`` by comparing ``before`` with ``now``."""
     old, new = (entry.stored.obj if entry and entry.stored else None for entry in (before, now))
     if is_first and new is not None and before is None and now.revision != _create_revision(now):
         version.verb = version.verb or "update"
@@ -146,7 +146,7 @@ async def writes(registry: Registry, request: pb.ChangesRequest, can_read: CanRe
 
 
 def _parse_key(kinds_by_prefix: dict[str, Kind], key: str) -> tuple[Kind, str, str] | None:
-    """Kind, namespace and name of the object at a key."""
+    """Parse a storage key into (kind, namespace, name), or return None if it is not an object's key."""
     parts = key.split("/")
     for length in (3, 4):
         kind = kinds_by_prefix.get("/".join(parts[:length]) + "/")
@@ -169,7 +169,7 @@ def _version(kind: Kind, namespace: str, name: str, revision: int, entry: Entry 
 
 
 def reference(kind: Kind, namespace: str, name: str) -> pb.ObjectRef:
-    """A reference to an object."""
+    """Build an ObjectRef."""
     return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace, name=name)
 
 

@@ -1,7 +1,7 @@
-"""Implements the diagnostic RPCs of protos/knarr/insight.proto.
+"""The diagnostic RPCs of protos/knarr/insight.proto, shared by the gRPC and HTTP APIs.
 
-Both transports call these functions. Each checks what the caller may read, and returns nothing else. The explanations
-are imported on first use, because they import much of the scheduler and the controllers.
+Responses contain only objects that the caller may read. The code for explanations is imported on first use, because it
+imports much of the scheduler and the controllers.
 """
 
 from typing import TYPE_CHECKING
@@ -73,7 +73,7 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
 
 
 async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: bool) -> pb.WhyResponse:
-    """All problems in a namespace, which requires permission to list its pods; or all problems of one kind."""
+    """List the problems in a namespace. If ``ref`` specifies a kind, list only the problems of that kind."""
     from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
     from knarr.control.apiserver.objects.pods import PODS
     from knarr.control.insight.overview import overview
@@ -118,7 +118,7 @@ def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyRes
 
 
 async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.TreeResponse:
-    """The objects that an object owns or leads to."""
+    """Return the tree of owned and related objects for ``ctl tree``."""
     from knarr.control.apiserver.diagnostics import snapshots
     from knarr.control.insight.tree import tree as grow
 
@@ -130,7 +130,7 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
 
 
 async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.TraceResponse:
-    """The spans of all services for a pod, or for the newest pod of a workload."""
+    """Return the trace of a pod, or of a workload's newest pod."""
     from knarr.control.apiserver.diagnostics.trace import pod_of, trace_pod
 
     kind = _require_readable(registry, user, request.object)
@@ -142,7 +142,7 @@ async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.
 
 
 def _kind(registry: Registry, ref: pb.ObjectRef) -> Kind:
-    """The kind of an object. Without an api_version, any name of the kind is accepted."""
+    """Look up the kind in an object reference. Plural and short names are accepted if there is no API version."""
     kinds = registry.feed.kinds
     try:
         return kinds.by_kind(ref.api_version, ref.kind) if ref.api_version else kinds.by_name(ref.kind)

@@ -1,8 +1,8 @@
-"""Queries kubelets for the runtime data that explanations need: logs, sockets, probes, containers and callers.
+"""Query kubelets for the runtime data that ``ctl why`` needs, such as logs, listening sockets and probe results.
 
-Each query requires the permission in ``TOPICS``, with which the user could get the same result in another way. Probes
-connect only to the address of a pod's sandbox or to a cluster IP, neither of which a user can choose freely. If a node
-is not ready, times out or does not run knarr's kubelet, the explanation is built without its data.
+Each query requires a permission that would also let the user get the same data directly. Probes connect only to sandbox
+addresses and cluster IPs, which users cannot choose freely. If a node is not ready, times out or does not run knarr's
+kubelet, the explanation is built without that node's data.
 """
 
 import asyncio
@@ -32,9 +32,9 @@ T = TypeVar("T")
 async def explain_with_node_data(
     registry: Registry, user: User, explain: Callable[[ClusterView], T], passive: bool = False
 ) -> T:
-    """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes.
+    """Run ``explain`` on the objects that ``user`` may read, fetching data from the nodes as needed.
 
-    With ``passive``, the nodes do not connect to applications.
+    If ``passive`` is true, the nodes do not connect to applications.
     """
     results = dict[NodeQuery, Any]()
     denied = set[str]()
@@ -80,7 +80,7 @@ async def _run_query(registry: Registry, user: User, cluster: ClusterView, quest
 
 
 class _GrpcKubelets:
-    """See ``knarr.control.insight.node_queries.Kubelets``."""
+    """Makes diagnostic calls to kubelets over gRPC. Implements ``insight.node_queries.Kubelets``."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry

@@ -20,12 +20,16 @@ SCHEDULING_KINDS = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "pe
 
 
 def _can_list(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
-    """Nodes may read nothing here: explanations may run in a thread, and only the event loop may use the node graph."""
+    """Return whether a snapshot for ``user`` may include the kind's objects. This is always false for nodes."""
+    # Explanations may run in a thread, but the node authorizer's graph may only be used in the event loop.
     return not user.node and is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
 
 def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
-    """The current cluster state. Without a user it has every object, and must not be exposed in a response."""
+    """Return the current cluster state as visible to ``user``.
+
+    If ``user`` is None, the snapshot is unfiltered and must not be exposed to a client.
+    """
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
         if user is not None and not _can_list(registry, user, kind, namespace):
@@ -44,7 +48,7 @@ def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
 
 
 async def past_snapshot(registry: Registry, user: User, revision: int, then: float) -> ClusterView | None:
-    """The objects that decided where pods run, at a revision; None if the store no longer has it."""
+    """Return the scheduling-related objects at a past revision, or None if the revision has been compacted."""
     by_kind: dict[Kind, Sequence[Any] | None] = {}
     try:
         for plural in SCHEDULING_KINDS:

@@ -41,7 +41,7 @@ def pod_of(registry: Registry, user: User, obj: ApiObject) -> pb.ObjectRef:
 
 
 async def trace_pod(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.TraceResponse:
-    """The timeline of a pod, even of a deleted one. Raises NotFound."""
+    """Return the timeline of a pod, which may already be deleted. Raises NotFound."""
     past = await history(registry, PODS, pb.HistoryRequest(object=ref, with_objects=True))
     versions = past.versions[::-1]
     first = next((at for at in reversed(range(len(versions))) if versions[at].verb == "create"), 0)
@@ -88,7 +88,7 @@ def _first_connection(events: Iterable[Any]) -> Iterator[pb.Span]:
 
 
 async def _causes(registry: Registry, user: User, obj: ApiObject, time_s: float) -> list[pb.Version]:
-    """The last writes of the owners before the pod was created, the topmost first."""
+    """Return each owner's last write before ``obj`` was created, starting with the top-level owner."""
     owner = next((owner for owner in obj.metadata.ownerReferences if owner.controller), None)
     if owner is None:
         return []
