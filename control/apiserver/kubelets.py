@@ -1,7 +1,6 @@
-"""Kubelet clients: gRPC for knarr's kubelet, and Kubernetes' HTTP API for all others.
+"""Kubelet clients, which use gRPC for knarr's kubelet and HTTP for Kubernetes' kubelet.
 
-knarr's kubelet also has the HTTP API, but gRPC saves it from loading an HTTP server, which takes 14 MB and a third of
-a second.
+knarr's kubelet also supports HTTP, but loading its HTTP server costs 14 MB and a third of a second.
 """
 
 import asyncio
@@ -41,7 +40,7 @@ T = TypeVar("T")
 
 CONNECT_S = 10.0
 EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
-"""The names of the streams in a kubelet's query."""
+"""Maps exec options to the query parameters of the kubelet's HTTP API."""
 
 BUFFER_BYTES = 256 << 10
 """How much of a stream this process buffers for a client that does not read. gRPC's default is 4 MiB or more."""
@@ -49,54 +48,50 @@ FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", BUFF
 
 
 class Kubelet(Protocol):
-    """The calls that a kubelet serves for clients of the apiserver. ``first`` is the message with the start of a
-    stream.
+    """The interface of a kubelet client. Calls raise ApiError on failure.
 
-    Raises ApiError.
+    In streaming methods, ``first`` is the opening message and ``rest`` yields the client's later messages.
     """
 
     def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
-        """The chunks of a container's log."""
+        """Stream a container's log."""
 
     def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
     ) -> AsyncIterator[stream.StreamResponse]:
-        """The bidirectional stream of a command."""
+        """Run a command in a container, streaming its input and output."""
 
     def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
     ) -> AsyncIterator[stream.StreamResponse]:
-        """The bidirectional stream of a container's main process."""
+        """Attach to a container's main process, streaming its input and output."""
 
     def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
-        """The bidirectional stream of one TCP connection."""
+        """Forward one TCP connection to a pod."""
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
-        """The usage of the node and its pods."""
+        """Return the resource usage of the node and its pods."""
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
-        """The last calls to the runtime for a pod."""
+        """Return the kubelet's recent container runtime calls for a pod."""
 
     async def aclose(self) -> None:
         """Close all connections."""
 
 
 class GrpcKubelet:
-    """A client of knarr's kubelet.
-
-    A stream is a user's command, which must reach a kubelet that has just restarted. Unary calls collect data from many
-    nodes, and must not wait for each node that is known to be down. So only their channel has a backoff.
-
-    A kubelet on this host needs no backoff, and is called without grpcio, whose threads keep an idle host awake.
-    """
+    """A gRPC client for knarr's kubelet."""
 
     def __init__(self, address: str, tls: TLS | None) -> None:
         self._channels: tuple[Any, Any]
         if _is_local(address):
+            # A local kubelet is called without grpcio, whose threads keep an idle host awake. It needs no backoff.
             self._channels = Channel(address, tls, buffer_bytes=BUFFER_BYTES), Channel(address, tls)
         else:
+            # Streams have no reconnection backoff, because a user's command must reach a kubelet that has just
+            # restarted. Unary calls have one, because they query many nodes and must not wait for nodes that are down.
             self._channels = open_channel(address, tls, FIXED_WINDOW, backoff=False), open_channel(address, tls)
         self._streams, self._unary = map(NodeStub, self._channels)
 
@@ -137,7 +132,7 @@ class GrpcKubelet:
         return response.spans
 
     async def call(self, rpc: Callable[[NodeStub], Awaitable[T]]) -> T:
-        """The response to the unary call that ``rpc`` makes. Raises ApiError."""
+        """Call ``rpc`` with the kubelet's stub, and convert gRPC errors to ApiError."""
         try:
             return await rpc(self._unary)
         except grpc.aio.AioRpcError as err:
@@ -145,7 +140,7 @@ class GrpcKubelet:
 
 
 def _is_local(address: str) -> bool:
-    """Whether ``host:port`` has an IP address of this host. A name does not count, since resolving it would block."""
+    """Return whether ``host:port`` uses a local IP address. Host names are not resolved, because that would block."""
     try:
         return can_bind(str(ip_address(address.rpartition(":")[0].strip("[]"))))
     except ValueError:
@@ -155,7 +150,7 @@ def _is_local(address: str) -> bool:
 async def _bidirectional(
     call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]"
 ) -> AsyncGenerator[T, None]:
-    """Send ``first`` and ``rest`` while yielding the responses; the node closes the stream."""
+    """Send ``first`` and ``rest``, and yield the responses until the kubelet closes the stream."""
     sending = asyncio.create_task(_send(call, first, rest), name="relay-input")
     try:
         async for message in _responses(call):
@@ -189,7 +184,7 @@ async def _write(call: "StreamCall[T]", request: "Message") -> None:
 
 
 async def _responses(call: "StreamCall[T]") -> AsyncGenerator[T, None]:
-    """The responses of a kubelet."""
+    """Yield a streaming call's responses, converting gRPC errors to ApiError."""
     try:
         async for message in call:
             yield message
@@ -319,7 +314,7 @@ def _path(*names: str) -> str:
 
 
 def log_query(request: stream.LogRequest) -> dict[str, str]:
-    """The query of ``/containerLogs``. Pure."""
+    """Build the query parameters for the kubelet's ``/containerLogs`` endpoint."""
     flags = {"follow": request.follow, "previous": request.previous, "timestamps": request.timestamps}
     numbers = {"sinceSeconds": request.since_seconds, "limitBytes": request.limit_bytes}
     query = {**{name: "true" for name, on in flags.items() if on}, **{n: str(v) for n, v in numbers.items() if v}}
@@ -334,7 +329,7 @@ def log_query(request: stream.LogRequest) -> dict[str, str]:
 
 
 def stats_of(summary: dict[str, Any]) -> pb.StatsResponse:
-    """The usage in the response of ``/stats/summary``. Pure. Raises ValueError."""
+    """Convert a kubelet's ``/stats/summary`` response to a StatsResponse. Raises ValueError."""
     response = pb.StatsResponse(node=_usage(summary["node"]))
     for pod in summary.get("pods") or ():
         ref = pod["podRef"]
@@ -345,7 +340,7 @@ def stats_of(summary: dict[str, Any]) -> pb.StatsResponse:
 
 
 def _usage(stats: dict[str, Any]) -> pb.Usage:
-    """Parts that the kubelet has not measured yet are missing, and count as 0."""
+    """Extract CPU and memory usage. Values that the kubelet has not measured yet default to 0."""
     cpu = stats.get("cpu") or {}
     memory = stats.get("memory") or {}
     seconds, nanos = times.parse_rfc3339(cpu.get("time") or memory.get("time") or "1970-01-01T00:00:00Z")
@@ -365,7 +360,7 @@ def error_for_status(code: int, text: str) -> errors.ApiError:
 
 @contextmanager
 def _translate_errors() -> Iterator[None]:
-    """Within the block, the failures of a stream become ApiErrors."""
+    """Convert streaming errors in the block to ApiError."""
     try:
         yield
     except UpgradeRefused as err:

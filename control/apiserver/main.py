@@ -1,4 +1,4 @@
-"""``python -m knarr.control apiserver``: flags, and the coroutine that serves."""
+"""The API server's command-line flags and entry point (``python -m knarr.control apiserver``)."""
 
 import argparse
 import asyncio
@@ -80,15 +80,18 @@ CONTROLLERS = (
     *("clusterrole-aggregation", "namespace", "resourcequota", "serviceaccount", "serviceaccount-token"),
     "validatingadmissionpolicy-status",
 )
-"""The background tasks that Kubernetes runs in its controller manager, under their names there."""
+"""The names of the kube-controller-manager controllers that knarr runs inside the API server."""
 
 
 @dataclass(frozen=True)
 class Options:
-    """The settings of an apiserver. ``listen`` uses ``tls`` (None: plaintext); ``insecure_listen`` never does.
+    """The settings of an API server.
 
-    ``is_standalone`` is for the server of a test suite, which has no nodes and so no classes and no cluster DNS.
-    Like Kubernetes, it drops the fields of feature gates that are disabled by default, except ``enabled_gates``.
+    ``listen`` is served with TLS if ``tls`` is set. ``insecure_listen`` is always plaintext.
+
+    Set ``is_standalone`` for a test server without nodes. Such a server creates no default StorageClass, IngressClass
+    or DNS Service. Like Kubernetes, it drops the fields of feature gates that are off by default, unless they are in
+    ``enabled_gates``.
     """
 
     store_endpoints: tuple[str, ...]
@@ -120,7 +123,7 @@ class Options:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The flags of ``apiserver``."""
+    """Add the API server's flags to ``parser``."""
     add = parser.add_argument
     add("--store-endpoints", required=True, metavar="URLS", help="client URLs of the etcd store, comma-separated")
     add("--store-cafile", type=Path, metavar="FILE", help="CA that signed the store's certificate")
@@ -240,7 +243,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def duration(text: str) -> float:
-    """Seconds of a duration such as ``90m``. Raises ArgumentTypeError."""
+    """Parse a duration such as ``90m`` into seconds. Raises ArgumentTypeError."""
     try:
         return duration_s(text)
     except ValueError as err:
@@ -248,7 +251,7 @@ def duration(text: str) -> float:
 
 
 def size(text: str) -> int:
-    """Bytes of a quantity such as ``256Mi``. Raises ArgumentTypeError."""
+    """Parse a quantity such as ``256Mi`` into bytes. Raises ArgumentTypeError."""
     try:
         return int(quantity.parse(text))
     except ValueError as err:
@@ -309,7 +312,10 @@ def auditor_of(args: argparse.Namespace) -> Auditor:
 
 
 def tls_of(flags: str, cert: Path | None, key: Path | None, ca: Path | None) -> TLS | None:
-    """The files of a group of flags, or None without any. Exits with an error message if only some are given."""
+    """Build TLS settings from a certificate, key and CA file.
+
+    Return None if all three files are omitted. Exit with an error message if only some are given.
+    """
     if not any((cert, key, ca)):
         return None
     if cert is None or key is None or ca is None:
@@ -367,7 +373,7 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
 
 
 def _metrics_denial(feed: Feed, certificate: bytes) -> str:
-    """The reason to deny access to the metrics on the gRPC port, which need the same permission as over HTTP."""
+    """Return why a client may not read /metrics on the gRPC port, or an empty string if access is allowed."""
     try:
         authorize_path(require_not_revoked(user_of_der(certificate), feed), "get", "/metrics", feed)
     except errors.ApiError as err:
@@ -377,7 +383,7 @@ def _metrics_denial(feed: Feed, certificate: bytes) -> str:
 
 @contextlib.asynccontextmanager
 async def _rest(options: Options, registry: Registry, relay: NodeRelay) -> AsyncIterator[None]:
-    """Serve the REST gateway if ``rest_listen`` is set. Only then import aiohttp."""
+    """Serve the HTTP API if ``rest_listen`` is set."""
     if not options.rest_listen:
         yield
         return
@@ -401,7 +407,7 @@ def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable
 
 
 def _server_context(tls: TLS) -> ssl.SSLContext:
-    """The TLS context for HTTP. Client certificates are optional: clients may send a token, or get Unauthorized."""
+    """Create the HTTP API's TLS context. Client certificates are optional, because clients may use tokens."""
     context = replace(tls, mutual=True, tokens=True).server_credentials()
     context.set_alpn_protocols(["http/1.1"])
     return context
@@ -409,9 +415,9 @@ def _server_context(tls: TLS) -> ssl.SSLContext:
 
 @contextlib.asynccontextmanager
 async def apiserver(options: Options) -> AsyncIterator[Registry]:
-    """A registry on the store, with its background tasks running and the cluster's initial objects created.
+    """Connect to the store, start the background tasks, create the initial objects, and yield the Registry.
 
-    Waits for the store. Leaving the block cancels the tasks and closes the connection.
+    This waits until the store is available. Leaving the block cancels the tasks and closes the connection.
     """
     allocator = Allocator(options.service_cidr, node_ports=options.node_ports)
     signer = read_issuer(options.signing_key, options.issuer, options.audiences) if options.signing_key else None
@@ -467,7 +473,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
 
 
 def _controllers(options: Options, registry: Registry) -> dict[str, Callable[[], Coroutine[None, None, None]]]:
-    """Those of ``CONTROLLERS`` that the server can run."""
+    """Return the controllers that the server can run with these options, by name."""
     controllers: dict[str, Callable[[], Coroutine[None, None, None]]] = {
         "clusterrole-aggregation": partial(run_role_aggregation, registry),
         "namespace": partial(run_namespace_lifecycle, registry),
@@ -482,7 +488,7 @@ def _controllers(options: Options, registry: Registry) -> dict[str, Callable[[],
 
 
 def advertised_address(listen: str) -> tuple[str, int] | None:
-    """Host and port of the first address of the HTTP API that pods can reach; None if there is none."""
+    """Return the first (host, port) in ``listen`` that pods can reach, or None if there is no such address."""
     for address in filter(None, listen.split(",")):
         host, _, port = address.rpartition(":")
         with contextlib.suppress(ValueError):  # a host name

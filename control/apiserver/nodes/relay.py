@@ -24,7 +24,7 @@ NODES = by_name("nodes")
 SPANS_S = 0.5
 """Timeout for fetching a kubelet's recent calls, in seconds."""
 SHUTTING_DOWN = "the API server that relayed this stream is stopping: run the command again to use another one"
-"""The error for streams at shutdown. Input that a container has received cannot be replayed through another server."""
+"""The error message for open streams at shutdown. Streams cannot fail over, because their input cannot be replayed."""
 ADDRESS_TYPES = ("InternalIP", "Hostname", "ExternalIP")
 
 
@@ -45,7 +45,7 @@ class NodeRelay:
             await kubelet.aclose()
 
     async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
-        """The chunks of a container's log."""
+        """Stream a container's log."""
         target = request.target
         pod, kubelet = await self._resolve(target.namespace, target.pod)
         target.container = container_of(pod, target.container)
@@ -56,7 +56,7 @@ class NodeRelay:
     async def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """The bidirectional stream of a command."""
+        """Run a command in a container, streaming its input and output."""
         async with aclosing(self._interactive(lambda kubelet: kubelet.exec, first, rest)) as messages:
             async for message in messages:
                 yield message
@@ -64,7 +64,7 @@ class NodeRelay:
     async def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """The bidirectional stream of a container's main process."""
+        """Attach to a container's main process, streaming its input and output."""
         async with aclosing(self._interactive(lambda kubelet: kubelet.attach, first, rest)) as messages:
             async for message in messages:
                 yield message
@@ -72,18 +72,18 @@ class NodeRelay:
     async def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
-        """The bidirectional stream of one TCP connection."""
+        """Forward one TCP connection to a pod."""
         pod, kubelet = await self._resolve(first.start.namespace, first.start.pod)
         async with aclosing(self._with_context(pod, kubelet.port_forward(first, rest))) as messages:
             async for message in messages:
                 yield message
 
     async def spans(self, node: Node, uid: str) -> Sequence[Span]:
-        """The last calls of a kubelet for a pod. Raises Unavailable and other ApiErrors."""
+        """Return a kubelet's recent container runtime calls for a pod. Raises ApiError."""
         return await self.kubelet_of(node).spans(uid, SPANS_S)
 
     async def check(self, namespace: str, name: str, container: str) -> None:
-        """Raise the error that a stream to this container would fail with: no such pod, container or node."""
+        """Check that the pod, its node and the container exist before a stream is opened. Raises ApiError."""
         pod, _ = await self._resolve(namespace, name)
         container_of(pod, container)
 
@@ -124,14 +124,15 @@ class NodeRelay:
                 with _error_context(pod):
                     async for message in messages:
                         yield message
-        except (errors.ApiError, asyncio.CancelledError) as err:  # the second if grpc has canceled its call, not us
+        # grpc raises CancelledError when its channel is closed
+        except (errors.ApiError, asyncio.CancelledError) as err:
             task = asyncio.current_task()
             if self._is_closed and task is not None and not task.cancelling():
                 raise _stopping_error() from err
             raise
 
     def kubelet_of(self, node: Node) -> Kubelet:
-        """The kubelet of a node. Raises Unavailable if the node has no address for it, or after ``aclose``."""
+        """Return a client for a node's kubelet. Raises Unavailable if the address is unknown or the relay is closed."""
         if self._is_closed:
             raise _stopping_error()
         key = kubelet_address(node), runs_knarr_kubelet(node)
@@ -140,7 +141,7 @@ class NodeRelay:
         return self._kubelets[key]
 
     def http_of(self, node: Node) -> tuple[str, ssl.SSLContext | None]:
-        """The URL of a kubelet's HTTP API, and what a client needs for TLS. Raises Unavailable."""
+        """Return the URL of a kubelet's HTTP API and the TLS context to use. Raises Unavailable."""
         if self._tls is None:
             return f"http://{kubelet_address(node)}", None
         self._context = self._context or Reloading(self._tls, partial(self._tls.client_context, ["http/1.1"]))
@@ -148,7 +149,10 @@ class NodeRelay:
 
 
 def kubelet_address(node: Node) -> str:
-    """``host:port`` of a node's kubelet. Raises Unavailable without one in the node's status, BadRequest if hollow."""
+    """Return the ``host:port`` of a node's kubelet.
+
+    Raises Unavailable if the node has not reported an address, and BadRequest for a simulated (hollow) node.
+    """
     if HOLLOW in node.metadata.labels:
         raise errors.BadRequest(f"node {node.metadata.name} is hollow: its pods have no containers, logs or ports")
     port = node.status.daemonEndpoints.kubeletEndpoint.Port
@@ -161,7 +165,10 @@ def kubelet_address(node: Node) -> str:
 
 
 def container_of(pod: Pod, name: str) -> str:
-    """The container to use: the named one, the default one, or the first. Raises BadRequest."""
+    """Validate and return a container name. Raises BadRequest if the pod has no such container.
+
+    An empty ``name`` selects the pod's default container, or else its first container.
+    """
     names = [container.name for container in [*pod.spec.containers, *pod.spec.initContainers]]
     names += [added.ephemeralContainerCommon.name for added in pod.spec.ephemeralContainers]
     selected = name or pod.metadata.annotations.get("kubectl.kubernetes.io/default-container") or names[0]

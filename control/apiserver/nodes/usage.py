@@ -29,7 +29,7 @@ TIMEOUT_S = 5.0
 
 
 class UsageCollector:
-    """Queries all nodes concurrently and caches their responses for ``INTERVAL_S``."""
+    """Fetches resource usage from all nodes concurrently, and caches it for a few seconds."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class UsageCollector:
         pod_of: Callable[[str, str], Pod | None],
         kubelet_of: Callable[[Node], Kubelet],
     ) -> None:
-        """``pod_of`` takes a namespace and a name."""
+        """Create a collector. ``pod_of(namespace, name)`` looks up a pod."""
         self._nodes = nodes
         self._pod_of = pod_of
         self._kubelet_of = kubelet_of
@@ -71,7 +71,7 @@ class UsageCollector:
         return metrics
 
     def _pod_metrics(self, stats: pb.PodStats) -> PodMetrics:
-        """The metrics of a pod, with the pod's labels, which selectors need."""
+        """Build a PodMetrics object, copying the pod's labels so that label selectors work."""
         metrics = pod_metrics(stats)
         if pod := self._pod_of(stats.namespace, stats.name):
             metrics.metadata.labels.update(pod.metadata.labels)
@@ -79,7 +79,7 @@ class UsageCollector:
 
 
 class Usage(UsageCollector):
-    """The collector of the API server, which finds nodes and pods in its watch caches."""
+    """A UsageCollector that looks up nodes and pods in the API server's watch caches."""
 
     def __init__(self, feed: Feed, relay: NodeRelay) -> None:
         super().__init__(

@@ -38,7 +38,7 @@ LIFETIME_S = 3600
 LIFETIME_S_MIN = 600
 LIFETIME_S_MAX = 1 << 32
 EXTENDED_LIFETIME_S = 365 * 86400
-"""The real lifetime of a pod's default token, for programs that read it only once."""
+"""The actual lifetime of a pod's default token. It is extended because some programs never reload the token."""
 
 
 async def create_token(
@@ -96,7 +96,7 @@ async def create_token(
 
 
 def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: core.Secret) -> str:
-    """A long-lived token, which is valid while ``secret`` holds it. The API server must have a signing key."""
+    """Sign a long-lived token that stays valid as long as it is stored in ``secret``. Requires a signing key."""
     assert registry.signer is not None
     bound = {"namespace": account.metadata.namespace, "serviceaccount": _reference(account)}
     now = int(time.time())
@@ -132,7 +132,7 @@ def _reference(obj: ApiObject) -> dict[str, str]:
 
 
 async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference: BoundObjectReference) -> core.Pod:
-    """The pod that a token is to be bound to. It must run as the account."""
+    """Fetch the pod that a token will be bound to, and check that the pod runs as ``account``."""
     name = account.metadata.name
     if (reference.apiVersion, reference.kind) != ("v1", "Pod"):
         message = f'Unsupported value: "{reference.kind}": supported values: "Pod"'
@@ -147,7 +147,7 @@ async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference
 
 
 async def user_of_token(registry: Registry, token: str) -> User:
-    """The service account of ``token``, or the node that joins or renews with it. Raises Unauthorized."""
+    """Authenticate a service account token, bootstrap token or node renewal token. Raises Unauthorized."""
     if (bootstrap_token := jointokens.parse(token)) is not None:
         return _bootstrap_user(registry, bootstrap_token)
     if token.startswith(renewaltokens.PREFIX):
@@ -199,7 +199,7 @@ async def _claims(registry: Registry, token: str, audiences: Collection[str]) ->
 
 
 async def _secret_holds(registry: Registry, namespace: str, token: str, name: str, uid: str) -> bool:
-    """Whether the Secret still holds the token. Read the store if the cache does not show that yet."""
+    """Return whether the Secret still contains the token, checking the cache first and then the store."""
 
     def holds(secret: core.Secret | None) -> bool:
         if secret is None or secret.metadata.uid != uid or meta.is_deleting(secret):

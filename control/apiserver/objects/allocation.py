@@ -1,6 +1,6 @@
-"""Assigns the values that depend on other objects when an object is stored: addresses, names, a service account.
+"""Assign values that depend on other objects, such as cluster IPs, CRD names and a pod's service account.
 
-The registry calls these functions: ``complete_pod`` as an admission plugin, the others as the ``settlement`` of a kind.
+``complete_pod`` runs as an admission plugin. The ``settle_*`` functions are registered as ``Kind.settlement``.
 """
 
 import random
@@ -51,9 +51,10 @@ class Server(Protocol):
 
 
 async def complete_pod(server: Server, pod: core.Pod) -> Basis:
-    """Run a new pod as its service account, with a token if the server signs any. Raises Forbidden without account.
+    """Assign a service account and its token to a new pod, if the server can sign tokens.
 
-    The account comes from the watch cache if possible. The transaction fails if that copy is outdated.
+    Return a precondition that fails the write if the cached account was outdated. Raises Forbidden if the pod asks for
+    an account that does not exist.
     """
     if server.signer is None or is_mirror(pod):
         return NOTHING
@@ -81,14 +82,14 @@ async def _account(server: Server, pod: core.Pod, namespace: str, name: str) -> 
 
 
 def contested_by_service(service: core.Service) -> core.ServiceSpec:
-    """The part of a service that has its addresses and ports."""
+    """Return the part of a Service whose changes require allocating addresses and ports again."""
     return service.spec
 
 
 async def settle_service(server: Server, new: core.Service | None, old: core.Service | None) -> tuple[Companion, ...]:
-    """Allocate the addresses and node ports of a service. Raises Invalid if one is taken.
+    """Allocate a Service's cluster IPs and node ports. Raises Invalid if a requested value is unavailable.
 
-    The companions are the IPAddress objects of its cluster IPs.
+    Return the related writes, such as IPAddress objects, that belong in the same transaction.
     """
     if new is not None:
         server.allocator.more = clusterips.other_ranges(server.feed)
@@ -101,7 +102,7 @@ async def settle_service(server: Server, new: core.Service | None, old: core.Ser
 
 
 class _InUse:
-    """The addresses and ports of all services but one, and the addresses for which others have created an IPAddress."""
+    """The set of IPs and node ports that other Services use or that IPAddress objects reserve."""
 
     def __init__(self, feed: Feed, exclude: core.Service) -> None:
         services = feed.cache(SERVICES)
@@ -120,7 +121,7 @@ def _count_claims(service: core.Service) -> Iterator[tuple[Claim, int]]:
 
 
 def contested_by_node(node: core.Node) -> str:
-    """The range of pod addresses."""
+    """Return the node's pod CIDR, which must not overlap with other nodes' CIDRs."""
     return node.spec.podCIDR
 
 
@@ -149,6 +150,6 @@ async def settle_definition(
 
 
 def _others(server: Server, kind: Kind, obj: ObjectT) -> list[ObjectT]:
-    """The other objects of a kind. The caller waits until the caches show all that are stored."""
+    """Return all cached objects of the kind except ``obj``. The caller must ensure that the cache is up to date."""
     objects = (item.obj for item in server.feed.cache(kind).items(kind.registry_prefix))
     return [other for other in objects if meta.key(other) != meta.key(obj)]

@@ -23,14 +23,14 @@ from knarr.control.apiserver.objects.ownership import Write, writable
 from knarr.control.apiserver.objects.patching import decode_error, name_error, undeclared_fields_error
 
 BEFORE_FIRST_APPLY = "before-first-apply"
-"""The manager of the existing fields when an object without entries is applied."""
+"""The field manager that gets the existing fields when an object without managedFields is first applied."""
 CLI_MANAGERS = ("kubectl", "ctl")
-"""The managers of kubectl and of earlier releases of ctl. They count as one, and may have applied client-side."""
+"""The field manager names used by kubectl and by earlier releases of ctl. They are treated as the same manager."""
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def require_manager(manager: str) -> None:
-    """An apply must name its field manager: the user agent is not a substitute. Raises Invalid."""
+    """Raise Invalid if a server-side apply request does not specify a field manager."""
     if not manager:
         cause = errors.Cause("FieldValueRequired", "Required value: is required for apply patch", "fieldManager")
         text = f'PatchOptions.meta.k8s.io "" is invalid: {cause.field}: {cause.message}'
@@ -56,10 +56,11 @@ def check_config(kind: Kind, name: str, config: JSON) -> None:
 def apply(
     kind: Kind, live: ApiObject | None, config: JSON, name: str, force: bool, subresource: str, now_s: int
 ) -> ApiObject:
-    """``live`` (None: a new object) with the fields of ``config``, applied by the manager ``name``.
+    """Apply ``config`` to ``live`` as the field manager ``name``, and return the result.
 
-    Fields that the manager applied before and that ``config`` no longer has are removed, unless others own them
-    too. Raises BadRequest, Invalid, and Conflict naming the fields that others own.
+    ``live`` is None for a new object. Previously applied fields that are missing from ``config`` are removed, unless
+    another manager also owns them. Raises Conflict if another manager owns a changed field and ``force`` is false. Also
+    raises BadRequest and Invalid.
     """
     type_ = structure.of_kind(kind)
     manager = Manager(name, APPLY, kind.api_version, subresource)
@@ -96,7 +97,7 @@ def apply(
 
 
 def _reconcile(kind: Kind, entry: Entry, changed: Tree) -> Entry:
-    """The entry as the current schema would have recorded it."""
+    """Adapt a managedFields entry to the kind's current schema."""
     if entry.manager.version != kind.api_version:
         return entry
     fields = structure.reconcile(structure.of_kind(kind), entry.fields, changed)
@@ -104,7 +105,8 @@ def _reconcile(kind: Kind, entry: Entry, changed: Tree) -> Entry:
 
 
 def _refuse_nulls(kind: Kind, merged: JSON, applied: Tree) -> None:
-    """Other writes drop the nulls that a custom kind's schema does not allow; an apply keeps them. Raises Invalid."""
+    """Raise Invalid if an applied custom object contains nulls that its schema does not allow."""
+    # Other writes drop such nulls, but an apply keeps them.
     if kind.custom:
         found = FieldErrors()
         content = {key: value for key, value in merged.items() if f"f:{key}" in applied and key != "metadata"}
@@ -120,7 +122,7 @@ def _is_same_applier(one: Manager, other: Manager) -> bool:
 
 
 def _update_last_applied(obj: ApiObject, config: JSON) -> None:
-    """Keep the annotation of client-side apply current, if the object has it: a later one must know what to remove."""
+    """Update the last-applied-configuration annotation, if present, so that client-side apply keeps working."""
     annotations = obj.metadata.annotations
     if not annotations.get(LAST_APPLIED):
         return
@@ -161,7 +163,7 @@ def _decode(kind: Kind, data: JSON, unknown: list[tuple[str, str]] | None = None
 
 
 def _first_entries(kind: Kind, live: ApiObject, manager: Manager, client_side: Tree, now_s: int) -> list[Entry]:
-    """The entries for an object that has none: an earlier release stored it, or a client cleared them."""
+    """Create initial managedFields entries for an existing object that has no entries."""
     entries = [Entry(manager, 0, managedfields.serialize(writable(kind, "", client_side)))]
     for subresource in ("", "status") if manager.subresource == "status" else ("",):
         existing = Write(kind, None, live, subresource).changes(kind.api_version).changed
@@ -183,7 +185,7 @@ def _applied_by_client(type_: Type, live: JSON, manager: Manager) -> Tree:
 
 
 def _refuse_conflicts(others: list[Entry], write: Write, exempt: Tree) -> None:
-    """Raise Conflict if the write changes fields of ``others`` that are not ``exempt``."""
+    """Raise Conflict if the write changes fields owned by other managers, apart from the ``exempt`` fields."""
     conflicts: dict[str, list[str]] = {}
     for entry in sorted(others):
         contested = fieldsets.difference(write.changes(entry.manager.version).changed, exempt)

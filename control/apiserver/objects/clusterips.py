@@ -1,6 +1,6 @@
-"""The objects that represent cluster IPs: an IPAddress for each, and the ServiceCIDRs that they come from.
+"""Manage the IPAddress objects of cluster IPs, and the ServiceCIDRs that the IPs are allocated from.
 
-A service and its IPAddresses are written in the same transaction, so the store never has one without the other. Pure.
+A Service and its IPAddresses are written in the same transaction, so they stay consistent.
 """
 
 from collections.abc import Iterable, Iterator
@@ -26,9 +26,9 @@ SERVICES = by_name("services")
 ADDRESSES = by_name("ipaddresses")
 RANGES = by_name("servicecidrs")
 NAME = "kubernetes"
-"""The range that the flag of the apiserver sets."""
+"""The name of the default ServiceCIDR, which reflects ``--service-cluster-ip-range``."""
 FINALIZER = "networking.k8s.io/service-cidr-finalizer"
-"""Keeps an additional range while services use its addresses."""
+"""The finalizer that prevents a ServiceCIDR from being removed while Services use its addresses."""
 FAMILY = "ipaddress.kubernetes.io/ip-family"
 
 
@@ -42,7 +42,7 @@ def other_ranges(feed: Feed) -> list[Network]:
 
 
 def addresses_of(service: Service | None) -> Iterator[IPAddress]:
-    """The objects for the cluster IPs of a service, without what the server sets in new objects."""
+    """Yield an IPAddress object for each of a Service's cluster IPs."""
     if service is None:
         return
     for text in service.spec.clusterIPs or [service.spec.clusterIP]:
@@ -51,7 +51,7 @@ def addresses_of(service: Service | None) -> Iterator[IPAddress]:
 
 
 def _load_balancer_addresses(service: Service | None) -> Iterator[IPAddress]:
-    """The objects by which load balancer controllers claim addresses."""
+    """Yield an IPAddress object for each of a Service's load balancer IPs."""
     if service is None:
         return
     for entry in service.status.loadBalancer.ingress:
@@ -90,7 +90,7 @@ def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Co
 
 
 def in_use(range_: ServiceCIDR, feed: Feed) -> list[str]:
-    """The cluster IPs that are in no other range."""
+    """Return the allocated IPs in ``range_`` that are not covered by any active ServiceCIDR."""
     others = [
         ip_network(cidr)
         for entry in feed.cache(RANGES).items(RANGES.registry_prefix)
@@ -107,7 +107,7 @@ def in_use(range_: ServiceCIDR, feed: Feed) -> list[str]:
 
 
 def find_duplicates(services: Iterable[Service]) -> Iterator[tuple[Service, str, str]]:
-    """Services that share a cluster IP or node port with an older one: the service, a reason, and a message."""
+    """Yield (service, reason, message) for each cluster IP or node port that an older Service already uses."""
     holders: dict[Any, str] = {}
     for service in sorted(services, key=lambda obj: (obj.metadata.creationTimestamp.seconds, meta.key(obj))):
         for address in addresses_of(service):
@@ -123,7 +123,7 @@ def find_duplicates(services: Iterable[Service]) -> Iterator[tuple[Service, str,
 
 
 def _protect_range(ip: str, ranges: Cache) -> Iterator[Companion]:
-    """Add the finalizer to the range of an allocated address, unless it already has it."""
+    """Yield the writes that add a finalizer to the user-defined ServiceCIDRs containing ``ip``."""
     for entry in ranges.items(RANGES.registry_prefix):
         range_ = entry.obj
         is_protected = range_.metadata.name == NAME or FINALIZER in range_.metadata.finalizers

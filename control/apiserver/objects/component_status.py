@@ -17,7 +17,7 @@ LEASES = by_name("leases")
 
 
 async def component_statuses(feed: Feed, storage: Storage) -> list[ComponentStatus]:
-    """The controllers, the store and the scheduler."""
+    """Return the health of the controller manager, the store and the scheduler."""
     return [
         _status("controller-manager", _leader_error(feed, "kube-controller-manager")),
         _status("etcd-0", await _store_error(storage)),
