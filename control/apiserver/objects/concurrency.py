@@ -1,7 +1,7 @@
-"""Serializes decisions that depend on other objects: free addresses and ports, names, and quota.
+"""Serialize write decisions that depend on other objects, such as IP allocation and quota checks.
 
-Each decision returns the :class:`Basis` that it depends on. Within one apiserver, a lock blocks other writers until
-the object is stored; between apiservers, the transaction fails and the registry retries.
+Within one API server, a lock blocks other writers until the object is stored. To protect against other API servers,
+each decision also returns transaction preconditions (a :class:`Basis`). If a precondition fails, the write is retried.
 """
 
 import asyncio
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from knarr.control.apiserver.objects.allocation import Server
 
 RULES = frozenset({*DYNAMIC_ADMISSION_KINDS, *admission.ADMISSION_INPUTS} - {admission.NAMESPACES})
-"""Kinds whose objects govern other writes. A write is retried if one of them has changed at another server."""
+"""The kinds that configure authorization and admission. A write is retried if such an object changes concurrently."""
 RULES_TABLE = "rules"
 
 
 class Decisions:
-    """The decisions of one apiserver. ``server`` is the first argument of each kind's ``settlement`` function."""
+    """Makes allocation and quota decisions for writes, and returns the transaction preconditions that protect them."""
 
     def __init__(
         self, server: "Server", storage: Storage, feed: Feed, enforces_quotas: bool, counts_quotas: bool
@@ -46,13 +46,16 @@ class Decisions:
         self._quotas = asyncio.Lock()
 
     def admission_basis(self, kind: Kind, subresource: str = "") -> Basis:
-        """The basis of authorization and admission: the rules, which a write of ``kind`` may change."""
+        """Return the precondition that the authorization and admission configuration is unchanged.
+
+        For a write to that configuration itself, return an operation that marks the configuration as changed.
+        """
         if kind not in RULES or subresource == "status":
             return Basis({RULES_TABLE: self._feed.revision})
         return Basis(written=(RULES_TABLE,))
 
     def namespace_basis(self, kind: Kind, namespace: str) -> Basis:
-        """The additional basis of a new object: its namespace, which must not have been deleted."""
+        """Return the precondition that a new object's namespace has not been changed or deleted."""
         key = admission.NAMESPACES.registry_prefix + namespace
         cached = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
         return NOTHING if cached is None else Basis(unchanged={key: int(cached.metadata.resourceVersion)})
@@ -64,7 +67,10 @@ class Decisions:
 
     @asynccontextmanager
     async def allocate_shared(self, kind: Kind, new: ApiObject, old: ApiObject | None) -> AsyncIterator[Basis]:
-        """Set what depends on other objects of the kind, which do not change until the caller has stored ``new``."""
+        """Allocate shared values, such as cluster IPs, for ``new``.
+
+        Hold the allocation lock while the caller stores the object.
+        """
         if not kind.settlement or not _is_contested(kind, new, old):
             yield NOTHING
             return
@@ -75,7 +81,7 @@ class Decisions:
 
     @asynccontextmanager
     async def within_quotas(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
-        """Check the quotas of the namespace. No other object grows until the caller has stored ``new``."""
+        """Check ``new`` against the namespace's quotas. Hold the quota lock while the caller stores the object."""
         has_same_usage = old is not None and (kind.native not in MEASURED or new.spec == old.spec)
         namespace = new.metadata.namespace
         if has_same_usage or not self._quotas_in_force(kind, namespace):
@@ -88,7 +94,10 @@ class Decisions:
             yield Basis({table: seen}, (table,))
 
     def _quotas_in_force(self, kind: Kind, namespace: str) -> list[ResourceQuota]:
-        """If nothing maintains the status of quotas, only those count that a client has given one, as in Kubernetes."""
+        """Return the quotas to enforce.
+
+        If the quota controller is disabled, quotas without a status are ignored, as in Kubernetes.
+        """
         quotas = admission.quotas_for(kind, namespace, self._feed) if self._enforces_quotas else []
         return [quota for quota in quotas if self._counts_quotas or quota.status.hard]
 

@@ -1,7 +1,7 @@
-"""Decide what a delete request does to an object now: remove it, mark it, or nothing. Pure.
+"""Decide whether a delete request removes an object immediately or only marks it for deletion.
 
-A pod gets time to stop: it is marked with a deletionTimestamp, and removed when the kubelet deletes it again with grace
-0. Any object with finalizers is marked, and removed with its last finalizer.
+A running pod gets a deletionTimestamp, and is removed when the kubelet deletes it again with a grace period of 0. An
+object with finalizers also gets a deletionTimestamp, and is removed when its last finalizer is cleared.
 
 Source: apiserver, registry/rest/delete.go.
 """
@@ -20,22 +20,30 @@ CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 ORPHANING_KINDS = ("Job", "ReplicationController")
 """Kinds whose pods are orphaned when an HTTP request has no propagation policy, for compatibility with old clients."""
 ORPHAN_BY_DEFAULT = "OrphanByDefault"
-"""The policy of such a request. It is Orphan, unless a deletion has begun or a finalizer asks for another."""
+"""An internal propagation policy that acts as Orphan, unless the object is terminating or has the foreground finalizer.
+"""
 GRACE_S = 30
 GRACE_S_MAX = 2**31 - 1
-"""68 years. Without a limit, the deletionTimestamp could lie beyond the last valid date."""
+"""The maximum grace period (68 years), which keeps the deletionTimestamp within the range of valid dates."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """``removed``: the object is deleted now. Otherwise ``marked`` replaces it; None leaves it as it is."""
+    """The outcome of a delete request.
+
+    If ``removed`` is true, the object is deleted immediately. Otherwise ``marked`` is the updated object to store, or
+    None if nothing changes.
+    """
 
     removed: bool
     marked: Any | None = None
 
 
 def plan_deletion(kind: Kind, obj: ApiObject, grace_s: int | None, propagation: str, now_s: int) -> Plan:
-    """Plan a deletion with grace period ``grace_s`` (None: the kind's default) at ``now_s``, seconds since 1970."""
+    """Decide how to delete an object at Unix time ``now_s``.
+
+    If ``grace_s`` is None, the default grace period applies.
+    """
     marked = copy_of(obj)
     _propagate(marked, propagation)
     if not obj.metadata.HasField("deletionTimestamp"):
@@ -48,7 +56,7 @@ def plan_deletion(kind: Kind, obj: ApiObject, grace_s: int | None, propagation: 
 
 
 def check_uid(kind: Kind, obj: ApiObject, uid: str | None) -> None:
-    """Raise Conflict if a request has a UID as its precondition, even an empty one, and the object has another."""
+    """Raise Conflict if ``uid`` is not None and differs from the object's UID."""
     if uid is not None and uid != obj.metadata.uid:
         mismatch = f"the UID in the precondition ({uid}) does not match the UID in record ({obj.metadata.uid})"
         message = f"{mismatch}. The object might have been deleted and then recreated"

@@ -1,6 +1,6 @@
-"""Events expire after an hour, or earlier if there are too many: the API server keeps all objects in memory.
+"""Expire events after an hour, or earlier if there are too many, because the API server keeps them in memory.
 
-Their keys have store leases, each shared by the events of half a minute. Revoking a lease deletes its events.
+Events written within the same half minute share an etcd lease. Revoking a lease deletes its events.
 """
 
 import asyncio
@@ -12,7 +12,10 @@ from knarr.control.apiserver.store.storage import Storage
 TTL_S = 3600
 REUSE_S = 30.0
 EVENTS_MAX = 10_000
-"""About 10 MiB. An API server deletes only events that it has written since its start."""
+"""The number of events above which the oldest are deleted early. This many events take about 10 MiB.
+
+An API server deletes only events that it has written since it started.
+"""
 WRITES_PER_LEASE = 250
 
 
@@ -34,7 +37,7 @@ class EventLeases:
         self._rotating = asyncio.Lock()
 
     async def lease(self, stored: int = 0) -> int:
-        """A lease that lasts at least the TTL, unless the limit is reached. ``stored``: how many events there are."""
+        """Return the ID of the lease to attach to an event. ``stored`` is the current number of events."""
         async with self._rotating:
             now = asyncio.get_running_loop().time()
             newest = self._leases[-1] if self._leases else None

@@ -1,16 +1,13 @@
-"""Field ownership: how a create, update or patch changes ``metadata.managedFields``. Pure. See also ``apply.py``.
+"""Update ``metadata.managedFields`` on create, update and patch. See ``apply.py`` for server-side apply.
 
-The writer's manager gets the fields that the request adds or modifies, including their defaults. Other managers lose
-these fields, and all managers lose the removed ones. What admission or the server sets afterwards has no owner.
+The request's field manager becomes the only owner of the fields that the request adds or modifies, including defaults.
+Removed fields lose all owners. Fields that admission or the server sets afterwards have no owner.
 
-| ``managedFields`` of the request | the write starts from |
-| --- | --- |
-| missing or malformed; any, for a subresource | the stored entries |
-| ``[{}]`` | no entries |
-| valid entries | these; kubectl and Helm use this to migrate to server-side apply |
+The update normally starts from the stored entries. A request for the main resource can replace the entries by sending
+valid entries, as kubectl and Helm do when they migrate to server-side apply. Sending ``[{}]`` clears the entries.
 
-An update that starts from no entries records none, because one entry would claim that the rest has no owner. Such an
-object is tracked again from its next server-side apply.
+An object without entries is not tracked until its next server-side apply, because a single new entry would wrongly
+imply that all other fields have no owner.
 
 Source: structured-merge-diff, merge/update.go; apimachinery, util/managedfields.
 """
@@ -44,7 +41,7 @@ CACHED_POD_BYTES_MAX = 16 << 10
 
 
 def writable(kind: Kind, subresource: str, fields: Tree) -> Tree:
-    """The fields that a write through the subresource can change. Only these get an owner, or conflict."""
+    """Return the subset of ``fields`` that a write through the subresource can change and own."""
     ignored = {"f:apiVersion", "f:kind", "f:metadata"}
     if subresource in ("status", "approval"):
         ignored |= fields.keys() - {"f:status"}
@@ -59,9 +56,9 @@ def writable(kind: Kind, subresource: str, fields: Tree) -> Tree:
 
 
 class Write:
-    """The change from ``old`` (None: a new object) to ``new``, which are in the version of ``kind``.
+    """Computes which fields differ between ``old`` and ``new``. ``old`` is None for a new object.
 
-    ``as_json`` has the two documents to compare in their place for that version.
+    If the pair of JSON documents ``as_json`` is given, it is compared instead whenever no version conversion is needed.
     """
 
     def __init__(
@@ -80,7 +77,7 @@ class Write:
         self._changes: dict[str, Changes] = {}
 
     def changes(self, version: str) -> Changes:
-        """The changes with the field names of an API version. Raises ValueError, as ``compare`` does."""
+        """Return the changed and removed fields, as named in the given API version. Raises ValueError."""
         version = self._kind.api_version if self._kind.custom else version
         if version not in self._changes:
             kind, old, new = self._convert(version)
@@ -90,7 +87,7 @@ class Write:
         return self._changes[version]
 
     def take_from(self, entry: Entry) -> Entry:
-        """The entry without the fields that this write changes or removes."""
+        """Return a managedFields entry without the fields that this write changes or removes."""
         for fields in self.changes(entry.manager.version):
             if fields and fieldsets.intersection(entry.fields, fields):
                 entry = entry.with_fields(fieldsets.difference(entry.fields, fields))
@@ -121,7 +118,7 @@ def _to_version(obj: Any, kind: Kind, target: Kind) -> Any:
 def record_create(kind: Kind, obj: ApiObject, name: str, now_s: int, version: str = "") -> None:
     """Make the manager ``name`` the owner of a new object's fields. ``version`` is the API version of the request.
 
-    Raises BadRequest and Invalid for entries that the request has.
+    Raises BadRequest or Invalid if the request contains invalid managedFields.
     """
     manager = Manager(name, UPDATE, version or kind.api_version)
     entries = _requested_entries(kind, obj) or []
@@ -143,15 +140,18 @@ def _without_name(pod: ApiObject) -> bytes:
 
 @lru_cache(maxsize=32)
 def _pod_fields(kind: Kind, template: bytes) -> bytes:
-    """The field set of a new pod. Workloads create many pods that differ only in their names."""
+    """Return the serialized field set of a new pod.
+
+    The result is cached, because workloads create many identical pods.
+    """
     write = Write(kind, None, _with_defaults(kind, kind.message.FromString(template)))
     return managedfields.serialize(write.changes(kind.api_version).changed)
 
 
 def record_update(kind: Kind, old: ApiObject, new: ApiObject, manager: Manager, now_s: int) -> None:
-    """Make ``manager`` the owner of the fields of ``new`` that differ from ``old``.
+    """Make ``manager`` the owner of the fields of ``new`` that differ from ``old``. Raises BadRequest or Invalid.
 
-    For a subresource, ``new`` has only the changes that it permits. Raises as ``record_create``.
+    For a subresource, the caller must first discard the changes that the subresource does not allow.
     """
     entries = managedfields.read(old)
     submitted = new
@@ -166,10 +166,10 @@ def record_update(kind: Kind, old: ApiObject, new: ApiObject, manager: Manager, 
 
 
 def record_scale(kind: Kind, old: ApiObject, new: ApiObject, name: str, replicas: int) -> None:
-    """Record a change of the replicas through the scale subresource.
+    """Update managedFields for a write through the scale subresource.
 
-    As in Kubernetes, the entry has no time, replicas that had no owner do not get one, and 0 has no owner
-    because a Scale omits it.
+    As in Kubernetes, the entry has no timestamp, and an unowned replicas field stays unowned. Scaling to 0 leaves the
+    field unowned, because a Scale omits zero values.
     """
     entries = managedfields.read(old)
     write = Write(kind, old, new)
@@ -197,7 +197,10 @@ def _with_defaults(kind: Kind, obj: ObjectT) -> ObjectT:
 
 
 def _requested_entries(kind: Kind, obj: ApiObject) -> list[Entry] | None:
-    """The entries that a request asks for; None if it has no usable ones. Raises BadRequest, Invalid."""
+    """Return the managedFields sent by the client, or None if they are missing or malformed.
+
+    Raises BadRequest or Invalid.
+    """
     if not obj.metadata.managedFields:
         return None
     if managedfields.is_reset(obj):
@@ -214,7 +217,7 @@ def _requested_entries(kind: Kind, obj: ApiObject) -> list[Entry] | None:
 
 
 def is_unchanged(new: ApiObject, old: ApiObject) -> bool:
-    """Whether a write changes nothing but the times of entries, in which case it need not be stored."""
+    """Return whether two objects are equal apart from the timestamps in managedFields."""
     after, before = ({(entry.manager, entry.raw) for entry in managedfields.read(obj)} for obj in (new, old))
     if after != before:
         return False

@@ -1,4 +1,7 @@
-"""Apply a patch to an object: convert it to JSON, patch that, and decode the result, which checks it. Pure."""
+"""Apply a patch to an object by converting the object to JSON, patching the JSON, and decoding the result.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Sequence
@@ -16,18 +19,19 @@ from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 Unknown = list[tuple[str, str]]
 """Paths of unknown fields, each with a message."""
 UNKNOWN = "unknown field"
-"""How the decoder's messages about such fields begin."""
+"""The prefix of the decoder's messages about unknown fields."""
 CUSTOM_PATCHES = ("application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml")
 
 
 def apply_patch(kind: Kind, obj: ObjectT, type_: str, body: JSON, unknown: Unknown | None = None) -> ObjectT:
-    """A new object: ``obj`` with ``body`` applied. ``type_`` is json, merge or strategic.
+    """Return a copy of ``obj`` with the patch ``body`` applied. ``type_`` is json, merge or strategic.
 
-    ``unknown`` receives the unknown fields; without it, they are refused.
+    Unknown fields are collected in ``unknown`` if that list is given, and are rejected otherwise.
 
-    Raises BadRequest for a patch that cannot be read or names another object, Invalid when it cannot be applied (a
-    missing path, a failed test) or the result is not a valid object of the kind, UnsupportedMediaType for a strategic
-    patch of a custom kind, which has no merge keys for its lists.
+    Raises:
+        BadRequest: the patch is malformed, or changes the name or namespace.
+        Invalid: the patch cannot be applied, or the result cannot be decoded.
+        UnsupportedMediaType: a strategic patch was sent for a custom kind, which has no merge keys.
     """
     name = obj.metadata.name
     content: JSON = None
@@ -64,7 +68,7 @@ def apply_patch(kind: Kind, obj: ObjectT, type_: str, body: JSON, unknown: Unkno
 
 
 def _invalid_result(kind: Kind, name: str, cause: str, field_errors: Unknown) -> Invalid:
-    """The error for a patch whose result is not an object of its kind."""
+    """Build the error for a patched object that cannot be decoded."""
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in field_errors)
     qualified_kind = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=causes)
@@ -81,16 +85,16 @@ def _check_identity(kind: Kind, old: ObjectMeta, new: ObjectMeta) -> None:
 
 
 def name_error(name: object, expected: str) -> BadRequest:
-    """The error for a patch that results in another name than that of the URL."""
+    """Build the error for an object whose name differs from the name in the URL."""
     if not name:
         return BadRequest(f"the name of the object ({expected} based on URL) was undeterminable: name must be provided")
     return BadRequest(f"the name of the object ({name}) does not match the name on the URL ({expected})")
 
 
 def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -> BadRequest:
-    """``... strict decoding error: unknown field "spec.replicsa", duplicate field "spec.paused"``. Clients match on it.
+    """Build Kubernetes' "strict decoding error" for unknown and duplicate fields.
 
-    ``duplicates`` are the messages about duplicate keys. Only the causes suggest the correct names.
+    Clients match the message text, so spelling suggestions appear only in the error's causes.
     """
     causes = [*(Cause("FieldValueInvalid", text, path) for path, text in unknown)]
     causes += [Cause("FieldValueInvalid", text) for text in duplicates]
@@ -102,19 +106,20 @@ def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -
 
 
 def unknown_field_messages(unknown: Sequence[tuple[str, str]]) -> list[str]:
-    """``unknown field "spec.replicsa"`` for each field. Kubernetes writes the keys of maps like fields."""
+    """Return a message such as ``unknown field "spec.replicsa"`` for each unknown field."""
+    # Kubernetes formats map keys as ".key", not "[key]".
     paths = (re.sub(r"\[([^\[\]\d][^\[\]]*)\]", r".\1", path) for path, _ in unknown)
     return [f'unknown field "{path}"' for path in paths]
 
 
 def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
-    """``strict decoding error: unknown field "spec.replicsa"``."""
+    """Return a message such as ``strict decoding error: unknown field "spec.replicsa"``."""
     messages = unknown_field_messages(unknown)
     return f"strict decoding error: {', '.join([*messages, *duplicates])}"
 
 
 def undeclared_fields_error(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
-    """The error for a configuration with unknown fields, which cannot have an owner. Clients match on its text."""
+    """Build the error for unknown fields in a server-side apply. Clients match the message text."""
     messages = [f".{path}: field not declared in schema{text.removeprefix(UNKNOWN)}" for path, text in unknown]
     message = messages[0] if len(messages) == 1 else "errors:" + "".join(f"\n  {line}" for line in messages)
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in unknown)
@@ -162,7 +167,7 @@ def _prune_list_items(value: JSON, is_in_list: bool = False) -> JSON:
 
 
 def names_version(body: JSON) -> bool:
-    """Whether a patch names a resourceVersion, which is then a precondition."""
+    """Return whether a patch specifies a resourceVersion as a precondition."""
     if isinstance(body, dict):
         inner = body.get("metadata")
         return isinstance(inner, dict) and bool(inner.get("resourceVersion"))

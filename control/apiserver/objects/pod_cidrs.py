@@ -15,7 +15,7 @@ NODES = by_name("nodes")
 
 
 class Range(NamedTuple):
-    """The addresses ``first`` to ``last`` of an IP version."""
+    """An inclusive range of IP addresses, as integers, and the node that owns it."""
 
     version: int
     first: int
@@ -24,17 +24,20 @@ class Range(NamedTuple):
 
 
 class PodRanges:
-    """The ranges of the nodes in a watch cache, updated incrementally from its changes."""
+    """An index of the nodes' pod CIDRs, updated incrementally from the watch cache."""
 
     def __init__(self, nodes: Cache) -> None:
         self._nodes = nodes
         self.are_exclusive = True
-        """False where no pods run: test suites give all their nodes the same range."""
+        """Whether to detect overlapping CIDRs.
+
+        Test servers disable this, because tests give all nodes the same CIDR.
+        """
         self._changes: Cursor | None = None
         self._taken: list[Range] = []  # Invariant: sorted, and no two overlap
 
     def owner(self, cidr: str, exclude: str) -> str:
-        """A node that has pod addresses in ``cidr``, other than the node ``exclude``; "" if there is none."""
+        """Return the name of a node other than ``exclude`` whose pod CIDR overlaps ``cidr``, or an empty string."""
         if not self.are_exclusive:
             return ""
         self._follow()
@@ -71,7 +74,7 @@ def _ranges(node: Node) -> Iterator[Range]:
 
 @lru_cache(maxsize=8192)
 def _range(cidr: str) -> tuple[Range, ...]:
-    """The range of a network; none for an empty text, or one that validation refuses."""
+    """Parse a CIDR into a tuple with one Range. Return an empty tuple if the CIDR is invalid."""
     try:
         network = ip_network(cidr, strict=False)
     except ValueError:

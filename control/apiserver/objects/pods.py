@@ -34,9 +34,9 @@ NOT_RUNNING_PHASES = ("Pending", "Succeeded", "Failed")
 
 
 async def mark_and_remove(storage: Storage, old: Stored, marked: core.Pod, basis: Basis) -> int:
-    """Let watchers see a deletionTimestamp even on a pod that is removed at once, as with kube-apiserver.
+    """Store the pod with a deletionTimestamp and then remove it, as kube-apiserver does.
 
-    Test suites, whose pods have no nodes, rely on that. A cluster saves the write.
+    Test suites expect to see both watch events. A normal knarr cluster skips the extra write.
     """
     revision = await storage.replace(PODS, old.key, marked, old.revision, basis=basis)
     try:
@@ -56,12 +56,13 @@ async def bind(
     dry_run: bool = False,
     metadata: ObjectMeta | None = None,
 ) -> bool:
-    """Assign a pod to a node. Raises Conflict when it has one already, has scheduling gates or is being deleted.
+    """Assign a pod to a node. Raises Conflict if the pod is already assigned, has scheduling gates or is terminating.
 
-    ``metadata`` is that of a Binding. The pod gets its labels and annotations; the node's topology labels prevail.
+    The labels and annotations in the Binding's ``metadata`` are copied to the pod. The node's topology labels take
+    precedence.
 
-    With ``with_event``, the event Scheduled is stored in the same transaction. Returns whether it was stored, which
-    is not the case if a webhook, a policy or a quota may reject events.
+    If ``with_event`` is true, a Scheduled event is stored in the same transaction, unless a webhook, policy or quota
+    might reject it. Return whether the event was included.
     """
     with_event = with_event and not has_dynamic_admission(EVENTS, namespace, registry.feed)
     lease = await registry.events.lease() if with_event else 0
@@ -125,9 +126,10 @@ def _add_topology_labels(registry: Registry, pod: core.Pod) -> None:
 
 
 def _copy_metadata(binding: ObjectMeta, pod: core.Pod) -> None:
-    """Raises Invalid, because a pod with invalid metadata could no longer be updated."""
+    """Copy a Binding's labels and annotations to the pod. Raises Invalid if they are not valid."""
     pod.metadata.labels.update(binding.labels)
     pod.metadata.annotations.update(binding.annotations)
+    # A pod with invalid metadata could no longer be updated.
     found = FieldErrors()
     validate_labels(binding.labels, "metadata.labels", found)
     validate_annotations(pod.metadata.annotations if binding.annotations else {}, "metadata.annotations", found)
@@ -137,7 +139,7 @@ def _copy_metadata(binding: ObjectMeta, pod: core.Pod) -> None:
 
 @cache
 def _scheduled_entry() -> managedfields.Entry:
-    """The entry in the managedFields of the event Scheduled, which has the same fields for every pod."""
+    """Return the managedFields entry for a Scheduled event, which is the same for every pod."""
     event = scheduled(core.Pod(), "node", 1.0)
     ownership.record_create(EVENTS, event, "kube-scheduler", 0)
     return managedfields.read(event)[0]
@@ -151,9 +153,9 @@ async def evict(
     user: User = LOCAL,
     sent: policy.Eviction | None = None,
 ) -> None:
-    """Delete a pod if its disruption budget allows that now. Raises TooManyRequests if not.
+    """Delete a pod if its disruption budget allows it, or else raise TooManyRequests.
 
-    Policies and webhooks see only the Eviction, which is ``sent`` if the client has sent one.
+    ``sent`` is the client's Eviction object, if any. Policies and webhooks see only the eviction, not the deletion.
     """
     eviction = sent or policy.Eviction()
     eviction.metadata.name, eviction.metadata.namespace = pod, namespace
@@ -171,11 +173,11 @@ async def evict(
 
 
 async def _already_reviewed(old: core.Pod, new: core.Pod) -> None:
-    """The change is part of an eviction."""
+    """Skip policies and webhooks, which have already approved the eviction."""
 
 
 def _with_disruption_target(old: core.Pod) -> core.Pod:
-    """The pod with the condition DisruptionTarget, by which a Job distinguishes evictions from failures."""
+    """Return a copy of the pod with the DisruptionTarget condition, which lets Jobs tell evictions from failures."""
     new: core.Pod = meta.copy_of(old)
     new.metadata.resourceVersion = ""
     reason = "EvictionByEvictionAPI"
@@ -216,10 +218,9 @@ async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> Non
 
 
 def _is_free_to_evict(pod: core.Pod, budget: policy.PodDisruptionBudget) -> bool:
-    """Whether evicting ``pod`` does not reduce the number of healthy pods that ``budget`` protects.
+    """Return whether ``pod`` can be evicted without using up the disruption budget.
 
-    A pod that is not ready does not count as healthy. It may be evicted if enough others are healthy, or if the budget
-    always allows it.
+    This applies to an unready pod if enough other pods are healthy, or if the eviction policy is AlwaysAllow.
     """
     if meta.pod_is_ready(pod):
         return False
@@ -234,8 +235,10 @@ def _shortfall_message(status: policy.PodDisruptionBudgetStatus) -> str:
 
 
 def _eviction_denied(pod: core.Pod, message: str, retry_after_seconds: int = 0) -> errors.TooManyRequests:
-    """The error for a denied eviction. It has a retry delay only where waiting helps, because Go clients then retry
-    silently."""
+    """Build the error for a denied eviction.
+
+    Set a retry delay only if waiting helps, because Go clients retry silently.
+    """
     cause = errors.Cause("DisruptionBudget", message)
     details = replace(errors.about(PODS, pod.metadata.name, [cause]), retry_after_seconds=retry_after_seconds)
     return errors.TooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.", details)

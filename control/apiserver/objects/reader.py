@@ -35,8 +35,10 @@ from knarr.protos.k8s.core_v1_pb2 import Node
 from knarr.protos.knarr.insight_pb2 import Span
 
 TOKEN_S = 300.0
-"""How long a list can be continued, in seconds. The store may keep its revision longer, but Kubernetes guarantees no
-more than this, so a program encounters the error here, and not only in production."""
+"""The lifetime of a continue token in seconds.
+
+The store may keep revisions longer. The limit matches Kubernetes, so that programs hit it before production.
+"""
 TOO_OLD = (
     "the continue token is too old for a consistent list: restart the list without it, or continue with the token in "
     "this response. The rest of the list then shows the objects as they are now, not as they were at its beginning"
@@ -45,17 +47,17 @@ TOO_OLD = (
 FRESH_S = 0.25
 """How long a list waits for the watch cache to catch up with the store before it reads the store itself, seconds."""
 CONFIRM_S = 3.0
-"""How long a rejected request waits for the watch cache, which alone can confirm the rejection, in seconds."""
+"""The seconds to wait for a lagging watch cache, so that a rejected request can be retried with fresh data."""
 
 BOOKMARK_S = 30.0
-"""How often a watch without events gets a bookmark, seconds."""
+"""The interval between watch bookmarks, in seconds."""
 TERMS_MAX = 256
-"""Maximum number of terms in a request's selectors, which are checked for every object. ``in (...)`` counts as one."""
+"""The maximum number of requirements in a request's label and field selectors together."""
 
 
 @dataclass(frozen=True)
 class Selection:
-    """A selection of objects of a kind by namespace ("" is all), labels and fields."""
+    """The kind, namespace and selectors of a list or watch request. An empty namespace means all namespaces."""
 
     kind: Kind
     namespace: str
@@ -75,7 +77,7 @@ class Selection:
 
     @property
     def topic(self) -> str:
-        """The field selector for one name, or for the pods of one node; "" if there is none."""
+        """The key under which the watch cache indexes this watch, such as ``spec.nodeName=a``, or an empty string."""
         for field in ("metadata.name", *(("spec.nodeName",) if self.kind.native == "Pod" else ())):
             if value := self.fields.required(field):
                 return f"{field}={value}"
@@ -83,12 +85,12 @@ class Selection:
 
     @property
     def prefix(self) -> str:
-        """The key prefix that holds all candidates."""
+        """The storage key prefix for the selected kind and namespace."""
         return prefix_of(self.kind, self.namespace)
 
     @property
     def narrow_prefix(self) -> str:
-        """Like ``prefix``, extended by the name in the field selector if that is the next part of the key."""
+        """The storage key prefix, extended by the object's name where the field selector makes that possible."""
         is_next = self.namespace or not self.kind.namespaced
         return self.prefix + ((is_next and self.fields.required("metadata.name")) or "")
 
@@ -136,9 +138,10 @@ class Listing:
 
 @dataclass(frozen=True)
 class Event:
-    """One event of a watch. ``change`` is None for a bookmark and for an object that existed before (``initial``).
+    """A watch event. A client can resume after the event by watching from ``revision``.
 
-    A watch from ``revision`` continues after the event.
+    ``initial`` is set for an object that existed when the watch began, and ``change`` is set for a later change.
+    Bookmarks have neither.
     """
 
     type: str
@@ -149,11 +152,11 @@ class Event:
 
 
 Measure = Callable[[Kind], Awaitable[list[Any]]]
-"""Returns all objects of a kind that is measured, not stored: the usage of nodes and pods."""
+"""A function that returns all NodeMetrics or all PodMetrics."""
 
 
 Spans = Callable[[Node, str], Awaitable[Sequence[Span]]]
-"""Returns the last calls of a node's kubelet for the pod with a uid."""
+"""A function that takes a node and a pod UID, and returns the kubelet's recent runtime calls for the pod."""
 
 
 async def _no_spans(node: Node, uid: str) -> Sequence[Span]:
@@ -165,7 +168,7 @@ async def _no_measurements(kind: Kind) -> list[Any]:
 
 
 class Reader:
-    """The read verbs, for every kind. ``main.py`` sets ``measure`` and ``spans``, which query the nodes."""
+    """Implements get, list and watch for every kind."""
 
     def __init__(self, storage: Storage, feed: Feed) -> None:
         self._storage = storage
@@ -191,12 +194,12 @@ class Reader:
         return scale.to_scale(kind, await self.get(kind, namespace, name))
 
     async def revision(self) -> int:
-        """The store's revision now: at or above that of every acknowledged write."""
+        """Return the store's current revision, which includes every acknowledged write."""
         return await self._storage.revision()
 
     @property
     def journal(self) -> Journal:
-        """The journal has the author and the time of each write."""
+        """The journal that records the author and time of each write."""
         return self._storage.journal
 
     async def oldest_revision(self) -> int:
@@ -210,15 +213,18 @@ class Reader:
         return await self._storage.history(kind, key_of(kind, namespace, name))
 
     async def store_status(self) -> StatusResponse:
-        """The state of the store's member that this server uses."""
+        """Return the status of the store member that this server is connected to."""
         return await self._storage.status()
 
     async def disk_trouble(self) -> str:
-        """That member's message while it waits for disk space; otherwise empty."""
+        """Return the store's "disk full" message, or an empty string if there is none."""
         return await self._storage.disk_trouble()
 
     async def has_caught_up(self, seen: int) -> bool:
-        """Whether the caches were behind the store at their revision ``seen``, and have now caught up."""
+        """If the store is ahead of revision ``seen``, wait for the caches and return whether they caught up.
+
+        Otherwise return False.
+        """
         try:
             return seen < (now := await self._storage.revision()) and await self.feed.reach(now, CONFIRM_S)
         except errors.ApiError:
@@ -233,15 +239,18 @@ class Reader:
         return stored
 
     def _get_cached(self, kind: Kind, namespace: str, name: str) -> Stored | None:
-        """The object as the watch cache has it, which may be outdated. None: read it from the store."""
+        """Return the possibly outdated object from the watch cache, or None if it must be read from the store."""
         if kind.source != STORED or has_webhook(kind):  # the cache may hold another version
             return None
         _check_scope(kind, namespace, name)
         return self.feed.stored(kind, key_of(kind, namespace, name))
 
     async def _list_measured(self, kind: Kind, namespace: str) -> list[Any]:
-        """The measured objects of a namespace, or of all if it is "". They come from the server behind an APIService
-        if there is one, and otherwise from the nodes."""
+        """List metrics or ComponentStatus objects, which are computed on demand. An empty namespace means all
+        namespaces.
+
+        Metrics come from an extension API server if one is registered, and otherwise from the nodes.
+        """
         await self._fresh("")
         if kind.native == "ComponentStatus":
             return await component_statuses(self.feed, self._storage)
@@ -253,9 +262,9 @@ class Reader:
     async def list(
         self, selection: Selection, limit: int = 0, token: str = "", resource_version: str = "", match: str = ""
     ) -> Listing:
-        """The selected objects in key order, at one revision. Raises Expired for a token or version that is too old.
+        """List the selected objects in key order. Raises Expired if the token or version is too old.
 
-        If ``match`` is "Exact", the result is at ``resource_version``; otherwise that is the oldest acceptable version.
+        The result is at least as recent as ``resource_version``, or exactly at that version if ``match`` is "Exact".
         """
         if selection.kind in MEASURED:
             metrics = await self._list_measured(selection.kind, selection.namespace)
@@ -283,7 +292,7 @@ class Reader:
         return await self._list_at(selection, limit, revision, selection.prefix)
 
     async def _require_reached(self, resource_version: str) -> int:
-        """A version that the store has reached. Raises BadRequest."""
+        """Parse a resourceVersion. Raises BadRequest if it is 0 or newer than the store's revision."""
         requested = parse_version(resource_version)
         if not 0 < requested <= await self._storage.revision():
             raise errors.BadRequest(
@@ -292,7 +301,10 @@ class Reader:
         return requested
 
     async def _fresh(self, resource_version: str) -> bool:
-        """Wait until the caches have reached ``resource_version``: "" is the latest, "0" any. False: they have not."""
+        """Wait briefly for the caches to reach ``resource_version``, and return whether they did.
+
+        An empty string means the latest version, and "0" means any version.
+        """
         if resource_version == "0":
             return self.feed.ready.is_set()
         requested = parse_version(resource_version) if resource_version else await self._storage.revision()
@@ -306,7 +318,7 @@ class Reader:
         return False
 
     async def _list_at(self, selection: Selection, limit: int, revision: int, start: str) -> Listing:
-        """A page as it was at ``revision`` (0: the latest), from the watch cache if that still has it."""
+        """Return a page of objects at ``revision``, using the watch cache if possible. Revision 0 means the latest."""
         cache = self.feed.cache(selection.kind)
         cached = None
         # A webhook converts custom objects before selectors are applied, but not their past versions in the cache.
@@ -325,7 +337,7 @@ class Reader:
         return Listing([item.obj for item in page], revision, token, count - limit)
 
     async def _page(self, selection: Selection, limit: int, revision: int, start: str) -> Listing:
-        """A page read from the store itself at ``revision`` (0: the latest)."""
+        """Read a page of objects at ``revision`` directly from the store. Revision 0 means the latest."""
         items: list[Stored] = []
         while True:
             size = min(PAGE, limit + 1) if limit else PAGE
@@ -347,9 +359,10 @@ class Reader:
     async def watch(
         self, selection: Selection, resource_version: str, bookmarks: bool, send_initial: bool
     ) -> AsyncGenerator[Event, None]:
-        """Changes after ``resource_version``; without one ("" or "0") the existing objects first. Never ends by itself.
+        """Yield the changes after ``resource_version`` indefinitely.
 
-        Raises Expired when the version is too old, or the watcher too slow.
+        If the version is empty or "0", the existing objects are yielded first. Raises Expired if the version is too old
+        or the watcher falls too far behind.
         """
         check_stored(selection.kind)
         cache = self.feed.cache(selection.kind)
@@ -401,7 +414,7 @@ def _filter_matching(selection: Selection, items: Sequence[Stored]) -> list[Stor
 
 
 def event_type(selection: Selection, change: Change) -> str:
-    """The type of a watch event for a selection, which objects enter and leave; "" if it does not show the change."""
+    """Return ADDED, MODIFIED or DELETED for a change as seen through ``selection``, or "" if the change is not visible."""
     if not change.key.startswith(selection.prefix):
         return ""
     is_in = change.now is not None and selection.matches(change.now)
@@ -417,7 +430,7 @@ def check_subresource(kind: Kind, subresource: str) -> None:
 
 
 def check_stored(kind: Kind) -> None:
-    """Raise MethodNotAllowed for kinds that are not stored: measured ones and reviews."""
+    """Raise MethodNotAllowed for kinds that are not stored, such as metrics and access reviews."""
     if kind in REVIEWS:
         raise errors.MethodNotAllowed(f"{kind.resource} can only be created", errors.about(kind))
     if kind in MEASURED:

@@ -1,4 +1,4 @@
-"""The registry: all verbs for every kind. It adds updates, patches and collection deletes to Reader and Writer."""
+"""The Registry, which extends Reader and Writer with updates, patches and collection deletes."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -39,14 +39,14 @@ _SCALE = replace(by_kind("apps/v1", "Deployment"), group="autoscaling", version=
 
 
 class Registry(Writer):
-    """Every verb on every kind, over one store and its watch caches."""
+    """Implements all API verbs for all kinds, on top of the store and the watch caches."""
 
     kubelet_of: "Callable[[Node], Kubelet] | None" = None
     """Returns the ``Kubelet`` of a node. ``main.py`` sets it."""
     client_ca: Path | None = None
     """The CA of client certificates. ``main.py`` sets it."""
     store: "Client"
-    """The store, for keys that are not objects. ``main.py`` sets it."""
+    """The etcd client, for data other than API objects. It is set at startup."""
 
     async def update(
         self,
@@ -121,9 +121,10 @@ class Registry(Writer):
         dry_run: bool = False,
         unknown: patching.Unknown | None = None,
     ) -> Any:
-        """Change part of an object, its status or its scale. Raises NotFound, BadRequest, Conflict, Invalid.
+        """Patch an object or one of its subresources. Raises NotFound, BadRequest, Conflict or Invalid.
 
-        ``unknown`` receives the unknown fields; without it, they are refused. For server-side apply see :meth:`apply`.
+        Unknown fields are collected in ``unknown`` if that list is given, and are rejected otherwise. For server-side
+        apply, see :meth:`apply`.
         """
         audit.record_objects(body)
         if subresource == "scale":
@@ -145,10 +146,10 @@ class Registry(Writer):
         dry_run: bool = False,
         force: bool = False,
     ) -> tuple[Any, bool]:
-        """Server-side apply: set the fields of ``config`` and make ``user.manager`` their owner.
+        """Apply ``config`` with server-side apply, and return the object and whether it was created.
 
-        Returns the object and whether it is new. Raises BadRequest, Invalid, Forbidden when it would be new and
-        ``user`` may not create it, and Conflict when others own the fields and ``force`` is not set.
+        Raises Conflict if other managers own changed fields and ``force`` is false. Raises Forbidden if the object does
+        not exist and ``user`` may not create it. Also raises BadRequest and Invalid.
         """
         audit.record_objects(config)
         is_scale = subresource == "scale"
@@ -200,7 +201,7 @@ class Registry(Writer):
     async def connect(
         self, kind: Kind, namespace: str, name: str, subresource: str, user: User, options: dict[str, JSON]
     ) -> None:
-        """Run the webhooks for opening a stream, such as an exec. Raises the ApiError of one that denies it."""
+        """Run admission for a CONNECT request, such as an exec. Raises ApiError if the request is denied."""
         await self.admission.review(connect_request(kind, namespace, name, subresource, user, options))
 
     # -- deleting ------------------------------------------------------------------------------------------------
@@ -208,7 +209,10 @@ class Registry(Writer):
     async def delete_collection(
         self, selection: Selection, options: DeleteOptions = NOW, user: User = LOCAL
     ) -> Listing:
-        """Delete the selected objects. Returns those deleted, without those removed or replaced in the meantime."""
+        """Delete the selected objects and return them.
+
+        Objects that were removed or replaced concurrently are skipped.
+        """
         listing = await self.list(selection)
         waiting = iter([*listing.items])
         deleted = dict[str, Any]()

@@ -45,7 +45,7 @@ async def run_handler(
 
 @contextmanager
 def _limits() -> Iterator[None]:
-    """Convert the exceptions that a request's content can cause anywhere in its handling to ApiErrors."""
+    """Limit the request's computation time, and convert decoding, nesting and time limit errors to ApiError."""
     limit()
     try:
         yield

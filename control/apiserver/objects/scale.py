@@ -45,7 +45,7 @@ def set_replicas(kind: Kind, obj: Any, replicas: int) -> None:
 
 
 def config_of(kind: Kind, scale_config: JSON) -> JSON:
-    """Convert the apply configuration of a Scale to that of its workload, which sets the replicas or nothing."""
+    """Convert the apply configuration of a Scale to an equivalent configuration for its workload."""
     config = _find(scale_config, REPLICAS)
     for name in reversed(_steps(kind.custom.version.subresources.scale.specReplicasPath if kind.custom else REPLICAS)):
         config = None if config is None else {name: config}
