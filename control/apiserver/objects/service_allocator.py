@@ -1,6 +1,6 @@
-"""Allocate cluster IPs and node ports for services. Pure: the caller passes in those that are taken.
+"""Allocate cluster IPs and node ports for Services. The caller supplies the values that are already in use.
 
-The search starts at a random offset, so that a deleted service's address is not reused immediately.
+The search starts at a random offset, so that a deleted Service's address is not reused immediately.
 """
 
 import ipaddress
@@ -19,7 +19,7 @@ FAMILIES = {"IPv4": 4, "IPv6": 6}
 FAMILY_FIELDS = ("ipFamilyPolicy", "ipFamilies", "clusterIPs")
 NO_DUAL_STACK = "this cluster is not configured for dual-stack services"
 MANAGER, ALLOCATOR_NAME = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io"
-"""The label of the IPAddress objects that represent the addresses of services."""
+"""The label key and value that mark an IPAddress as allocated to a Service."""
 
 
 class NotAvailable(Exception):
@@ -45,9 +45,9 @@ def claims_of(service: Service | None) -> set[Claim]:
 
 
 class _Taken:
-    """The values that a service cannot get: those of ``others``, and those already allocated in this request.
+    """The IPs and node ports that other Services use or that this request has already allocated.
 
-    ``own`` holds the values that it had before the request.
+    The ``own`` attribute separately holds the Service's values from before the request.
     """
 
     def __init__(self, others: Container[Claim], own: set[Claim]) -> None:
@@ -60,9 +60,10 @@ class _Taken:
 
 
 class Allocator:
-    """Allocates from a service CIDR and the node port range. ``choose(n)`` gives the start of a search, in [0, n).
+    """Allocates cluster IPs from a service CIDR, and node ports from a port range.
 
-    ``more`` holds other ranges of cluster IPs, used when this one is full or when a service requests an address.
+    ``choose(n)`` picks the offset in [0, n) at which a search starts. The ``more`` attribute lists additional CIDRs,
+    which are used when the main CIDR is full or a Service requests a specific address.
     """
 
     def __init__(
@@ -81,10 +82,11 @@ class Allocator:
         return str(self.network[1])
 
     def allocate(self, service: Service, others: Container[Claim], old: Service | None = None) -> None:
-        """Fill in the cluster IP and node ports that ``service`` needs. Raises NotAvailable, InternalError when full.
+        """Fill in the cluster IP and node ports that ``service`` needs.
 
-        ``others`` has the addresses and ports in use. ``old`` is the service before an update: it keeps its own unless
-        the new version asks for different ones.
+        ``others`` contains the values that other Services use. On update, values are kept from ``old`` unless the
+        request changes them. Raises NotAvailable if a requested value cannot be used, and InternalError if a range is
+        full.
         """
         if old is not None:
             _inherit(service, old)
@@ -237,7 +239,10 @@ def _wants_node_ports(service: Service) -> bool:
 
 
 def _inherit(new: Service, old: Service) -> None:
-    """Keep the addresses that an update leaves empty; drop inherited node ports if the new type has none."""
+    """Copy the IPs and node ports that an update omits from ``old``.
+
+    Drop old node ports if the new type does not use them.
+    """
     if not new.spec.clusterIP and old.spec.type != "ExternalName" and new.spec.type != "ExternalName":
         new.spec.clusterIP = old.spec.clusterIP
         new.spec.clusterIPs[:] = [*(new.spec.clusterIPs or old.spec.clusterIPs)]

@@ -1,6 +1,6 @@
-"""Kubernetes' messages for JSON that does not fit the types of an object. Clients show the text, and some match on it.
+"""Reproduce Kubernetes' error messages for JSON values of the wrong type, because some clients match the text.
 
-Kubernetes reports only the first mismatch, with the names of its Go types, which are those of the protobuf messages.
+Kubernetes reports only the first mismatch, and uses Go type names. These equal the protobuf message names.
 """
 
 import json
@@ -18,7 +18,7 @@ from knarr.control.api.serialization.fields import Field, fields_of
 from knarr.control.api.serialization.scalars import JSON
 
 STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
-"""A member, or an item of a list or map, in a path such as ``spec.ports[0].name``."""
+"""Matches one field name or bracketed index in a path such as ``spec.ports[0].name``."""
 TYPES = {"double": "float64", "bytes": "[]uint8"}
 TIME = "2006-01-02T15:04:05Z07:00"
 MICRO_TIME = "2006-01-02T15:04:05.000000Z07:00"
@@ -36,9 +36,14 @@ DECODED_AS = {"intorstring": "int32", "time": "string", "microtime": "string", "
 
 
 class Location(NamedTuple):
-    """The target of a path: the struct with the member, the path without items, the Go type, the field's encoding.
+    """Describes a field in the terms that Go's JSON errors use.
 
-    ``container`` is map, slice or struct, and empty for a value of any other type.
+    Attributes:
+        struct: the name of the struct that contains the field.
+        members: the path to the field, without list indexes or map keys.
+        type: the field's Go type.
+        special: the field's custom JSON encoding, if any, such as "quantity".
+        container: "map", "slice" or "struct", or an empty string for other types.
     """
 
     struct: str
@@ -49,7 +54,7 @@ class Location(NamedTuple):
 
 
 def syntax_error_message(data: bytes) -> str:
-    """``invalid character 'x' looking for beginning of value``, for text that is not JSON."""
+    """Return Go's message for invalid JSON, such as ``invalid character 'x' looking for beginning of value``."""
     text = data.decode("utf-8", "replace")
     try:
         json.loads(text)
@@ -72,7 +77,7 @@ def check_json(data: JSON) -> None:
 
 
 def check_message(message: MessageLike) -> None:
-    """Like ``check_json``, for a protobuf message, which accepts any bytes as a quantity, a time or embedded JSON."""
+    """Raise BadRequest if a protobuf message cannot be encoded as JSON, for example because of a malformed quantity."""
     try:
         check_json(encode(message))
     except (ValueError, TypeError, OverflowError) as err:
@@ -80,7 +85,7 @@ def check_message(message: MessageLike) -> None:
 
 
 def check_written(obj: ApiObject, subresource: str) -> None:
-    """Like ``check_message``, for the parts that a write through the subresource takes from the client unchecked."""
+    """Raise BadRequest if the client-supplied parts of an object cannot be encoded as JSON."""
     rest = copy_of(obj)
     del rest.metadata.managedFields[:]
     if subresource == "status" and "spec" in rest.DESCRIPTOR.fields_by_name:
@@ -89,14 +94,14 @@ def check_written(obj: ApiObject, subresource: str) -> None:
 
 
 def type_error_message(data: JSON, message: type[Any], path: str) -> str:
-    """``json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32``."""
+    """Return Go's message for the wrongly typed value at ``path``, such as ``json: cannot unmarshal string into ...``."""
     return _value_message(*_locate(data, message, path))
 
 
 def conversion_error_message(data: JSON, message: type[Any], path: str) -> str:
-    """``cannot restore map from string``, or "" unless the path leads to a map, a list or a struct.
+    """Return Kubernetes' message for a type error after a strategic patch, such as ``cannot restore map from string``.
 
-    Kubernetes converts the result of a strategic patch without its JSON decoder, and so reports it in other words.
+    Return an empty string unless the field at ``path`` is a map, list or struct.
     """
     location, value = _locate(data, message, path)
     if not location.container:
@@ -106,7 +111,7 @@ def conversion_error_message(data: JSON, message: type[Any], path: str) -> str:
 
 
 def _locate(data: JSON, message: type[Any], path: str) -> tuple[Location, JSON]:
-    """The target of a path, and the value that ``data`` has there."""
+    """Return a description of the field at ``path``, and the field's value in ``data``."""
     inner: Any = message.DESCRIPTOR
     field: Field | None = None
     item_type = ""
@@ -166,7 +171,7 @@ def _type_of(owner: Descriptor, field: Field, whole: bool) -> str:
 
 
 def _go_type(descriptor: Descriptor) -> str:
-    """``v1.PodSpec``."""
+    """Return the Go type name of a message, such as ``v1.PodSpec``."""
     return f"{descriptor.full_name.split('.')[-2]}.{descriptor.name}"
 
 
@@ -184,7 +189,7 @@ def _value_message(location: Location, value: JSON) -> str:
 
 
 def _time_message(text: str, layout: str) -> str:
-    """Go's message names the first element of the layout that the text does not match."""
+    """Return Go's error message for a timestamp that does not match ``layout``."""
     rest = text
     for element in re.findall(r"Z07:00|\.0+|\d+|.", layout):
         match = re.match(r"Z|[+-]\d\d:\d\d" if element[0] == "Z" else re.sub(r"\d", r"\\d", re.escape(element)), rest)
@@ -195,7 +200,7 @@ def _time_message(text: str, layout: str) -> str:
 
 
 def kind_of(value: JSON) -> str:
-    """The name of a JSON type, and a number that does not fit."""
+    """Return the name of a value's JSON type as Go reports it. Floats and large integers also include the value."""
     if isinstance(value, bool):
         return "bool"
     if isinstance(value, int | float):

@@ -1,7 +1,8 @@
-"""Serve kinds in versions other than the storage version: convert requests on the way in, and responses on the way out.
+"""Serve kinds in API versions other than the storage version, by converting requests and responses.
 
-Everything between, such as defaults, admission and validation, sees the stored version only. Custom kinds with a
-conversion webhook are the exception: the storage converts their objects, and this module those of the watch caches.
+Defaulting, admission and validation see only the storage version. Custom kinds with a conversion webhook are an
+exception. The storage layer converts their objects, and this module converts only the objects read from the watch
+caches.
 """
 
 import builtins
@@ -26,7 +27,7 @@ from knarr.control.apiserver.store.storage import key_of
 
 
 class VersionedRegistry(Registry):
-    """The registry, for all versions of all kinds."""
+    """A Registry that converts objects between the requested API version and the storage version."""
 
     _storage: ConvertingStorage
 
@@ -51,7 +52,7 @@ class VersionedRegistry(Registry):
     def watch(
         self, selection: Selection, resource_version: str, bookmarks: bool, send_initial: bool
     ) -> AsyncGenerator[Event, None]:
-        """Changes after ``resource_version``; without one ("" or "0") the existing objects first."""
+        """Yield the changes after ``resource_version``. If it is empty or "0", yield the existing objects first."""
         if has_webhook(selection.kind):
             unfiltered = select(selection.kind, selection.namespace, "", "")
             events = super().watch(unfiltered, resource_version, bookmarks, send_initial)
@@ -60,7 +61,7 @@ class VersionedRegistry(Registry):
         return _convert_events(selection.kind, events) if selection.kind.stored_as else events
 
     async def _from_cache(self, kind: Kind, objs: Sequence[Any]) -> builtins.list[Any]:
-        """Objects of the cache in the version of ``kind``. The cache keeps them: a webhook converts each only once."""
+        """Convert cached objects to the version of ``kind``, and cache the results to avoid repeated webhook calls."""
         converted = await self._storage.convert(kind, objs)
         cache = self.feed.cache(kind)
         for obj, result in zip(objs, converted, strict=True):
@@ -71,7 +72,10 @@ class VersionedRegistry(Registry):
     async def _by_webhook(
         self, selection: Selection, events: AsyncGenerator[Event, None], initial: bool
     ) -> AsyncGenerator[Event, None]:
-        """Convert and filter ``events``. ``initial`` is whether they begin with the existing objects."""
+        """Convert watch events by webhook, and filter them.
+
+        ``initial`` is true if the watch starts with the existing objects.
+        """
         kind = selection.kind
         if initial:  # one webhook call for all objects
             await self._convert_cached(selection)
@@ -93,7 +97,7 @@ class VersionedRegistry(Registry):
                 yield event
 
     async def _convert_cached(self, selection: Selection) -> None:
-        """Convert all candidates in the watch cache."""
+        """Convert the cached objects of the selected kind and namespace to the requested version."""
         cache = self.feed.cache(selection.kind)
         await self._from_cache(selection.kind, [item.obj for item in cache.items(selection.prefix)])
 
@@ -124,7 +128,10 @@ class VersionedRegistry(Registry):
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
     ) -> tuple[Any, bool]:
-        """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
+        """Delete an object. Return its latest state and whether it was removed.
+
+        Raises NotFound, Conflict or Forbidden.
+        """
         options = replace(options, version=kind.api_version) if kind.stored_as else options
         obj, gone = await super().delete(stored_kind(kind), namespace, name, options, user)
         return to_served_version(kind, obj), gone
@@ -148,7 +155,7 @@ def _to_stored(kind: Kind, obj: ApiObject) -> ApiObject:
 
 
 def _check(kind: Kind, new: ApiObject, old: ApiObject | None) -> None:
-    """Check what only this version requires. Raises Invalid."""
+    """Run the validation that is specific to the API version of ``kind``. Raises Invalid."""
     field_errors = FieldErrors()
     if old is None:
         load(kind.validation)(new, field_errors)

@@ -1,6 +1,6 @@
-"""The images that the cluster's workloads name, so that nodes can protect them from pruning.
+"""List the images that the cluster's workloads use, so that nodes can protect those images from pruning.
 
-A node may not read workloads, so the API server gives it only this list. The watch caches keep it up to date.
+Nodes need this list because they are not allowed to read the workloads themselves.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from knarr.control.api.pods.images import images_of, workload_kinds
 from knarr.control.apiserver.store.feed import DEFINITIONS, Feed
 
 PAUSE_S, WAIT_S_MAX = 0.25, 20.0
-"""The pause between two checks of a request while workloads keep changing, and how long the request waits."""
+"""The minimum interval between checks for changed images, and the maximum time that a request waits, in seconds."""
 
 
 def _measure(obj: ApiObject) -> list[tuple[str, int]]:
@@ -21,12 +21,12 @@ def _measure(obj: ApiObject) -> list[tuple[str, int]]:
 
 
 def workload_images(feed: Feed) -> set[str]:
-    """The images that any workload in the caches names."""
+    """Return the images that the cached workloads refer to."""
     return {image for kind in workload_kinds(feed.kinds) for image in feed.cache(kind).tally(_measure)}
 
 
 async def wait_for_change(feed: Feed, known: Collection[str]) -> None:
-    """Return when the images differ from ``known``, when the server stops, or after WAIT_S_MAX."""
+    """Wait until the workloads' images differ from ``known``, the server stops, or a timeout expires."""
     images = set(known)
     with suppress(TimeoutError):
         async with asyncio.timeout(WAIT_S_MAX):

@@ -1,9 +1,9 @@
 """Create, update and delete single objects, independent of gRPC and HTTP.
 
-A write passes admission and validation: ``admission/chain.py`` has the order, and ``writes.py`` the steps. It ends in
-one transaction that only succeeds if the stored object is still the one it was computed from. After a lost race the
-write is computed again; if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time
-grows with the object goes through ``knarr.concurrency.offload``.
+A write first passes admission and validation (see ``admission/chain.py``). It is then stored in a transaction that
+succeeds only if the stored object has not changed. After a concurrent change, the write is recomputed, or fails with
+Conflict if the caller specified a resourceVersion. Steps that can be slow for large objects run through
+``knarr.concurrency.offload``.
 """
 
 import asyncio
@@ -53,18 +53,19 @@ NAME_TRIES, WRITE_TRIES = 8, 50
 UNSUPPORTED_QUEUE_MAX = 1000
 BUSY = "too many conflicts with writes through other servers: try again"
 PARTS = ("", "status", "finalize", "ephemeralcontainers", "resize", "binding", "approval")
-"""The object itself, and the subresources that are a part of it. A write through one changes only that part."""
+"""The subresources that can be updated as part of an object. The empty string means the main resource."""
 
 
 @dataclass(frozen=True)
 class DeleteOptions:
-    """How to delete; ``grace_s`` None is the kind's default. uid and resource_version are preconditions.
+    """The options of a delete request. ``uid`` and ``resource_version`` are preconditions.
 
     Attributes:
-        as_sent: the JSON of the client's DeleteOptions, which policies and webhooks see.
-        is_reviewed: whether they have already seen the request, as an Eviction.
-        is_collection: whether the request is for a collection, and so has no name.
-        version: the API version of the request, if objects are stored in another.
+        grace_s: the grace period, or None for the default.
+        as_sent: the client's DeleteOptions as JSON, for policies and webhooks.
+        is_reviewed: whether policies and webhooks have already approved the request as an Eviction.
+        is_collection: whether the request deletes a collection.
+        version: the request's API version, if it differs from the storage version.
     """
 
     grace_s: int | None = None
@@ -84,7 +85,7 @@ Removal = Callable[[Storage, Stored, Any, Basis], Awaitable[int]]
 
 
 class Writer(Reader):
-    """The verbs for single objects, over one store and its watch caches."""
+    """Implements create, update and delete for single objects."""
 
     def __init__(
         self,
@@ -96,9 +97,10 @@ class Writer(Reader):
         enabled: Collection[str] = plugins.IN_CLUSTER,
         counts_quotas: bool = True,
     ) -> None:
-        """``signer`` signs service account tokens; without it there are none. ``enabled`` names admission plugins.
+        """Create a writer that runs the ``enabled`` admission plugins.
 
-        ``counts_quotas`` is whether this server maintains the status of quotas.
+        Service account tokens are issued only if ``signer`` is given. ``counts_quotas`` is true if this server
+        maintains the status of ResourceQuotas.
         """
         super().__init__(storage, feed)
         self.allocator = allocator
@@ -113,10 +115,9 @@ class Writer(Reader):
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
         """Returns the metrics in the Prometheus text format."""
         self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
-        """Stored objects with their new unsupported settings. ``background/unsupported_events.py`` records events for
-        them."""
+        """A queue of objects and their newly added unsupported settings, for which a background task records events."""
         self.removals: dict[str, Removal] = {}
-        """The built-in kinds whose objects are not removed by a plain deletion of their key."""
+        """Functions that replace the normal removal from the store, by kind name."""
         self._decisions = Decisions(self, storage, feed, plugins.RESOURCE_QUOTA in enabled, counts_quotas)
 
     def _kind_of(self, obj: ApiObject) -> Kind:
@@ -200,9 +201,9 @@ class Writer(Reader):
         return obj
 
     async def _wait_for_write(self, kind: Kind, revision: int) -> str:
-        """The resourceVersion of a write. If the kind affects other requests, wait until the caches show the write.
+        """Return ``revision`` as a resourceVersion, first waiting for the caches if the kind affects admission.
 
-        So a new namespace, role or quota is in force for the caller's next request.
+        The wait makes a new namespace, role or quota take effect before the caller's next request.
         """
         if kind in admission.ADMISSION_INPUTS:
             await self.feed.reach(revision, FRESH_S)
@@ -233,11 +234,9 @@ class Writer(Reader):
     async def _write(
         self, kind: Kind, namespace: str, name: str, write: Callable[[Stored], Awaitable[tuple[Any, bool]]]
     ) -> tuple[Any, bool]:
-        """The result of ``write(old)``, which is called again if another write came first.
-
-        The first attempt uses the object in the watch cache. The transaction fails if that is outdated; an outcome that
-        writes nothing, such as a rejection, is confirmed by a read. Webhooks are not called with a cached object.
-        """
+        """Call ``write`` with the stored object, and retry if the object changes concurrently."""
+        # The first attempt uses the cached object, unless a webhook might see it. If that copy is outdated, the
+        # transaction fails. An outcome without a transaction, such as a rejection, is confirmed by reading the store.
         old = None if has_webhooks(self.feed) else self._get_cached(kind, namespace, name)
         is_current = old is None
         if old is None:
@@ -311,7 +310,10 @@ class Writer(Reader):
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
     ) -> tuple[Any, bool]:
-        """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
+        """Delete an object. Return its latest state and whether it was removed.
+
+        Raises NotFound, Conflict or Forbidden.
+        """
         set_author(user, "deletion")
 
         async def write_deletion(old: Stored) -> tuple[Any, bool]:
@@ -365,11 +367,10 @@ async def _store_within_size_limit(obj: ApiObject, options: WriteOptions, store:
 
 
 async def _no_endpoints() -> None:
-    """A registry without a server has no endpoints."""
+    """Do nothing. This is the default for a registry that is not part of a running server."""
 
 
 async def _no_metrics() -> str:
-    """A registry without a server has no metrics."""
     return ""
 
 

@@ -1,7 +1,7 @@
-"""What a create and an update do to their object before and after mutating admission (``admission/chain.py``).
+"""The steps that a create or update applies to its object before and after mutating admission.
 
-``Writer`` makes one of these for each attempt, and stores the result. What is special to a kind or a subresource is a
-subclass, or a function that the kind names. The steps run in ``offload.edit``, so they change only their argument.
+``Writer`` builds a ``Create`` or ``Update`` for each attempt, and stores the result. Subclasses handle special kinds
+and subresources. A step may be restarted in a thread, so it must change nothing but its argument.
 """
 
 import random
@@ -29,17 +29,18 @@ from knarr.protos.k8s.batch_v1_pb2 import Job
 
 @dataclass(frozen=True)
 class WriteOptions:
-    """How to change an object: through which subresource ("" is the object itself), and for whom.
+    """The options of a create or update.
 
     Attributes:
-        owned: whether managedFields are final: the change has set them itself, or is not recorded there.
-        version: the API version of the request, if objects are stored in another.
-        extra_operations: ``(new)`` returns additional operations for the transaction.
-        is_checked: whether the object is known to have a JSON form, because it was decoded from one. It is then
-            not encoded to check that, which saves 6 % of the server's CPU time under load.
-        needs_version: whether an object without a resourceVersion is refused.
-        review: ``(old, new)`` runs policies and webhooks on what the client sent in place of the object, such as a
-            Scale, and applies their changes to ``new``. They are then not run on the object.
+        subresource: the subresource to write, or an empty string for the main resource.
+        owned: if true, managedFields are left as the caller set them.
+        version: the request's API version, if it differs from the storage version.
+        extra_operations: a function that takes the new object and returns more operations for the transaction.
+        is_checked: true if the object was decoded from JSON. The check that it can be encoded is then skipped,
+            which saves 6 % of the server's CPU time under load.
+        needs_version: whether to reject an object without a resourceVersion.
+        review: a function ``(old, new)`` that replaces the usual call of policies and webhooks. It is used
+            when the client sent another type of object, such as a Scale, and may modify ``new``.
     """
 
     subresource: str = ""
@@ -54,7 +55,7 @@ class WriteOptions:
 
 
 class Create:
-    """The creation of ``obj``, whose namespace is resolved."""
+    """Prepares and validates a new object. The object's namespace must already be set."""
 
     def __init__(self, kind: Kind, obj: ApiObject, options: WriteOptions) -> None:
         self._kind = kind
@@ -65,11 +66,12 @@ class Create:
         self.request = Request("create", kind, *identity, options.user, obj, None, "", options.dry_run, options.version)
 
     def steps(self) -> Steps:
-        """The steps if there are neither webhooks nor policies."""
+        """Return the steps to run when no webhooks or policies are configured."""
         return Steps((self._receive,), (self._prepare,))
 
     def steps_around_webhooks(self) -> Steps:
-        """Webhooks see a custom object as it would be stored, and may return anything."""
+        """Return the steps to run before and after the mutating webhooks and policies."""
+        # Webhooks see a custom object as it would be stored. They may return anything, so the result is checked.
         self._has_json_form = False
         return Steps((self._receive, self._normalize), (self._prepare,))
 
@@ -91,14 +93,14 @@ class Create:
         defaults.set_defaults(new, self._kind)
 
     def validate(self, new: ApiObject) -> None:
-        """Raises ApiError."""
+        """Validate the new object. Raises ApiError."""
         _raise_if_invalid(self._kind, new, validate_new(new, self._kind))
         if not self._has_json_form:
             check_written(new, "")
 
 
 class CreateJob(Create):
-    """A Job without labels gets those of its template, including the ones that the server generates."""
+    """Creates a Job. A Job without labels inherits its pod template's labels, including generated labels."""
 
     def __init__(self, kind: Kind, obj: Job, options: WriteOptions) -> None:
         super().__init__(kind, obj, options)
@@ -111,7 +113,7 @@ class CreateJob(Create):
 
 
 class Update:
-    """The replacement of ``old`` by ``new``."""
+    """Prepares and validates the replacement of ``old`` by ``new``."""
 
     def __init__(self, kind: Kind, old: ApiObject, new: ApiObject, options: WriteOptions) -> None:
         self._kind = kind
@@ -125,11 +127,12 @@ class Update:
         )  # fmt: skip
 
     def steps(self) -> Steps:
-        """Ownership is recorded first, because what admission and the server set has no owner."""
+        """Return the steps to run when no webhooks or policies are configured."""
+        # Ownership is recorded first, because the fields that admission and the server set have no owner.
         return Steps((self._record_owner,), (self._check_version, self._restore_server_fields))
 
     def steps_around_webhooks(self) -> Steps:
-        """Webhooks see the object with its defaults."""
+        """Return the steps to run before and after the mutating webhooks, which see the object with defaults applied."""
         return Steps((self._record_owner, self._set_defaults), (self._check_version, self._restore_server_fields))
 
     def _record_owner(self, new: ApiObject) -> None:
@@ -156,7 +159,7 @@ class Update:
         strategy.prepare(self._kind, new, self._old, self._options.subresource, self._now)
 
     def validate(self, new: ApiObject) -> None:
-        """Raises ApiError."""
+        """Validate the updated object. Raises ApiError."""
         subresource = self._options.subresource
         _raise_if_invalid(self._kind, new, validate_part(new, self._old, self._kind, subresource, warnings.add))
         if subresource != "binding":  # the server has made that change itself
@@ -167,13 +170,16 @@ class UpdatePart(Update):
     """An update through a subresource, such as ``status``. The writer changes and owns only that part."""
 
     def steps(self) -> Steps:
-        """No built-in hook changes a part. So ownership can be recorded last, which saves two copies."""
+        """Return the steps to run when no webhooks or policies are configured."""
         if self._options.owned:
             return Steps((), (self._check_version, self._restore_other_parts))
+        # No built-in hook changes a subresource, so ownership can be recorded last. That saves two copies.
         return Steps((), (self._check_version, self._restore_server_fields, self._record_owner))
 
     def steps_around_webhooks(self) -> Steps:
-        """Webhooks see all that the client has sent, and what they change has no owner."""
+        """Return the steps to run before and after the mutating webhooks, which see the whole object that the client
+        sent.
+        """
         return Steps((self._record_owner_of_part, self._set_defaults), (self._check_version, self._restore_other_parts))
 
     def _record_owner_of_part(self, new: ApiObject) -> None:
@@ -190,7 +196,7 @@ class UpdatePart(Update):
 
 
 def required_version(obj: ApiObject) -> str:
-    """The resourceVersion that an update may replace, or "" for any. Kubernetes reads a number, where 0 means none."""
+    """Return the resourceVersion precondition of an update, or "" if there is none. Version 0 means no precondition."""
     return obj.metadata.resourceVersion.lstrip("0")
 
 
@@ -205,9 +211,9 @@ def check_preconditions(kind: Kind, obj: ApiObject, uid: str, version: str) -> N
 
 
 def resolve_namespace(kind: Kind, obj: ApiObject, namespace: str) -> None:
-    """Set the namespace of an object to that of the request. Raises BadRequest if it names another one.
+    """Set an object's namespace from the request. Raises BadRequest if the object specifies a different namespace.
 
-    Like Kubernetes, an object of a cluster-scoped kind loses its namespace: many published manifests have one there.
+    As in Kubernetes, the namespace of a cluster-scoped object is cleared. Many published manifests rely on this.
     """
     own = obj.metadata.namespace
     if not kind.namespaced:

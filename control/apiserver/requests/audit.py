@@ -40,7 +40,7 @@ METADATA = "Metadata"
 REQUEST = "Request"
 RESPONSE = "RequestResponse"
 STREAMED = ("exec", "attach", "portforward", "proxy")
-"""Subresources that are opened, not created."""
+"""The subresources for which a "create" request opens a stream instead of creating an object."""
 LEVELS = auditpolicy.LEVELS
 
 
@@ -50,7 +50,7 @@ class PolicyError(ValueError):
 
 @dataclass
 class Entry:
-    """A request in flight. ``about`` is None until authorization has determined its resource."""
+    """The audit data of a request in progress. ``about`` holds the request's attributes once authorization has run."""
 
     uri: str
     source: str
@@ -64,9 +64,9 @@ class Entry:
     annotations: dict[str, str] = field(default_factory=dict)
     fairness: Fairness | None = None
     seat: Seat | None = None
-    """Its flow control seat."""
+    """The request's concurrency slot in API Priority and Fairness."""
     audit_id: str = ""
-    """The ID that an HTTP response reports. Other requests get one only if they are logged."""
+    """The audit ID reported in the HTTP response. If empty, an ID is generated when the request is logged."""
     started_s: float = field(default_factory=time.perf_counter)
 
 
@@ -108,7 +108,7 @@ def _matches_resource(attributes: "Attributes", entry: Mapping[str, Any]) -> boo
 
 
 class Auditor:
-    """Passes each line of the log to ``write``, if set. By default it logs the metadata of all requests."""
+    """Logs and counts requests. Each audit log line is passed to ``write``, and the default level is Metadata."""
 
     def __init__(self, write: Callable[[str], None] | None = None, rules: Sequence[Rule] = (Rule(METADATA),)) -> None:
         self._write = write
@@ -145,10 +145,10 @@ class Auditor:
 
 
 def record_attributes(user: "User", attributes: "Attributes") -> None:
-    """Record the user and the attributes of the current request.
+    """Record the current request's user and attributes, and apply flow control.
 
-    Only the first authorization check is recorded. Later ones concern part of the request, such as an apply that
-    creates its object. Raises Busy if the request's priority level has no free seat.
+    Only the request's main authorization check is recorded. Raises Busy if the request's priority level is at its
+    concurrency limit.
     """
     entry = _current.get()
     if entry is not None and (entry.about is None or entry.about.verb == "impersonate"):
@@ -159,7 +159,7 @@ def record_attributes(user: "User", attributes: "Attributes") -> None:
 
 
 async def run_with_seat(handle: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of ``handle`` for the current request, after waiting for a seat if necessary."""
+    """Call ``handle``. If flow control raises Busy, wait for capacity and call it again."""
     try:
         return await handle()
     except Busy as busy:
@@ -168,7 +168,7 @@ async def run_with_seat(handle: Callable[[], Awaitable[T]]) -> T:
 
 
 async def wait_for_seat(busy: Busy) -> None:
-    """Wait for the seat of the current request. Raises TooManyRequests."""
+    """Wait until flow control admits the current request. Raises TooManyRequests."""
     if (entry := _current.get()) is not None:
         entry.seat = busy.seat
     await busy.wait_for_seat()
@@ -244,7 +244,7 @@ def _format_time(at: datetime) -> str:
 
 
 def read_policy(path: Path) -> list[Rule]:
-    """The rules of a policy file; the first that covers a request decides. Raises PolicyError, OSError."""
+    """Read the rules from an audit policy file. Raises PolicyError or OSError."""
     try:
         return [_rule(entry) for entry in auditpolicy.parse_rules(path.read_text())]
     except ValueError as err:
@@ -269,7 +269,10 @@ class _PrivateFileHandler(RotatingFileHandler):
 
 
 def log_file(path: Path, bytes_max: int, files: int) -> Callable[[str], None]:
-    """A function that appends lines to a file and rotates it. The file is closed with it. Raises OSError."""
+    """Return a function that appends a line to a rotating log file. Raises OSError.
+
+    The file is closed when the function is garbage collected.
+    """
     if path == Path("-"):  # as in kube-apiserver
         return lambda line: print(line, flush=True)
     handler = _PrivateFileHandler(path, maxBytes=bytes_max, backupCount=files)

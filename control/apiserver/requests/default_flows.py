@@ -31,7 +31,7 @@ QUEUE_LENGTH = 50
 
 
 def built_in() -> Iterator[flowcontrol.PriorityLevelConfiguration | flowcontrol.FlowSchema]:
-    """The objects; each schema follows its priority level."""
+    """Yield the default priority levels and FlowSchemas, each level before the schemas that use it."""
     yield _level("exempt", type="Exempt", exempt={"nominalConcurrencyShares": 0, "lendablePercent": 0})
     yield _schema("exempt", 1, [_group(MASTERS)])
     for name, (shares, lent, queues, hand_size) in LEVELS.items():
@@ -81,7 +81,10 @@ def _schema(
     method: str = "ByUser",
     rules: Sequence[tuple[Sequence[str], Sequence[str], Sequence[str]]] = (),
 ) -> flowcontrol.FlowSchema:
-    """A schema for all requests of some users, or for (verbs, groups, resources). ``level`` defaults to ``name``."""
+    """Build a FlowSchema for ``subjects``. ``level`` defaults to ``name``.
+
+    Each rule is a (verbs, groups, resources) tuple. Without rules, the schema matches all requests of the subjects.
+    """
     resources = [
         {"verbs": verbs, "apiGroups": groups, "resources": plurals, "namespaces": EVERYTHING, "clusterScope": True}
         for verbs, groups, plurals in rules or [(EVERYTHING, EVERYTHING, EVERYTHING)]

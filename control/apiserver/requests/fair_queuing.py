@@ -21,7 +21,7 @@ class Full(Exception):
 
 @dataclass(eq=False)
 class Queue:
-    """The waiting requests of some flows. ``served`` counts the turns that it has had."""
+    """A queue of waiting requests. The queue with the lowest ``served`` count is served next."""
 
     waiting: "deque[asyncio.Future[None]]" = field(default_factory=deque)
     served: int = 0
@@ -29,9 +29,9 @@ class Queue:
 
 @dataclass(eq=False)
 class Level:
-    """A priority level: ``seats`` requests at once (None: any number), and queues for the others.
+    """A priority level, which runs up to ``seats`` requests at once and queues the rest. None means no limit.
 
-    Idle seats are lent: up to ``lendable`` of its own to others, and up to ``borrowable`` from them.
+    A level can lend up to ``lendable`` idle seats to other levels, and borrow up to ``borrowable`` seats.
     """
 
     name: str
@@ -44,21 +44,21 @@ class Level:
     length_max: int = 0
     executing: int = 0
     others: Sequence["Level"] = ()
-    """All limited levels, including this one."""
+    """All priority levels that have a concurrency limit, including this level."""
     refused: Counter[str] = field(default_factory=Counter)
     """Rejected requests by reason."""
     _queues: dict[int, Queue] = field(default_factory=dict)
     """Queues with waiting requests, by number."""
 
     def enter(self) -> bool:
-        """Take a seat, if one is free and no request is waiting for it."""
+        """Admit a request if there is spare capacity and no request is queued. Return whether it was admitted."""
         if self.seats is not None and (self._queues or not self._has_seat()):
             return False
         self.executing += 1
         return True
 
     def leave(self) -> None:
-        """Release a seat to the next request."""
+        """Record that a request has finished, and admit waiting requests."""
         self.executing -= 1
         self.dispatch()
         if self.lendable:  # others may borrow it
@@ -68,7 +68,7 @@ class Level:
 
     @property
     def waiting(self) -> int:
-        """How many requests wait."""
+        """The number of queued requests."""
         return sum(len(queue.waiting) for queue in self._queues.values())
 
     def _has_seat(self) -> bool:
@@ -98,7 +98,7 @@ class Level:
                 waiter.set_result(None)
 
     async def wait(self, flow: str) -> None:
-        """Wait for a seat. Raises Full."""
+        """Queue a request and wait until it may run. Raises Full if it is rejected or times out."""
         if not self.queues:
             self._refuse("concurrency-limit")
         hand = _hand(flow, self.queues, self.hand_size)

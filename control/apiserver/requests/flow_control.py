@@ -1,8 +1,8 @@
-"""API priority and fairness: gives each request a seat at the priority level of its flow, or lets it wait for one.
+"""API Priority and Fairness, which limits the concurrent requests of each priority level.
 
-The first authorization check of a request calls ``Fairness.enter``, which takes a microsecond or two while seats are
-free. If none is, it raises ``Busy``, and the request is handled again once it has one. Watches and streams need no
-seat.
+A running request occupies a slot, called a seat. The request's first authorization check calls ``Fairness.enter`` to
+take a seat, which costs a microsecond or two. If no seat is free, ``Busy`` is raised, and the request waits and then
+restarts. Watches and streams need no seat.
 """
 
 import asyncio
@@ -27,8 +27,10 @@ if TYPE_CHECKING:
 SCHEMAS = by_name("flowschemas")
 LEVELS = by_name("prioritylevelconfigurations")
 SEATS = 100
-"""How many requests are handled concurrently. Kubernetes' apiserver allows 600, but uses all CPUs. This one uses a
-single CPU, so all requests in flight delay each other, and admitting more does not increase throughput."""
+"""The default maximum number of concurrent requests.
+
+kube-apiserver allows 600, but uses all CPUs. knarr uses one CPU, so a higher limit would not increase throughput.
+"""
 FLOW_CACHE_MAX = 4096
 
 
@@ -42,11 +44,14 @@ class Flow:
     name: str
     is_long_running: bool
     seen: int = 0
-    """The number of requests since the last count."""
+    """The number of requests that have not yet been added to the metrics."""
 
 
 class Seat:
-    """The seat of one request. ``is_taken`` is whether it counts against its level."""
+    """A request's concurrency slot.
+
+    ``is_taken`` is true while the request counts against its priority level's limit.
+    """
 
     __slots__ = ("flow", "is_taken")
 
@@ -62,7 +67,7 @@ class Seat:
 
 
 class Busy(Exception):
-    """All seats are taken. Await ``wait_for_seat``, and handle the request again."""
+    """Raised when a priority level is at its concurrency limit. Await ``wait_for_seat`` and then retry the request."""
 
     def __init__(self, seat: Seat) -> None:
         super().__init__("too many requests")
@@ -79,7 +84,7 @@ class Busy(Exception):
 
 
 class Fairness:
-    """The levels of one server, from the objects in ``feed``."""
+    """Assigns requests to priority levels according to the FlowSchemas, and enforces the concurrency limits."""
 
     def __init__(self, feed: "Feed", seats: int = SEATS) -> None:
         self._seats = seats
@@ -95,7 +100,10 @@ class Fairness:
         self._dispatched: Counter[tuple[str, str]] = Counter()
 
     def enter(self, user: "User", attributes: "Attributes") -> Seat | None:
-        """The request's seat; None if no schema covers it. Raises Busy with the seat that it gets later."""
+        """Take a concurrency slot for a request, or return None if no FlowSchema matches.
+
+        Raises Busy if the request must wait.
+        """
         if self._seen != self._schema_cache.changes + self._level_cache.changes:
             self._read()
         key = user.name, user.groups, attributes.verb, attributes.group, attributes.resource, attributes.namespace
@@ -188,7 +196,7 @@ def _share(
 
 
 def _level(spec: "flowcontrol.PriorityLevelConfiguration", shares: int, seats: int, old: Level | None) -> Level:
-    """The level that an object describes: ``old`` with new limits, if there is one."""
+    """Build a Level from a PriorityLevelConfiguration. If ``old`` is given, update and return it instead."""
     level = old if old is not None else Level(spec.metadata.name)
     level.uid = spec.metadata.uid
     if spec.spec.type != "Limited":
