@@ -92,7 +92,7 @@ def default_pod(pod: core.Pod) -> None:
 
 
 def _default_pod_resources(pod: core.Pod) -> None:
-    """If a pod sets pod-level resources, default its huge page limits, and a request for each limited resource."""
+    """Fill in the default pod-level requests and huge page limits in ``spec.resources``."""
     requests, limits = pod.spec.resources.requests, pod.spec.resources.limits
     if requests or limits:
         for name, value in container_total(pod, lambda resources: resources.limits).items():
@@ -291,7 +291,7 @@ def default_cron_job(job: batch.CronJob) -> None:
 
 
 def _default_job_spec(spec: batch.JobSpec) -> None:
-    """Fill in the defaults that also apply to a CronJob's job template. The others apply only to created Jobs."""
+    """Fill in the defaults that apply to both a Job and a CronJob's job template."""
     for rule in spec.podFailurePolicy.rules:
         for pattern in rule.onPodConditions:
             _set_if_empty(pattern, status="True")
@@ -349,7 +349,7 @@ def default_secret(secret: core.Secret) -> None:
 
 
 def default_node(node: core.Node) -> None:
-    """Keep ``podCIDR`` equal to the first of ``podCIDRs``. If they differ, the older field takes precedence."""
+    """Keep ``podCIDR`` equal to the first entry of ``podCIDRs``. If they differ, ``podCIDR`` wins."""
     spec = node.spec
     if spec.podCIDR and spec.podCIDRs[:1] != [spec.podCIDR]:
         spec.podCIDRs[:] = [spec.podCIDR]
@@ -437,7 +437,10 @@ def default_priority_class(priority_class: PriorityClass) -> None:
 
 
 def default_limit_range(limits: core.LimitRange) -> None:
-    """For containers, the default limit is ``max``; the default request is the default limit, or else ``min``."""
+    """Fill in a LimitRange's container defaults.
+
+    The default limit falls back to ``max``. The default request falls back to the default limit, and then to ``min``.
+    """
     for item in limits.spec.limits:
         if item.type == "Container":
             for default, sources in ((item.default, (item.max,)), (item.defaultRequest, (item.default, item.min))):

@@ -28,9 +28,11 @@ RULES = "x-kubernetes-validations"
 class Custom:
     """The attributes that only custom kinds have.
 
-    ``definition`` is the name of the CustomResourceDefinition, ``storage`` the version in which objects are stored.
-    If a webhook converts between versions, it is ``conversion``, and ``versions`` has the class of each apiVersion.
-    Without one, objects differ only in their apiVersion.
+    Attributes:
+        definition: the name of the CustomResourceDefinition.
+        storage: the version in which objects are stored.
+        conversion: the conversion webhook, or None if versions differ only in their apiVersion.
+        versions: the protobuf class for each apiVersion. It is filled in only if there is a conversion webhook.
     """
 
     definition: str
@@ -54,7 +56,7 @@ class Custom:
 
     @cached_property
     def unenforced(self) -> list[str]:
-        """A warning for each pattern that an earlier release stored, and that this release cannot compile."""
+        """Warnings about schema patterns that cannot be compiled. Earlier knarr releases accepted such patterns."""
         return [
             f"{self.definition}: the pattern '{pattern}' of {path or 'the object'} is not enforced ({cause}): "
             "change it to RE2 syntax, or to a rule in x-kubernetes-validations"
@@ -85,7 +87,7 @@ def has_rules(schema: Mapping[str, Any]) -> bool:
 
 
 def child_schemas(schema: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """The schemas of the fields, items or values, each with its step in a path."""
+    """Yield (path segment, schema) for each direct subschema, such as ``properties[spec]`` or ``items``."""
     yield from ((f"properties[{name}]", child) for name, child in schema.get("properties", {}).items())
     for name in ("items", "additionalProperties"):
         if isinstance(child := schema.get(name), dict):
@@ -93,7 +95,10 @@ def child_schemas(schema: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str,
 
 
 def kinds_of(definition: CustomResourceDefinition) -> tuple[Kind, ...]:
-    """The kinds of a definition, the preferred version first. There are none until its names are accepted."""
+    """Return a Kind for each served version of a CRD, preferred version first.
+
+    The result is empty until the CRD is established.
+    """
     if not condition_is(definition.status.conditions, "Established"):
         return ()
     served = [version for version in definition.spec.versions if version.served]
@@ -101,7 +106,7 @@ def kinds_of(definition: CustomResourceDefinition) -> tuple[Kind, ...]:
 
 
 def kind_of(definition: CustomResourceDefinition, version: CustomResourceDefinitionVersion) -> Kind:
-    """The kind that one version of a definition defines."""
+    """Build the Kind for one version of a CRD."""
     spec = definition.spec
     names = definition.status.acceptedNames
     storage = next((candidate.name for candidate in spec.versions if candidate.storage), version.name)
@@ -149,7 +154,7 @@ def is_named(definition: CustomResourceDefinition, name: str) -> bool:
 
 
 def priority(version: str) -> tuple[int, int, int, str]:
-    """A sort key: v10, v2, v1, v11beta2, v10beta3, v3beta1, v12alpha1, then all others alphabetically."""
+    """Return a key that sorts API versions by Kubernetes' priority, such as v10, v2, v1, v2beta1, v3alpha1."""
     match = re.fullmatch(r"v([1-9][0-9]*)(?:(alpha|beta)([1-9][0-9]*))?", version)
     if match is None:
         return (0, 0, 0, version)

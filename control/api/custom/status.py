@@ -11,10 +11,16 @@ from knarr.control.api.serialization.encode import encode
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
-"""Two separate sets of names. Within a group, no two definitions share a name in either."""
+"""The fields of a CRD's ``spec.names`` that hold resource names and kind names.
+
+Each set of names must be unique within an API group.
+"""
 
 RULES_CONDITION = "ValidationRulesRead"
-"""Only definitions that were stored without a check of their rules have this condition. Kubernetes lacks it."""
+"""A knarr-specific CRD condition that says whether all CEL rules can be evaluated.
+
+It appears only on CRDs whose rules were not checked when they were stored.
+"""
 RULES_SHOWN_MAX = 3
 
 
@@ -39,15 +45,15 @@ def report_unevaluated_rules(definition: CustomResourceDefinition) -> None:
 
 
 def warnings_of(definition: CustomResourceDefinition) -> list[str]:
-    """The warnings for the client that writes the definition."""
+    """Return a warning for the client if the CRD has CEL rules that cannot be evaluated."""
     condition = find_condition(definition.status.conditions, RULES_CONDITION)
     return [condition.message] if condition is not None and condition.status == "False" else []
 
 
 def accept_names(definition: CustomResourceDefinition, others: Iterable[CustomResourceDefinition]) -> None:
-    """Write to the definition's status which names are accepted, and whether its kind can be served (Established).
+    """Update a CRD's ``acceptedNames`` and its NamesAccepted and Established conditions.
 
-    A definition keeps the names that it already has, and cannot take a name that one of ``others`` uses.
+    A CRD keeps the names that it already has, but cannot take a name that a CRD in ``others`` uses.
     """
     requested = definition.spec.names
     accepted = definition.status.acceptedNames

@@ -1,4 +1,4 @@
-"""Formats the output of ``ctl describe``. Each kind has a function that turns objects into lines with tabs. Pure.
+"""Format the output of ``ctl describe``, as lines with tab-separated columns.
 
-Start with common.py, which has the shared sections, and pod.py. generic.py describes kinds without their own function.
+Start with common.py, which has the shared sections, and pod.py. generic.py handles kinds without their own function.
 """

@@ -19,7 +19,7 @@ UNSET = "<unset>"
 
 
 def describe_slice(endpoint_slice: EndpointSlice, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """The ports and all endpoints with their conditions."""
+    """Describe an EndpointSlice, including its ports and endpoints."""
     ports = [(_text(port, "name") or UNSET, _text(port, "port"), port.protocol) for port in endpoint_slice.ports]
     lines = [*head(endpoint_slice), f"AddressType:\t{endpoint_slice.addressType}"]
     lines += ["Ports:", *table([("Name", "Port", "Protocol"), *ports])] if ports else [f"Ports: {UNSET}"]
@@ -49,7 +49,7 @@ def _text(obj: Message, name: str) -> str:
 def describe_ingress_class(
     ingress_class: IngressClass, recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
-    """The controller, and the object with its parameters."""
+    """Describe an IngressClass, including its controller and parameters."""
     lines = [*head(ingress_class), f"Controller:\t{ingress_class.spec.controller}"]
     parameters = ingress_class.spec.parameters
     if ingress_class.spec.HasField("parameters"):
@@ -59,7 +59,7 @@ def describe_ingress_class(
 
 
 def describe_service_cidr(service_cidr: ServiceCIDR, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """The ranges, and whether they are in use."""
+    """Describe a ServiceCIDR, including its ranges and conditions."""
     lines = [*head(service_cidr), f"CIDRs:\t{', '.join(service_cidr.spec.cidrs)}"]
     columns = ("Type", "Status", "LastTransitionTime")
     rows = [

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def describe_autoscaler(
     scaler: HorizontalPodAutoscaler, recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
-    """A HorizontalPodAutoscaler."""
+    """Describe a HorizontalPodAutoscaler."""
     spec, status = scaler.spec, scaler.status
     current = [*status.currentMetrics, *([None] * len(spec.metrics))]
     rows = [
@@ -85,7 +85,7 @@ def _behavior(spec: HorizontalPodAutoscalerSpec) -> Lines:
 
 
 def _rules(rules: HPAScalingRules) -> Lines:
-    """The limits for scaling in one direction."""
+    """Format an autoscaler's scale-up or scale-down rules."""
     lines = []
     if rules.HasField("stabilizationWindowSeconds"):
         lines.append(f"Stabilization Window: {rules.stabilizationWindowSeconds} seconds")

@@ -24,7 +24,7 @@ def indent_lines(level: int, lines: Iterable[str]) -> Lines:
 
 
 def head(obj: ApiObject, *extra: str) -> Lines:
-    """The header: name, namespace, ``extra``, labels and annotations."""
+    """Format an object's name, namespace, labels and annotations. The ``extra`` lines go before the labels."""
     meta = obj.metadata
     lines = [f"Name:\t{meta.name}"]
     if meta.namespace:
@@ -33,7 +33,7 @@ def head(obj: ApiObject, *extra: str) -> Lines:
 
 
 def controlled_by(obj: ApiObject) -> Lines:
-    """The object that controls this one; nothing if there is none."""
+    """Return the "Controlled By" line, or no lines if the object has no controller."""
     owner = next((reference for reference in obj.metadata.ownerReferences if reference.controller), None)
     return [f"Controlled By:\t{owner.kind}/{owner.name}"] if owner else []
 
@@ -42,19 +42,22 @@ HIDDEN = {"kubectl.kubernetes.io/last-applied-configuration"}
 
 
 def visible_annotations(meta: ObjectMeta) -> dict[str, str]:
-    """The annotations, without those that only repeat the object's content."""
+    """Return all annotations except kubectl's last-applied-configuration."""
     return {key: value for key, value in meta.annotations.items() if key not in HIDDEN}
 
 
 def mapping(title: str, pairs: Mapping[str, str], separator: str = "=", between: str | None = None) -> Lines:
-    """A line ``Labels:  a=b`` with further pairs below it, or ``<none>``. Annotations use ``key: value``."""
+    """Format a titled list of key-value pairs, one pair per line. An empty mapping is shown as ``<none>``."""
     join = between or (": " if title == "Annotations" else separator)
     items = [f"{key}{join}{pairs[key]}" for key in sorted(pairs)] or [NONE]
     return [f"{title}:\t{items[0]}", *(f"\t{item}" for item in items[1:])]
 
 
 mark: ContextVar[str] = ContextVar("mark", default="")
-"""If set, times are not formatted: this marker delimits their seconds and format, so the client can localize them."""
+"""The delimiter for timestamp placeholders.
+
+If it is set, times are written as placeholders, which the client then formats in its own time zone.
+"""
 
 
 def local(seconds: int, form: str) -> str:
@@ -65,14 +68,14 @@ def local(seconds: int, form: str) -> str:
 
 
 def timestamp(instant: Time | MicroTime) -> str:
-    """``Tue, 24 Nov 2026 14:00:00 +0000``, in the local time zone; ``<unset>`` for none."""
+    """Format a time in the local time zone, such as ``Tue, 24 Nov 2026 14:00:00 +0000``, or return ``<unset>``."""
     if not instant.seconds:
         return UNSET
     return local(instant.seconds, "%a, %d %b %Y %H:%M:%S %z")
 
 
 def events(items: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """The Events section; nothing if ``items`` is None, which means that events are not shown."""
+    """Format the Events section. If ``items`` is None, the section is omitted."""
     if items is None:
         return []
     if not items:
@@ -101,14 +104,14 @@ def _source(event: core.Event) -> str:
 
 
 def quantities(title: str, resources: Mapping[str, Quantity]) -> Lines:
-    """A title such as ``Limits:`` with a line per resource below; nothing if there are none."""
+    """Format a section such as ``Limits:`` with one line per resource. An empty section is omitted."""
     if not resources:
         return []
     return [f"{title}:", *(f"  {name}:\t{resources[name].string}" for name in sorted(resources))]
 
 
 def table(rows: Sequence[Sequence[str]]) -> Lines:
-    """A table with a header, a line of dashes under each of its words, and rows, indented by one level."""
+    """Format an indented table. The first row is the header, and is underlined with dashes."""
     rule = ["-" * len(word) for word in rows[0]]
     return ["  " + "\t".join(row) for row in (rows[0], rule, *rows[1:])]
 

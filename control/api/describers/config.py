@@ -1,4 +1,4 @@
-"""Describe ConfigMaps and Secrets. Of secrets, only the sizes of their entries are shown."""
+"""Describe ConfigMaps and Secrets. Secret values are never shown, only their sizes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def describe_config_map(config: core.ConfigMap, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """All entries with their content."""
+    """Describe a ConfigMap, including its data."""
     lines = [*head(config), "", "Data", "===="]
     for key in sorted(config.data):
         lines += [f"{key}:", "----", *config.data[key].split("\n"), ""]
@@ -22,6 +22,6 @@ def describe_config_map(config: core.ConfigMap, recent_events: Sequence[core.Eve
 
 
 def describe_secret(secret: core.Secret, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """Type, and the size of each entry."""
+    """Describe a Secret, showing the size of each entry instead of its value."""
     lines = [*head(secret), "", f"Type:\t{secret.type}", "", "Data", "===="]
     return lines + [f"{key}:\t{len(secret.data[key])} bytes" for key in sorted(secret.data)]

@@ -27,7 +27,7 @@ HEADER_FIELDS = ("name", "namespace", "labels", "annotations")
 
 
 def fields(data: dict[str, Any]) -> Lines:
-    """A line per field, nested ones indented below."""
+    """Format each field on its own line, indenting nested fields."""
     lines: Lines = []
     for key in sorted(data):
         lines += _field(title(key), data[key])
@@ -51,7 +51,7 @@ def _item(item: object) -> Lines:
 
 
 def title(key: str) -> str:
-    """Format ``podCIDR`` as ``Pod CIDR``. Keys that are data (``app.kubernetes.io/name``) are unchanged."""
+    """Turn a field name such as ``podCIDR`` into a title such as ``Pod CIDR``. Non-identifiers are left as is."""
     if not key.isidentifier():
         return key
     if key.startswith("api") and key[3:4].isupper():

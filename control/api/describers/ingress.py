@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressRule, IngressTLS
 
 BackendServices = Mapping[str, tuple[Any, Sequence[Any]] | None]
-"""Services by name, each with its EndpointSlices; None if the service does not exist."""
+"""Maps a Service name to the Service and its EndpointSlices, or to None if the Service does not exist."""
 
 
 def backends_of(ingress: Ingress) -> Iterator[IngressBackend]:

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.batch_v1_pb2 import CronJob, Job, JobSpec, JobStatus
 
 INDEXES_MAX = 50
-"""A longer list of completed indexes is cut at the next comma after this many characters."""
+"""The approximate number of characters after which the list of completed indexes is truncated."""
 
 
 def describe_job(job: Job, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A Job: its settings, times and the results of its pods."""
+    """Describe a Job, including its settings, timing and pod counts."""
     spec, status = job.spec, job.status
     return [
         *head(job, f"Selector:\t{selector(spec.selector)}"),
@@ -68,7 +68,7 @@ def _indexes(text: str) -> str:
 
 
 def describe_cron_job(owner: CronJob, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A CronJob: its schedule, its job template and its running jobs."""
+    """Describe a CronJob, including its schedule, job template and active Jobs."""
     spec = owner.spec
     job = owner.spec.jobTemplate.spec
     deadline = f"{spec.startingDeadlineSeconds}s" if spec.HasField("startingDeadlineSeconds") else UNSET

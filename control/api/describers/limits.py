@@ -28,13 +28,13 @@ LIMITS = ("min", "max", "defaultRequest", "default", "maxLimitRequestRatio")
 
 
 def describe_quota(quota: core.ResourceQuota, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A ResourceQuota. Like kubectl, omit its labels and events."""
+    """Describe a ResourceQuota. As in kubectl, labels and events are omitted."""
     head = [f"Name:\t{quota.metadata.name}", f"Namespace:\t{quota.metadata.namespace}"]
     return [*head, *scopes(quota, " "), "Resource\tUsed\tHard", "--------\t----\t----", *amounts(quota)]
 
 
 def scopes(quota: core.ResourceQuota, gap: str) -> Lines:
-    """The scopes of a quota, each with an explanation after ``gap``; nothing if it has none."""
+    """Format a quota's scopes with their explanations, which are indented by ``gap``."""
     if not quota.spec.scopes:
         return []
     names = sorted(quota.spec.scopes)
@@ -42,20 +42,20 @@ def scopes(quota: core.ResourceQuota, gap: str) -> Lines:
 
 
 def amounts(quota: core.ResourceQuota) -> Lines:
-    """A line for each resource of a quota."""
+    """Format a quota's used amount and hard limit, with one line per resource."""
     hard = quota.status.hard
     used = quota.status.used
     return [f"{name}\t{used[name].string if name in used else '0'}\t{hard[name].string}" for name in sorted(hard)]
 
 
 def describe_limit_range(limits: core.LimitRange, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A LimitRange, also without labels and events."""
+    """Describe a LimitRange. Labels and events are omitted."""
     head = [f"Name:\t{limits.metadata.name}", f"Namespace:\t{limits.metadata.namespace}"]
     return [*head, *(line[2:] for line in bounds([limits]))]
 
 
 def bounds(ranges: Iterable[core.LimitRange]) -> Lines:
-    """The bounds of limit ranges, a line per resource, indented by one level."""
+    """Format the minimums, maximums and defaults of LimitRanges as an indented table."""
     rows: list[tuple[str, ...]] = [
         ("Type", "Resource", "Min", "Max", "Default Request", "Default Limit", "Max Limit/Request Ratio")
     ]
@@ -67,7 +67,7 @@ def bounds(ranges: Iterable[core.LimitRange]) -> Lines:
 
 
 def describe_priority_class(class_: PriorityClass, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A PriorityClass."""
+    """Describe a PriorityClass."""
     annotations = ",".join(f"{key}={text}" for key, text in sorted(class_.metadata.annotations.items()))
     return [
         f"Name:\t{class_.metadata.name}",
@@ -81,7 +81,7 @@ def describe_priority_class(class_: PriorityClass, recent_events: Sequence[core.
 
 
 def describe_budget(budget: PodDisruptionBudget, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A PodDisruptionBudget: its limit, and the current state."""
+    """Describe a PodDisruptionBudget and its current status."""
     spec = budget.spec
     status = budget.status
     meta = budget.metadata

@@ -19,7 +19,7 @@ def describe_namespace(
     events: Sequence[core.Event] | None = None,
     now_s: float = 0,
 ) -> Lines:
-    """Status, quotas and limit ranges. Like kubectl, without the events."""
+    """Describe a namespace with its quotas and LimitRanges. As in kubectl, events are omitted."""
     status = [f"Status:\t{namespace.status.phase}", *_conditions(namespace.status.conditions)]
     return [*head(namespace), *status, "", *_quotas(quotas), "", *_limits(limits)]
 

@@ -23,7 +23,7 @@ RULE = "-" * 10
 
 
 def describe_network_policy(policy: NetworkPolicy, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A NetworkPolicy; it has no events."""
+    """Describe a NetworkPolicy. Events are omitted."""
     spec = policy.spec
     pod_selector = selector(policy.spec.podSelector)
     created = local(policy.metadata.creationTimestamp.seconds, "%Y-%m-%d %H:%M:%S %z %Z")

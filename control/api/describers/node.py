@@ -79,8 +79,9 @@ def _lease(lease: Lease | None) -> Lines:
 
 
 def _conditions(node: core.Node) -> Lines:
-    """All cells but the last end with a space, as in kubectl."""
+    """Format the node's conditions as a table."""
     rows = [("Type", "Status", "LastHeartbeatTime", "LastTransitionTime", "Reason", "Message")]
+    # The trailing spaces match kubectl's output.
     rows += [
         (
             f"{c.type} ",
@@ -116,14 +117,14 @@ def _pods(pods: Sequence[core.Pod], allocatable: Mapping[str, Quantity], now_s: 
 
 
 def pod_total(pod: core.Pod, resource: str, field: str) -> Fraction:
-    """The sum of the requests or limits of a pod's containers, or that of an init container if it is larger."""
+    """Return a pod's total request or limit for a resource. ``field`` is "requests" or "limits"."""
     amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.containers]
     init_amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.initContainers]
     return max([sum(amounts, Fraction(0)), *init_amounts])
 
 
 def _share(value: Fraction, resource: str, allocatable: Mapping[str, Quantity]) -> str:
-    """An amount and its share of the node's allocatable resources: ``250m (12%)``."""
+    """Format an amount with its percentage of the node's allocatable resources, such as ``250m (12%)``."""
     total = quantity.resource_value(allocatable, resource)
     percent = int(value * 100 / total) if total else 0
     return f"{_amount(value, resource)} ({percent}%)"

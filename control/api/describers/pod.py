@@ -87,7 +87,7 @@ def containers(
     statuses: Mapping[str, core.ContainerStatus] | None = None,
     gap: str = "  ",
 ) -> Lines:
-    """A section per container. A template has no ``statuses``, so only the specification is shown."""
+    """Format one section per container. Omit ``statuses`` to describe a pod template."""
     lines = [f"{title}:"] if specs else []
     for spec in specs:
         lines.append(f"{gap}{spec.name}:")
@@ -158,7 +158,7 @@ def _state(title: str, state: core.ContainerState) -> Lines:
 
 
 def probe(spec: core.Probe) -> str:
-    """A probe in one line: ``http-get http://:8080/ delay=0s timeout=1s period=10s #success=1 #failure=3``."""
+    """Format a probe on one line, such as ``http-get http://:8080/ delay=0s timeout=1s ...``."""
     handler = spec.handler
     if handler.HasField("httpGet"):
         get = handler.httpGet
@@ -229,7 +229,7 @@ def _conditions(pod: core.Pod) -> Lines:
 
 
 def tolerations(tolerated: Sequence[core.Toleration], title: str = "Tolerations") -> Lines:
-    """Tolerations such as ``key=value:Effect op=Exists for 300s``, one per line."""
+    """Format tolerations one per line, such as ``key:NoExecute op=Exists for 300s``."""
     items = [_toleration(toleration) for toleration in sorted(tolerated, key=lambda toleration: toleration.key)] or [
         NONE
     ]

@@ -42,16 +42,16 @@ def describe_service_account(
 
 
 def _head(obj: ApiObject) -> Lines:
-    """Name, labels and annotations. kubectl omits the namespace of these kinds."""
+    """Format an object's name, labels and annotations. Like kubectl, leave out the namespace."""
     meta = obj.metadata
     labels = mapping("Labels", meta.labels), mapping("Annotations", visible_annotations(meta))
     return [f"Name:\t{meta.name}", *labels[0], *labels[1]]
 
 
 def rows(rules: Iterable[Any]) -> list[tuple[str, str, str, str]]:
-    """The cells of ``COLUMNS``: one row per resource, with all its verbs.
+    """Convert RBAC rules to table rows of (resource, non-resource URL, resource name, verbs).
 
-    URLs get one row per rule and verb, because kubectl does not combine them.
+    The verbs of a resource are combined in one row. As in kubectl, URLs get a separate row for each rule and verb.
     """
     verbs_of: dict[tuple[str, str, str, str], list[str]] = {}
     for number, rule in enumerate(rules):

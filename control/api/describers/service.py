@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 def describe_service(
     service: core.Service, slices: Sequence[EndpointSlice], recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
-    """The complete description of a service. ``slices``: its EndpointSlices."""
+    """Describe a Service, using ``slices`` to list the endpoints of each port."""
     spec = service.spec
     lines = [
         *head(service),
@@ -64,7 +64,7 @@ def _port(port: core.ServicePort, slices: Sequence[EndpointSlice]) -> Lines:
 
 
 def ready_addresses(port_name: str, slices: Sequence[EndpointSlice]) -> Iterator[str]:
-    """``ip:port`` of all endpoints that accept connections to a port, in the order of the slices."""
+    """Yield ``ip:port`` for each ready endpoint of the named Service port."""
     for slice_ in slices:
         for port in slice_.ports:
             if port.name == port_name:
