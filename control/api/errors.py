@@ -40,7 +40,10 @@ class Cause:
 
 @dataclass(frozen=True)
 class Details:
-    """Which object an error is about. ``kind`` is the plural, for Invalid the kind, as in Kubernetes."""
+    """Identifies the object that an error is about.
+
+    As in Kubernetes, ``kind`` holds the plural resource name, except in Invalid errors.
+    """
 
     name: str = ""
     group: str = ""
@@ -51,7 +54,7 @@ class Details:
 
 
 class ApiError(Exception):
-    """The base class. ``code`` is the HTTP status, ``reason`` Kubernetes' name of the error, ``details`` the object."""
+    """The base class of API errors. ``code`` is the HTTP status, and ``reason`` is the Kubernetes status reason."""
 
     code: int = 500
     reason: str = "InternalError"
@@ -74,14 +77,14 @@ class BadRequest(ApiError):
 
 
 class Unauthorized(ApiError):
-    """No identity, or one that this cluster's CA did not sign."""
+    """The client sent no credentials, or its credentials are not valid."""
 
     code = 401
     reason = "Unauthorized"
 
 
 class Forbidden(ApiError):
-    """The identity may not do this, or the object's state does not allow it."""
+    """The client lacks permission for the request, or the object's state does not allow the request."""
 
     code = 403
     reason = "Forbidden"
@@ -95,7 +98,7 @@ class NotFound(ApiError):
 
 
 class MethodNotAllowed(ApiError):
-    """The kind does not have this verb or subresource."""
+    """The resource does not support this verb or subresource."""
 
     code = 405
     reason = "MethodNotAllowed"
@@ -116,9 +119,9 @@ class Conflict(ApiError):
 
 
 class Expired(ApiError):
-    """The resource version is too old to continue from. List again.
+    """The resource version is too old, so the client must list the objects again.
 
-    ``continue_token``, if there is one, continues a list with the objects as they are now.
+    If ``continue_token`` is set, a paginated list can instead be continued with the current state of the objects.
     """
 
     code = 410
@@ -130,14 +133,14 @@ class Expired(ApiError):
 
 
 class TooLarge(ApiError):
-    """The body, or the resulting object, exceeds a limit; the message names the limit."""
+    """The request body or the resulting object exceeds a size limit."""
 
     code = 413
     reason = "RequestEntityTooLarge"
 
 
 class UnsupportedMediaType(ApiError):
-    """The request does not accept the type of its body or patch; the message lists the accepted types."""
+    """The server does not accept the content type of the request body or patch."""
 
     code = 415
     reason = "UnsupportedMediaType"
@@ -151,21 +154,21 @@ class Invalid(ApiError):
 
 
 class TooManyRequests(ApiError):
-    """Refused for now. Retry after ``details.retry_after_seconds``."""
+    """The request was temporarily rejected. Retry after ``details.retry_after_seconds``."""
 
     code = 429
     reason = "TooManyRequests"
 
 
 class InternalError(ApiError):
-    """The server failed; its log has the cause."""
+    """An unexpected error occurred in the server. See the server's log for the cause."""
 
     code = 500
     reason = "InternalError"
 
 
 class NotImplementedYet(ApiError):
-    """This version of the server does not have the verb."""
+    """This version of the server does not implement the operation."""
 
     code = 501
     reason = "NotImplemented"
@@ -179,53 +182,53 @@ class Unavailable(ApiError):
 
 
 class Timeout(ApiError):
-    """No response in time; a write may or may not have happened."""
+    """The request timed out. A write may still have taken effect."""
 
     code = 504
     reason = "Timeout"
 
 
 def about(kind: Kind, name: str = "", causes: Sequence[Cause] = ()) -> Details:
-    """The details that name an object, with the plural as ``kind``."""
+    """Build the error details that identify an object by group, resource and name."""
     return Details(name=name, group=kind.group, kind=kind.plural, causes=tuple(causes))
 
 
 def unknown_format(accepted: Sequence[str]) -> UnsupportedMediaType:
-    """``the body of the request was in an unknown format - accepted media types include: ...``."""
+    """Return an UnsupportedMediaType error that lists the accepted media types."""
     message = "the body of the request was in an unknown format - accepted media types include: "
     return UnsupportedMediaType(message + ", ".join(accepted))
 
 
 def not_found(kind: Kind, name: str) -> NotFound:
-    """``pods "x" not found``."""
+    """Return a NotFound error such as ``pods "x" not found``."""
     return NotFound(f'{kind.resource} "{name}" not found', about(kind, name))
 
 
 def already_exists(kind: Kind, name: str) -> AlreadyExists:
-    """``pods "x" already exists``."""
+    """Return an AlreadyExists error such as ``pods "x" already exists``."""
     return AlreadyExists(f'{kind.resource} "{name}" already exists', about(kind, name))
 
 
 def conflict(kind: Kind, name: str, why: str) -> Conflict:
-    """``Operation cannot be fulfilled on pods "x": why``."""
+    """Return a Conflict error for the named object, with ``why`` as the explanation."""
     return Conflict(f'Operation cannot be fulfilled on {kind.resource} "{name}": {why}', about(kind, name))
 
 
 MODIFIED = "the object has been modified; please apply your changes to the latest version and try again"
-"""Why a stale write is refused. Clients match on it."""
+"""The error message for an update with an outdated resourceVersion. Clients rely on this exact text."""
 
 
 def forbidden(kind: Kind, name: str, why: str, causes: Sequence[Cause] = ()) -> Forbidden:
-    """``pods "x" is forbidden: why``."""
+    """Return a Forbidden error for the named object, with ``why`` as the explanation."""
     return Forbidden(f'{kind.resource} "{name}" is forbidden: {why}', about(kind, name, causes))
 
 
 NAMESPACE_TERMINATING = "NamespaceTerminating"
-"""The cause of a refusal to create something in a namespace that is being deleted. Clients match on it."""
+"""The error cause for creating an object in a namespace that is being deleted. Clients rely on this value."""
 
 
 RELAY_STOPPING = "RelayStopping"
-"""The cause of an Unavailable error that ends a stream because the API server that relays it is stopping."""
+"""The error cause for a stream that was cut off because the API server relaying the stream is shutting down."""
 
 CERTIFICATE_REVOKED = "CertificateRevoked"
 """The cause of an Unauthorized error for a revoked certificate."""
@@ -242,7 +245,7 @@ def is_in_vain(err: ApiError) -> bool:
 
 
 def invalid(kind: Kind, name: str, causes: Sequence[Cause]) -> Invalid:
-    """``Pod "x" is invalid: spec.containers: Required value``. Several causes are put in brackets."""
+    """Return an Invalid error such as ``Pod "x" is invalid: spec.containers: Required value``."""
     texts = list(dict.fromkeys(f"{cause.field}: {cause.message}" for cause in causes))
     message = texts[0] if len(texts) == 1 else "[" + ", ".join(texts) + "]"
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=tuple(causes))

@@ -22,7 +22,7 @@ def describe_claim(
     recent_events: Sequence[core.Event] | None,
     now_s: float,
 ) -> Lines:
-    """A PersistentVolumeClaim. ``pods``: the pods that use it."""
+    """Describe a PersistentVolumeClaim. ``pods`` are the pods that use the claim."""
     spec, status = claim.spec, claim.status
     capacity = status.capacity["storage"].string if "storage" in status.capacity else ""
     users = [pod.metadata.name for pod in pods] or [NONE]
@@ -39,7 +39,7 @@ def describe_claim(
 
 
 def describe_volume(volume: core.PersistentVolume, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A PersistentVolume: its claim and its source."""
+    """Describe a PersistentVolume, including its claim and its source."""
     spec = volume.spec
     claim = f"{spec.claimRef.namespace}/{spec.claimRef.name}" if spec.HasField("claimRef") else ""
     return [
@@ -69,7 +69,7 @@ def _finalizers(obj: ApiObject) -> str:
 
 
 def _node_affinity(affinity: core.VolumeNodeAffinity) -> Lines:
-    """The nodes that can mount the volume."""
+    """Format a volume's Node Affinity section."""
     if not affinity.HasField("required"):
         return [f"Node Affinity:\t{NONE}"]
     lines = ["Node Affinity:\t", "  Required Terms:\t"]
@@ -85,7 +85,7 @@ def _condition(term: core.NodeSelectorRequirement) -> str:
 
 
 def describe_storage_class(class_: StorageClass, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:
-    """A StorageClass: its provisioner and its settings."""
+    """Describe a StorageClass."""
     annotations = visible_annotations(class_.metadata)
     options = class_.mountOptions
     expansion = str(class_.allowVolumeExpansion) if class_.HasField("allowVolumeExpansion") else UNSET

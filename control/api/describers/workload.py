@@ -32,7 +32,7 @@ def describe_replicas(
     recent_events: Sequence[core.Event] | None,
     now_s: float,
 ) -> Lines:
-    """A ReplicationController or ReplicaSet."""
+    """Describe a ReplicationController or ReplicaSet."""
     selector_text = labels(obj.spec.selector) if isinstance(obj.spec.selector, Mapping) else selector(obj.spec.selector)
     return [
         *head(obj, f"Selector:\t{selector_text}"),
@@ -48,7 +48,7 @@ def describe_replicas(
 def describe_deployment(
     obj: Deployment, sets: Sequence[ReplicaSet], recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
-    """A Deployment. ``sets``: its ReplicaSets."""
+    """Describe a Deployment. ``sets`` are the ReplicaSets that it owns."""
     old = [replica_set for replica_set in sets if _revision(replica_set) != _revision(obj)]
     new = [replica_set for replica_set in sets if _revision(replica_set) == _revision(obj)]
     status = obj.status
@@ -89,7 +89,7 @@ def _sets(sets: Sequence[ReplicaSet]) -> str:
 def describe_daemon_set(
     obj: DaemonSet, pods: Sequence[core.Pod], recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
-    """A DaemonSet, with the numbers of nodes that have its pods."""
+    """Describe a DaemonSet, including how many nodes run its pods."""
     status = obj.status
     node_selector = labels(obj.spec.template.spec.nodeSelector)
     return [
@@ -108,7 +108,7 @@ def describe_daemon_set(
 def describe_stateful_set(
     obj: StatefulSet, pods: Sequence[core.Pod], recent_events: Sequence[core.Event] | None, now_s: float
 ) -> Lines:
-    """A StatefulSet, with the volume claims of its pods."""
+    """Describe a StatefulSet, including its volume claim templates."""
     spec = obj.spec
     created = f"CreationTimestamp:\t{timestamp(obj.metadata.creationTimestamp)}"
     rolling = spec.updateStrategy.rollingUpdate
@@ -151,7 +151,7 @@ def _claims(claims: Sequence[core.PersistentVolumeClaim]) -> Lines:
 
 
 def pods_status(pods: Sequence[core.Pod]) -> str:
-    """``Pods Status:  3 Running / 0 Waiting / 0 Succeeded / 0 Failed``."""
+    """Format the "Pods Status" line, which counts pods by phase."""
     phases = Counter("Waiting" if pod.status.phase in ("Pending", "") else pod.status.phase for pod in pods)
     return "Pods Status:\t" + " / ".join(
         f"{phases[phase]} {phase}" for phase in ("Running", "Waiting", "Succeeded", "Failed")
@@ -176,7 +176,7 @@ def template(pod_template: core.PodTemplateSpec) -> Lines:
 
 
 def _template_containers(spec: core.PodSpec) -> Lines:
-    """kubectl indents a template's containers by one space less than a pod's."""
+    """Format a pod template's containers, which kubectl indents less than a pod's containers."""
     lines = containers("Containers", spec.containers, gap=" ")
     return [line[2:] if line.startswith("    ") else line for line in lines]
 

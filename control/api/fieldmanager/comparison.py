@@ -1,7 +1,7 @@
-"""Compare two versions of an object: which fields a write changes, and which it removes. Pure.
+"""Find the fields that differ between two versions of an object. Pure.
 
-The result is that of comparing their JSON forms, in which a member that is null is present. But every write is
-compared, so protobuf messages are not encoded: a message is opened one level at a time, and only if it differs.
+The result is the same as comparing the objects' JSON, where a null field counts as present. Because this runs on every
+write, protobuf messages are compared directly, and only the parts that differ are visited.
 
 Source: structured-merge-diff, typed/compare.go.
 """
@@ -22,7 +22,7 @@ SCALARS = frozenset((str, int, bool, float, bytes, type(None)))
 
 
 class Changes(NamedTuple):
-    """``changed`` has the fields that are added or modified."""
+    """The fields that a write added or modified (``changed``), and the fields that it removed."""
 
     changed: Tree
     removed: Tree
@@ -33,7 +33,10 @@ class _Duplicates(list[Any]):
 
 
 def compare(type_: Type, old: Any, new: Any) -> Changes:
-    """Compare two messages, or two JSON values. Raises ValueError for a value without a JSON form or without a key."""
+    """Return the fields that differ between two protobuf messages or JSON values.
+
+    Raises ValueError if a value has no JSON form, or if a list item lacks its key.
+    """
     before, after = _children(type_, old), _children(type_, new)
     removed = {key: _all_fields(type_, key, value) for key, value in before.items() if key not in after}
     changed: Tree = {}
@@ -60,7 +63,7 @@ def compare(type_: Type, old: Any, new: Any) -> Changes:
 
 
 def _all_fields(parent: Type, key: str, value: Any) -> Tree:
-    """The node of a field that is added or removed, with everything in it."""
+    """Return the field set that covers ``value`` and everything nested in it."""
     if type(value) in SCALARS or (type_ := _child_type(parent, key, value)).kind == "atomic":
         return {}
     node = {name: _all_fields(type_, name, child) for name, child in _children(type_, value).items()}
@@ -74,7 +77,7 @@ def _child_type(parent: Type, key: str, value: Any) -> Type:
 
 
 def _is_equal(old: Any, new: Any) -> bool:
-    """Whether atomic values have the same JSON form. Messages that differ can: ``1000m`` is ``1``."""
+    """Return whether two atomic values have the same JSON form, as the quantities ``1000m`` and ``1`` do."""
     if type(old) in SCALARS or type(old) in (dict, list) or type(old) is not type(new):
         return bool(old == new)
     if isinstance(old, Message):
@@ -85,7 +88,7 @@ def _is_equal(old: Any, new: Any) -> bool:
 
 
 def _children(type_: Type, value: Any) -> dict[str, Any]:
-    """The parts of a value, by their path elements."""
+    """Return a value's fields or list items, keyed by FieldsV1 path elements such as ``f:name``."""
     if isinstance(value, Message):
         return _members(value)
     if type_.kind in ("struct", "map"):
@@ -152,7 +155,7 @@ def _layout(cls: type[Any]) -> _Layout:
 
 
 def _members(message: Any) -> dict[str, Any]:
-    """The members that ``encode`` would write, with their protobuf values."""
+    """Return the fields that would appear in a message's JSON, keyed as ``f:name``, without encoding their values."""
     empty, fields = _layout(message.__class__)
     members = empty.copy()
     for descriptor, value in message.ListFields():

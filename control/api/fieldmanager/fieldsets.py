@@ -15,12 +15,12 @@ SELF = "."
 
 
 def has(node: Tree) -> bool:
-    """Whether the element itself is in the set, not only its children."""
+    """Return whether the field at this tree node belongs to the set, rather than merely containing fields that do."""
     return not node or SELF in node
 
 
 def is_well_formed(value: object) -> bool:
-    """Whether a JSON value has the form of a set: objects all the way down."""
+    """Return whether a JSON value consists only of nested objects, as a FieldsV1 set must."""
     nodes = [value]
     for node in nodes:  # the list grows during iteration
         if not isinstance(node, dict):
@@ -65,7 +65,7 @@ def intersection(one: Tree, other: Tree) -> Tree:
 
 
 def paths(tree: Tree, prefix: str = "") -> Iterator[str]:
-    """Every field in readable form: ``.spec.containers[name="web"].image``."""
+    """Yield the path of each field in the set, such as ``.spec.containers[name="web"].image``."""
     for key, node in sorted(tree.items()):
         path = prefix + _text(key)
         if has(node):

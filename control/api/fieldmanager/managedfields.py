@@ -27,11 +27,11 @@ UPDATE_ENTRIES_MAX = 10
 ANCIENT = "ancient-changes"
 """The manager into which the oldest Update entries are merged."""
 CACHED_BYTES_MAX = 4096
-"""The largest field set that stays in memory after parsing."""
+"""The size in bytes of the largest field set whose parsed form is cached."""
 
 
 class Manager(NamedTuple):
-    """A field manager and how it wrote."""
+    """A field manager's name, with the operation, API version and subresource that it used."""
 
     name: str
     operation: str
@@ -40,12 +40,15 @@ class Manager(NamedTuple):
 
     @property
     def identity(self) -> Manager:
-        """What distinguishes entries. An applier has one entry for all versions, an updater one per version."""
+        """The key that identifies this manager's entry. The API version is part of the key only for Update."""
         return self._replace(version="") if self.operation == APPLY else self
 
 
 class Entry(NamedTuple):
-    """One entry. ``time_s`` is when the manager last changed the object, or 0; ``raw`` is the field set as JSON."""
+    """One managedFields entry.
+
+    ``raw`` is the field set as JSON. ``time_s`` is the Unix time of the manager's last change, or 0 if unknown.
+    """
 
     manager: Manager
     time_s: int
@@ -63,7 +66,7 @@ class Entry(NamedTuple):
         return self.raw in (b"", b"{}")
 
     def with_fields(self, fields: Tree) -> Entry:
-        """The entry with another field set."""
+        """Return this entry with its field set replaced by ``fields``."""
         return self if fields == self.fields else self._replace(raw=serialize(fields))
 
 
@@ -87,7 +90,7 @@ _parse_cached = lru_cache(maxsize=64)(_parse)
 
 
 def read(obj: ApiObject) -> list[Entry]:
-    """The entries of an object."""
+    """Return an object's managedFields entries."""
     return [
         Entry(
             Manager(item.manager, item.operation, item.apiVersion, item.subresource),
@@ -99,7 +102,7 @@ def read(obj: ApiObject) -> list[Entry]:
 
 
 def write(obj: ApiObject, entries: Iterable[Entry]) -> None:
-    """Replace the entries of an object. Empty ones are omitted, and the others sorted as in Kubernetes."""
+    """Replace an object's managedFields. Empty entries are dropped, and the rest are sorted as in Kubernetes."""
     items = obj.metadata.managedFields
     del items[:]
     for manager, time_s, raw in sorted((entry for entry in entries if not entry.is_empty), key=_order):
@@ -118,7 +121,7 @@ def _order(entry: Entry) -> tuple[str, int, Manager]:
 
 
 def copy(source: ApiObject, target: ApiObject) -> None:
-    """Give ``target`` the entries of ``source``."""
+    """Copy the managedFields of ``source`` to ``target``."""
     del target.metadata.managedFields[:]
     target.metadata.managedFields.extend(source.metadata.managedFields)
 
@@ -130,7 +133,7 @@ def is_reset(obj: ApiObject) -> bool:
 
 
 def find_error(obj: ApiObject) -> str:
-    """Why the entries that a client or webhook has sent cannot be used; empty if they can."""
+    """Return an error message if the object's managedFields are malformed, and otherwise ""."""
     for index, item in enumerate(obj.metadata.managedFields):
         if item.operation not in (APPLY, UPDATE):
             return f"entry {index} has an operation other than {APPLY} or {UPDATE}"
@@ -142,13 +145,13 @@ def find_error(obj: ApiObject) -> str:
 
 
 def manager_name(text: str) -> str:
-    """``text`` as a valid name of a manager: printable, and not too long."""
+    """Turn ``text`` into a valid manager name by dropping unprintable characters and truncating the rest."""
     printable = text if text.isprintable() else "".join(filter(str.isprintable, text))
     return printable.encode()[:MANAGER_BYTES_MAX].decode(errors="ignore")
 
 
 def cap_updates(entries: list[Entry]) -> list[Entry]:
-    """Merge the oldest Update entries into one per API version, until UPDATE_ENTRIES_MAX are left."""
+    """Limit the number of Update entries by merging the oldest into one "ancient-changes" entry per API version."""
     updates = sorted((entry for entry in entries if entry.manager.operation == UPDATE), key=_order)
     excess = len(updates) - UPDATE_ENTRIES_MAX
     if excess <= 0:

@@ -29,11 +29,13 @@ META_MEMBERS = ("apiVersion", "kind", "metadata")
 
 
 class Type(NamedTuple):
-    """How a value is owned.
+    """Describes how server-side apply divides the ownership of a value.
 
-    ``kind`` is atomic, struct, map, set, list or any, which means struct for an object and atomic for other values.
-    ``below`` returns the type of a member by its name, or the type of all items. ``keys`` has the members that identify
-    the items of a list, with their defaults. ``is_declared`` is false for a member that the schema does not name.
+    Attributes:
+        kind: atomic, struct, map, set, list or any. With "any", objects are structs and other values are atomic.
+        below: a function that returns the type of a named field, or of a list's items.
+        keys: the fields that identify a list item, with their default values.
+        is_declared: False for a field that the schema does not declare.
     """
 
     kind: str
@@ -42,7 +44,7 @@ class Type(NamedTuple):
     is_declared: bool = True
 
     def of(self, value: JSON) -> Type:
-        """The type of ``value``, with ``any`` resolved."""
+        """Return the concrete type of ``value``. The type "any" becomes struct for a dict, and atomic otherwise."""
         if self.kind != "any":
             return self
         return self._replace(kind="struct") if isinstance(value, dict) else ATOM
@@ -57,7 +59,7 @@ class ItemKeyError(ValueError):
 
 
 def of_kind(kind: Kind) -> Type:
-    """The type of a kind's objects."""
+    """Return the description of how server-side apply divides the ownership of a kind's objects."""
     message_type = of_message(kind.message.DESCRIPTOR)
     if kind.custom is None:
         return message_type
@@ -67,7 +69,7 @@ def of_kind(kind: Kind) -> Type:
 
 @cache
 def of_message(descriptor: MessageDescriptor) -> Type:
-    """The type of a message whose JSON form is an object."""
+    """Return the ownership structure of a protobuf message that is encoded as a JSON object."""
     members = fields_of(descriptor).members
     member_type = cache(lambda name: _of_field(members[name][1]))
     return Type("struct", lambda name: member_type(name) if name in members else ATOM)
@@ -106,7 +108,7 @@ def _all(descriptor: MessageDescriptor | None) -> Callable[[str], Type]:
 
 
 def of_schema(schema: Mapping[str, Any]) -> Type:
-    """The type of the values that a JSON Schema with Kubernetes' extensions describes."""
+    """Derive the ownership structure for server-side apply from a CRD's JSON Schema."""
     items = schema.get("items", {})
     others = schema.get("additionalProperties")
     if schema.get("type") == "array":
@@ -131,7 +133,7 @@ def _of_member(schema: Mapping[str, Any], name: str) -> Type:
 
 
 def _descriptor(message: str) -> MessageDescriptor | None:
-    """The descriptor of a message by its name. None if there is no message, or if it is a single JSON value."""
+    """Look up a message's descriptor. Return None for an empty name, or for a scalar-like message such as Quantity."""
     descriptor = class_of(message).DESCRIPTOR if message else None
     return None if descriptor is None or fields_of(descriptor).special else descriptor
 
@@ -150,7 +152,7 @@ def _parts(type_: Type, value: JSON) -> list[tuple[str, Type, JSON]]:
 
 
 def item_key(type_: Type, item: JSON) -> str:
-    """The path element of an item of a set or list. Raises ItemKeyError."""
+    """Return a list item's FieldsV1 key, such as ``k:{"name":"web"}``. Raises ItemKeyError if the item has no key."""
     return f"v:{_compact(item)}" if type_.kind == "set" else f"k:{_compact(_keys(type_, item))}"
 
 
@@ -179,7 +181,10 @@ def _assemble(type_: Type, parts: list[JSON], keys: list[str]) -> JSON:
 
 
 def owned_by(type_: Type, value: JSON) -> Tree:
-    """The fields that a configuration sets, even to null. Its applier becomes their owner. Raises ItemKeyError."""
+    """Return the set of fields that an applied configuration specifies, including null fields.
+
+    Raises ItemKeyError if the configuration has the wrong shape or duplicate list keys.
+    """
     is_list = type_.kind in ("set", "list")
     if value is not None and not isinstance(value, list if is_list else dict):
         raise ItemKeyError(f"expected {'a list' if is_list else 'an object'}, got {describe(value)}")
@@ -198,7 +203,10 @@ def owned_by(type_: Type, value: JSON) -> Tree:
 
 
 def fit_to_type(type_: Type, fields: Tree) -> Tree:
-    """Adapt a field set to the current schema: the owner of part of a value that is now atomic owns all of it."""
+    """Adapt a field set to the current schema.
+
+    Owning part of a value that is now atomic means owning the whole value.
+    """
     pruned: Tree = {}
     for key, node in fields.items():
         inner = type_.below(key[2:]) if node else ATOM
@@ -207,7 +215,10 @@ def fit_to_type(type_: Type, fields: Tree) -> Tree:
 
 
 def reconcile(type_: Type, fields: Tree, within: Tree) -> Tree:
-    """Make the owner of a part of a value that has become atomic the owner of that value. Only looks ``within``."""
+    """Replace ownership of part of a now-atomic value with ownership of the whole value.
+
+    Only paths in ``within`` are examined.
+    """
     result = dict(fields)
     for key in fields.keys() & within.keys() - {SELF}:
         inner = type_.below(key[2:])
@@ -231,7 +242,10 @@ def merge(type_: Type, live: JSON, config: JSON) -> JSON:
 
 
 def _in_order(old: list[Any], new: list[Any], desired: set[str]) -> list[Any]:
-    """All parts of both values. The new ones keep their order; parts that only ``old`` has stay between them."""
+    """Merge two lists of items.
+
+    The items of ``new`` keep their order, and items found only in ``old`` are interleaved.
+    """
     existing = {part[0] for part in old}
     rest = deque(new)
     shared = deque(part[0] for part in new if part[0] in existing)
@@ -248,9 +262,9 @@ def _in_order(old: list[Any], new: list[Any], desired: set[str]) -> list[Any]:
 
 
 def remove(type_: Type, value: JSON, previous: Tree, owned: Tree) -> JSON:
-    """Remove the fields that an applier had in ``previous``, unless they are still ``owned`` by any manager.
+    """Return ``value`` without the previously applied fields that no manager owns any more.
 
-    A member of a struct counts as owned if anything in it is. A removed field takes its unowned defaults with it.
+    A struct field counts as owned if anything inside it is owned. Removing a field also removes the defaults inside it.
     """
     keys = []
     parts = []

@@ -25,9 +25,9 @@ MACROS = {
     "@hourly": "0 * * * *",
 }
 EVERY = "@every "
-"""Begins a schedule that is a duration, such as ``@every 90m``."""
+"""The prefix of an interval schedule, such as ``@every 90m``."""
 STAR = re.compile(r"[*?](/\+?0*1)?")
-"""A day or weekday term that leaves the match to the other field. A term with a step above 1 does not."""
+"""Matches a wildcard that leaves the day or weekday unrestricted. ``*/2`` does not count as such a wildcard."""
 NEVER: frozenset[int] = frozenset()
 HORIZON_S = 5 * 366 * 86400
 """How far ahead to search for the next start. Some dates, such as 30 February, never occur."""
@@ -38,7 +38,7 @@ class CronError(ValueError):
 
 
 class Field(NamedTuple):
-    """One of the five fields: its numbers from ``first`` to ``last``; ``names[0]`` means ``first``, and so on."""
+    """The allowed range of one cron field. ``names``, such as "jan", are aliases for the numbers from ``first`` on."""
 
     first: int
     last: int
@@ -70,7 +70,7 @@ FIELDS = (
 
 @dataclass(frozen=True)
 class Schedule:
-    """The numbers that each field allows, in the time zone ``zone`` (None: the host's time zone)."""
+    """A parsed cron schedule, with the allowed values of each field. If ``zone`` is None, local time is used."""
 
     minutes: frozenset[int]
     hours: frozenset[int]
@@ -83,7 +83,7 @@ class Schedule:
     """The interval between starts, for an ``@every`` schedule."""
 
     def next_after(self, instant: float) -> int | None:
-        """The first start after ``instant``, both in seconds since 1970; None if there is none in five years."""
+        """Return the next scheduled Unix time after ``instant``, or None if nothing is scheduled within five years."""
         if self.every_s:
             return int(instant) + self.every_s
         moment = (int(instant) // 60 + 1) * 60
@@ -107,14 +107,15 @@ class Schedule:
         return matches and local.month in self.months
 
     def between(self, since: float, until: float) -> Iterator[int]:
-        """The starts in (since, until], in order."""
+        """Yield the scheduled times after ``since``, up to and including ``until``."""
         start = self.next_after(since)
         while start is not None and start <= until:
             yield start
             start = self.next_after(start)
 
     def last_between(self, since: float, until: float) -> int | None:
-        """The last start in (since, until]. Searches backwards in spans that double: starts may be years apart."""
+        """Return the latest scheduled time after ``since`` and no later than ``until``, or None."""
+        # Search backwards in windows that double in size, because runs may be years apart.
         span = 60.0
         while True:
             begin = max(since, until - span)
@@ -139,7 +140,7 @@ def parse(text: str, zone: str = "") -> Schedule:
 
 
 def _duration(text: str) -> int:
-    """The seconds of ``@every DURATION``, at least one."""
+    """Return the interval of an ``@every`` schedule in whole seconds, with a minimum of one second."""
     duration = text.removeprefix(EVERY)
     try:
         return max(1, parse_duration(duration) // 10**9)

@@ -52,12 +52,12 @@ def merge(ranges: Iterable[range]) -> Indexes:
 
 
 def single(numbers: Iterable[int]) -> list[range]:
-    """Each number as a range, for ``merge``."""
+    """Convert each number to a range of length one."""
     return [range(number, number + 1) for number in numbers]
 
 
 def below(indexes: Indexes, completions: int) -> Indexes:
-    """The indexes less than ``completions``, which may have been reduced since."""
+    """Return the indexes that are less than ``completions``."""
     return tuple(range(span.start, min(span.stop, completions)) for span in indexes if span.start < completions)
 
 
@@ -95,7 +95,7 @@ def missing(indexes: Indexes, completions: int) -> Iterator[int]:
 
 
 def text(indexes: Indexes) -> str:
-    """The set as Kubernetes writes it: ranges of three or more with a hyphen."""
+    """Format indexes like Kubernetes, such as ``0,3-5,9``. Only runs of three or more use a hyphen."""
     return ",".join(
         f"{span.start}-{span.stop - 1}" if len(span) > 2 else ",".join(map(str, span)) for span in indexes if span
     )

@@ -55,7 +55,7 @@ class JSONPathError(ValueError):
 
 
 class _Range:
-    """``{range PATH}BODY{end}``."""
+    """A parsed ``{range PATH}BODY{end}`` loop."""
 
     def __init__(self, path: Step) -> None:
         self.path = path
@@ -63,7 +63,7 @@ class _Range:
 
 
 def render(template: str, document: object) -> str:
-    """``template`` with its expressions replaced by what they find in ``document``. Raises JSONPathError."""
+    """Render a JSONPath template against ``document``. Raises JSONPathError if the template is invalid."""
     return "".join(
         " ".join(value if isinstance(value, str) else to_json(value) for value in values)
         for values in evaluate(template, document)
@@ -71,17 +71,17 @@ def render(template: str, document: object) -> str:
 
 
 def evaluate(template: str, document: object) -> Iterator[list[Any]]:
-    """Yield the values of each text and each expression of a template. Raises JSONPathError."""
+    """Yield a list of values for each literal and each expression in a template. Raises JSONPathError."""
     return _evaluate(_parse_template(template), document)
 
 
 def find(expression: str, document: Any) -> list[Any]:
-    """The values of one expression, its braces and leading dot optional: ``.spec.x``, ``{.spec.x}``, ``spec.x``."""
+    """Return the values that one JSONPath expression selects. Braces and the leading dot are optional."""
     return parse_expression(expression)([document])
 
 
 def parse_expression(expression: str) -> Step:
-    """Parse the argument of :func:`find`. Raises JSONPathError."""
+    """Compile one JSONPath expression, such as ``.spec.replicas``. Raises JSONPathError if it is invalid."""
     text = expression.strip()
     if text.startswith("{") and text.endswith("}"):
         text = text[1:-1].strip()
@@ -96,7 +96,7 @@ def to_json(value: object, indent: int | None = None) -> str:
 
 
 def show(value: object) -> str:
-    """One value as text."""
+    """Format a JSON value for display. Strings are not quoted, and null becomes an empty string."""
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -186,7 +186,7 @@ def _parse_path(text: str) -> Step:
 
 
 def _steps_of(kind: str, text: str) -> list[Step]:
-    """Return the steps for a match of the group ``kind`` of ``_STEP``."""
+    """Compile one JSONPath token into evaluation steps. ``kind`` is the token's type, such as "field" or "filter"."""
     if kind == "descent":
         return [_descend, _field(text)] if text else [_descend]
     if kind == "field":
@@ -204,7 +204,7 @@ def _steps_of(kind: str, text: str) -> list[Step]:
 
 
 def _field(escaped_name: str) -> Step:
-    """Select a field. A missing one gives no value, as in kubectl, since many status fields appear only later."""
+    """Return a step that selects a field. As in kubectl, a missing field is skipped instead of being an error."""
     name = escaped_name.replace("\\", "")
     return lambda values: [value[name] for value in values if isinstance(value, dict) and name in value]
 
@@ -229,7 +229,7 @@ def _subscript(text: str) -> Step:
 
 
 def _slice(values: list[Any], start: int, end: int | None, stride: int) -> list[Any]:
-    """Select a part of each list. Unlike in Python, its bounds must be inside the list."""
+    """Slice each list in ``values``. Unlike in Python, an out-of-range bound is an error."""
     items = []
     for value in values:
         if value is None:
@@ -267,7 +267,7 @@ def _children(value: Any) -> list[Any]:
 
 
 def _descend(values: list[Any]) -> list[Any]:
-    """The values that have children, and all such values that are nested in them."""
+    """Implement the ``..`` operator by collecting all non-empty objects, lists and strings at any depth."""
     descendants: list[Any] = []
     for value in values:
         if children := _children(value):

@@ -12,7 +12,10 @@ from knarr.concurrency.offload import leave_loop
 LENGTH_MAX, UNICODE_CLASSES_MAX = 1 << 16, 200
 """The maximum length of a pattern, and number of ``\\p`` classes in it. Each class expands to hundreds of ranges."""
 STEPS_IN_LOOP, STEPS_MAX = 10**6, 2 * 10**9
-"""Bounds of pattern size times text length. A step takes about five nanoseconds at worst."""
+"""The search costs above which a match is moved off the event loop, or is refused altogether.
+
+The cost is the pattern's size times the text's length, and one unit takes at most about five nanoseconds.
+"""
 
 
 class PatternError(ValueError):
@@ -20,7 +23,7 @@ class PatternError(ValueError):
 
 
 def regex(pattern: str) -> Any:
-    """The compiled pattern, with the methods of ``re.Pattern``. Raises PatternError."""
+    """Compile an RE2 pattern into an object that works like ``re.Pattern``. Raises PatternError if it is invalid."""
     compiled = _compile(pattern)
     if isinstance(compiled, str):
         raise PatternError(compiled)

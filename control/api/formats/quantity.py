@@ -32,7 +32,10 @@ class QuantityLike(Protocol):
 
 
 def parse(value: str | int | float) -> Fraction:
-    """The exact value, finer than nano rounded away from zero, capped at 2**63-1. Raises QuantityError."""
+    """Parse a quantity into a fraction, or raise QuantityError.
+
+    The magnitude is rounded up to nine decimal places and capped at 2**63-1.
+    """
     return _split(value)[0]
 
 
@@ -44,7 +47,10 @@ def kubernetes_error(text: str) -> str:
 
 
 def has_decimal_places(text: str) -> bool:
-    """Whether a quantity has digits after the point once its decimal suffix is applied: ``1.5Gi``, but not ``1.5G``."""
+    """Return whether a quantity still has decimal places after applying its decimal suffix.
+
+    ``1.5Gi`` does, but ``1.5G`` does not.
+    """
     match = SYNTAX.fullmatch(text)
     if match is None:
         return False
@@ -54,18 +60,18 @@ def has_decimal_places(text: str) -> bool:
 
 
 def parse_uncapped(text: str) -> Fraction:
-    """The same as ``parse``, but only a binary quantity is capped. Raises QuantityError."""
+    """Parse a quantity without capping it at 2**63-1, unless it has a binary suffix. Raises QuantityError."""
     value, notation = _read(text)
     return parse(text) if notation == "binary" else value
 
 
 def milli(value: str | int | float) -> int:
-    """The value in thousandths, rounded up: millicores of a CPU quantity. Raises QuantityError."""
+    """Return a quantity in thousandths, such as millicores, rounded up. Raises QuantityError."""
     return math.ceil(parse(value) * 1000)
 
 
 def ceil_value(value: str | int | float) -> int:
-    """The value in units, rounded up: bytes of a memory quantity. Raises QuantityError."""
+    """Return a quantity rounded up to an integer, such as a number of bytes. Raises QuantityError."""
     return math.ceil(parse(value))
 
 
@@ -76,7 +82,10 @@ def canonical(value: str | int | float) -> str:
 
 
 def format_value(value: Fraction | int, notation: str = "decimal") -> str:
-    """Canonical text in ``notation``: decimal, binary or exponent. Small or fractional binary values turn decimal."""
+    """Format a quantity in "decimal", "binary" or "exponent" notation.
+
+    Binary notation is used only for whole numbers with a magnitude of at least 1024.
+    """
     exact = Fraction(value)
     if exact == 0:
         return "0"
@@ -86,7 +95,7 @@ def format_value(value: Fraction | int, notation: str = "decimal") -> str:
 
 
 def format_milli(value: int) -> str:
-    """Canonical text of thousandths: 1500 is ``1500m``, 2000 is ``2``."""
+    """Format a number of thousandths as a quantity. For example, 1500 becomes ``1500m`` and 2000 becomes ``2``."""
     return format_value(Fraction(value, 1000))
 
 

@@ -10,12 +10,12 @@ TOKEN = re.compile(rf"(==|!=|[{SYMBOLS}]|[^{SYMBOLS}\s]+)")
 OPERATORS = {"in": "In", "notin": "NotIn", "=": "In", "==": "In", "!=": "NotIn", ">": "Gt", "<": "Lt"}
 BINARY = "in, notin, =, ==, !=, gt, lt"
 FIELD_PART = re.compile(r"(?:[^\\,]|\\.|\\$)+", re.DOTALL)
-"""The text between two commas; a backslash before a comma makes it a part of the value."""
+"""Matches one comma-separated term of a field selector. A comma can be escaped with a backslash."""
 FIELD_TERM = re.compile(r"(.*?)(!=|==|=)(.*)", re.DOTALL)
 FIELDS_LENGTH_MAX = 8192
 
 LabelTerm = tuple[str, str, frozenset[str]]
-"""(key, operator, values); the operators are those of LabelSelector, and Gt and Lt."""
+"""A label requirement as (key, operator, values). The operator is In, NotIn, Exists, DoesNotExist, Gt or Lt."""
 
 
 class SelectorError(ValueError):
@@ -55,7 +55,7 @@ def _starts_term(token: str) -> bool:
 
 
 def _label_term(tokens: list[str], at: int) -> tuple[LabelTerm, int]:
-    """Parse the term that starts at a token. Returns it and the index of the next token."""
+    """Parse the term at ``tokens[at]``. Return the term and the index of the next token."""
     is_absent = tokens[at] == "!"
     at += is_absent
     key = tokens[at]
@@ -81,7 +81,10 @@ def _label_term(tokens: list[str], at: int) -> tuple[LabelTerm, int]:
 
 
 def _values(tokens: list[str], at: int) -> tuple[set[str], int]:
-    """Parse a list of values in parentheses. Returns them and the index of the next token. A value may be empty."""
+    """Parse a parenthesized list of values, which may be empty strings.
+
+    Return the values and the next token's index.
+    """
     if tokens[at] != "(":
         raise SelectorError(f"found '{tokens[at]}' expected: '('")
     if tokens[at + 1] not in (")", ",") and not _is_name(tokens[at + 1]):
