@@ -1,7 +1,7 @@
-"""Label and field selectors, built from text or messages.
+"""Parse and evaluate label selectors and field selectors.
 
-Label text: ``a=b``, ``a==b``, ``a!=b``, ``a in (x,y)``, ``a notin (x)``, ``a``, ``!a``; comma means and. Field text:
-``=``, ``==`` and ``!=``.
+A label selector is a comma-separated list of terms such as ``a=b``, ``a!=b``, ``a in (x,y)``, ``a`` or ``!a``, all of
+which must match. Field selectors support only ``=``, ``==`` and ``!=``.
 """
 
 import re
@@ -17,7 +17,10 @@ from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
 
 @dataclass(frozen=True)
 class Requirement:
-    """One condition. ``op``: In, NotIn, Exists, DoesNotExist, Gt, Lt. NotIn holds for an absent key."""
+    """One requirement of a label selector.
+
+    ``op`` is In, NotIn, Exists, DoesNotExist, Gt or Lt. NotIn also matches if the label is missing.
+    """
 
     key: str
     op: str
@@ -29,7 +32,7 @@ class Requirement:
 
 
 def number(text: str) -> int | None:
-    """The value of a label or annotation as a number; None if it is not a signed 64-bit integer."""
+    """Parse a signed 64-bit integer, or return None if the text is invalid or out of range."""
     value = int(text) if re.fullmatch(r"[+-]?[0-9]{1,19}", text) else None
     return value if value is not None and -(2**63) <= value < 2**63 else None
 
@@ -51,7 +54,7 @@ _OPERATORS: dict[str, Callable[[str | None, frozenset[str]], bool]] = {
 
 @dataclass(frozen=True)
 class Selector:
-    """Matches labels that meet all requirements. With ``nothing`` it matches no labels at all."""
+    """A label selector whose requirements must all be met. If ``nothing`` is true, the selector never matches."""
 
     requirements: tuple[Requirement, ...] = ()
     nothing: bool = False
@@ -70,7 +73,7 @@ class Selector:
 
 
 NOTHING = Selector(nothing=True)
-"""Matches no object, like the absent selector of a workload."""
+"""A selector that matches no objects."""
 
 
 def _text(requirement: Requirement) -> str:
@@ -89,14 +92,14 @@ def parse_labels(text: str) -> Selector:
 
 
 def from_labels(labels: Mapping[str, str]) -> Selector:
-    """The selector of a plain map (Service, ReplicationController). An empty map selects nothing."""
+    """Build a selector from a label map, such as a Service's ``spec.selector``. An empty map matches nothing."""
     if not labels:
         return NOTHING
     return Selector(tuple(Requirement(key, "In", frozenset([value])) for key, value in sorted(labels.items())))
 
 
 def from_message(selector: LabelSelector) -> Selector:
-    """The selector of a LabelSelector message; an empty one matches everything. Raises SelectorError."""
+    """Convert a LabelSelector message, or raise SelectorError. An empty LabelSelector matches everything."""
     equal = [Requirement(key, "In", frozenset([value])) for key, value in sorted(selector.matchLabels.items())]
     others = [
         _check_operator(Requirement(item.key, item.operator, frozenset(item.values)), item.operator)
@@ -106,7 +109,7 @@ def from_message(selector: LabelSelector) -> Selector:
 
 
 def selector_of(obj: object) -> str | None:
-    """The label selector of a controller or service as text; None if it has none."""
+    """Return an object's ``spec.selector`` as a string, or None if the object has no selector."""
     selector: Any = getattr(getattr(obj, "spec", None), "selector", None)
     if isinstance(selector, Mapping) and selector:
         return str(from_labels(selector))
@@ -114,7 +117,10 @@ def selector_of(obj: object) -> str | None:
 
 
 def budget_selector(budget: PodDisruptionBudget) -> Selector:
-    """A disruption budget without a selector covers no pod; one with an empty selector all pods of its namespace."""
+    """Return a PodDisruptionBudget's selector.
+
+    A missing selector matches no pods, but an empty selector matches all.
+    """
     return from_message(budget.spec.selector) if budget.spec.HasField("selector") else NOTHING
 
 
@@ -151,7 +157,7 @@ def _all_match(items: Iterable[NodeSelectorRequirement], labels: Mapping[str, st
 
 @dataclass(frozen=True)
 class FieldSelector:
-    """Terms (field, equal, value), all of which must hold. ``equal`` is False for ``!=``."""
+    """A field selector whose (field, equal, value) terms must all match. ``equal`` is False for ``!=``."""
 
     terms: tuple[tuple[str, bool, str], ...] = ()
 
@@ -170,7 +176,7 @@ def parse_fields(text: str) -> FieldSelector:
 
 
 def required_value(field_selector: str, field: str) -> str:
-    """The single value that a field selector allows for a field; "" if it allows others, or cannot be parsed."""
+    """Return the value that a field selector requires for ``field``, or "" if there is no such term or parsing fails."""
     try:
         return parse_fields(field_selector).required(field) or ""
     except SelectorError:

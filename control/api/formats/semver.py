@@ -7,7 +7,7 @@ VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.
 
 
 def parse(text: str) -> list[Any]:
-    """A version as a list. Raises ValueError."""
+    """Parse a semantic version into a list that can be used as a sort key. Raises ValueError if it is invalid."""
     match = VERSION.fullmatch(text)
     if match is None:
         raise ValueError(f"{text!r} is not a semantic version such as 1.2.3")

@@ -27,23 +27,23 @@ def now_micro() -> MicroTime:
 
 
 def is_zero(instant: Time | MicroTime) -> bool:
-    """True for an unset instant."""
+    """Return whether a timestamp is unset."""
     return not instant.seconds and not instant.nanos
 
 
 def format_seconds(seconds: int) -> str:
-    """``2026-01-31T12:00:00Z``."""
+    """Format a Unix time as RFC 3339, such as ``2026-01-31T12:00:00Z``."""
     return f"{_text(seconds)}Z"
 
 
 def format_micros(seconds: int, nanos: int) -> str:
-    """``2026-01-31T12:00:00.000000Z``, always six decimals."""
+    """Format a Unix time as RFC 3339 with microseconds, such as ``2026-01-31T12:00:00.000000Z``."""
     return f"{_text(seconds)}.{nanos // 1000:06d}Z"
 
 
 @lru_cache(maxsize=256)
 def _text(seconds: int) -> str:
-    """Date and time. The year always has four digits, which strftime does not ensure."""
+    """Format a Unix time as ISO 8601 without a zone. Unlike strftime, this always pads the year to four digits."""
     try:
         return (EPOCH + timedelta(seconds=seconds)).replace(tzinfo=None).isoformat()
     except OverflowError as err:
@@ -51,7 +51,7 @@ def _text(seconds: int) -> str:
 
 
 def parse_rfc3339(text: str) -> tuple[int, int]:
-    """(seconds, nanoseconds) since 1970. Raises TimeError."""
+    """Parse an RFC 3339 timestamp into (seconds, nanoseconds) since 1970. Raises TimeError if it is invalid."""
     match = RFC3339.fullmatch(text)
     try:
         if match is None:
@@ -74,16 +74,16 @@ def _offset(zone: str) -> timedelta:
 
 
 def seconds_since(instant: Time | MicroTime, at: float | None = None) -> float:
-    """How long ago ``instant`` was, in seconds; 0 for an unset one."""
+    """Return the number of seconds since ``instant``, or 0 if the timestamp is unset."""
     if is_zero(instant):
         return 0.0
     return (time.time() if at is None else at) - instant.seconds - instant.nanos / 1e9
 
 
 def human_duration(seconds: float) -> str:
-    """An age in at most two units, coarser as it grows: ``45s``, ``3m20s``, ``5h``, ``2d3h``, ``5d``, ``2y10d``.
+    """Format a duration like kubectl's AGE column, such as ``45s``, ``3m20s`` or ``2d3h``.
 
-    Thresholds as in kubectl (apimachinery util/duration HumanDuration).
+    The thresholds are those of HumanDuration in apimachinery's util/duration.
     """
     total = int(seconds)
     if total < -1:

@@ -22,7 +22,7 @@ FEATURES = (
     *("HTTPRoutePortRedirect", "HTTPRouteQueryParamMatching", "HTTPRouteRequestTimeout"),
     *("HTTPRouteResponseHeaderModification", "HTTPRouteSchemeRedirect"),
 )
-"""``status.supportedFeatures`` of our GatewayClasses."""
+"""The features that knarr lists in a GatewayClass's ``status.supportedFeatures``."""
 
 _REFERENCE = {"group": str, "kind": str, "namespace": str, "name": str}
 _SELECTOR = {"matchLabels": dict, "matchExpressions": [{"key": str, "operator": str, "values": [str]}]}

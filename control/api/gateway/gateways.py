@@ -1,4 +1,4 @@
-"""Check the Gateways of our classes and their listeners."""
+"""Validate the Gateways that belong to knarr's GatewayClasses, including their listeners."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,14 +18,14 @@ PROTOCOLS = ("HTTP", "HTTPS")
 
 @dataclass
 class Listener:
-    """A listener of a Gateway. Each problem sets one condition."""
+    """A Gateway listener, with any problems that its status conditions should report."""
 
     name: str
     port: int
     protocol: str
     hostname: str
     namespaces: Mapping[str, Any]
-    """``allowedRoutes.namespaces``."""
+    """The listener's ``allowedRoutes.namespaces`` setting."""
     kinds: list[str] = field(default_factory=list)
     """The route kinds that are both allowed and supported."""
     secrets: list[str] = field(default_factory=list)
@@ -43,7 +43,7 @@ class Listener:
 
 @dataclass
 class Gateway:
-    """A Gateway of one of our classes. ``spec`` has only supported fields."""
+    """A Gateway that knarr is responsible for. Unsupported fields have been removed from ``spec``."""
 
     obj: "ApiObject"
     spec: dict[str, Any]
@@ -52,7 +52,7 @@ class Gateway:
 
     @property
     def service_key(self) -> str:
-        """The key of the Service that has the Gateway's addresses."""
+        """The ``namespace/name`` of the Service that provides the Gateway's addresses."""
         return f"{self.obj.metadata.namespace}/{names.service_name(self.obj.metadata.name)}"
 
     @property
@@ -62,7 +62,7 @@ class Gateway:
 
 
 def resolve_classes(cluster: Cluster) -> list[tuple[Any, Problem | None]]:
-    """Our GatewayClasses, each with the reason why it is not accepted."""
+    """Return (GatewayClass, problem) for each class that knarr controls. The problem is None for an accepted class."""
     classes = []
     for obj in cluster.list(names.CLASSES):
         spec, unsupported = fields.read_spec(obj, fields.GATEWAY_CLASS)
@@ -72,7 +72,7 @@ def resolve_classes(cluster: Cluster) -> list[tuple[Any, Problem | None]]:
 
 
 def resolve_gateways(cluster: Cluster) -> list[Gateway]:
-    """The Gateways of our classes."""
+    """Validate and return the Gateways that belong to knarr's GatewayClasses."""
     classes = {obj.metadata.name: problem for obj, problem in resolve_classes(cluster)}
     gateways = []
     for obj in cluster.list(names.GATEWAYS):
@@ -101,7 +101,7 @@ def selects_namespaces(gateways: Iterable[Gateway]) -> bool:
 
 
 def describe_unsupported(reason: str, unsupported: Sequence[str]) -> Problem | None:
-    """The problem of an object that sets unsupported fields, if it does."""
+    """Return a Problem that lists the unsupported fields, or None if the list is empty."""
     return Problem(reason, f"knarr does not support {', '.join(unsupported)}") if unsupported else None
 
 
@@ -118,7 +118,7 @@ def _check_gateway(spec: Mapping[str, Any], unsupported: list[str], listeners: l
 
 
 def describe_listeners(listeners: Iterable[Listener]) -> str:
-    """The problems of the listeners that are not served."""
+    """Return a message that explains why each failed listener is not served."""
     return "; ".join(f"listener {item.name}: {item.problem.message}" for item in listeners if item.problem)
 
 
@@ -175,7 +175,7 @@ def _resolve_certificates(
 
 
 def _mark_conflicts(listeners: Sequence[Listener]) -> None:
-    """Reject all listeners that a request could not choose between."""
+    """Reject listeners that share a port and have either different protocols or the same hostname."""
     for listener in listeners:
         others = [other for other in listeners if other is not listener and other.port == listener.port]
         if any(other.protocol != listener.protocol for other in others):

@@ -28,7 +28,7 @@ LABEL_MAX = 63
 
 
 def service_name(gateway: str) -> str:
-    """The name of the Service that has the addresses of a Gateway. It is in the Gateway's namespace."""
+    """Return the name of the Service that knarr creates for a Gateway, in the Gateway's namespace."""
     name = f"{gateway}-{CLASS}"
     if len(name) <= LABEL_MAX and re.fullmatch(r"[a-z][-a-z0-9]*", name):
         return name

@@ -1,4 +1,4 @@
-"""The order in which the matches of a listener's routes are tried. Shared by the proxies and ``ctl why``. Pure."""
+"""Sort a Gateway listener's route matches by precedence, for the proxies and ``ctl why``. Pure."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
@@ -20,7 +20,7 @@ Match = dict[str, Any]
 
 
 class RouteMatch(NamedTuple):
-    """One match of a rule, for one pattern of ``knarr.control.api.networking.hostnames``."""
+    """One match condition of a route's rule, combined with one of the route's hostnames."""
 
     route: Route
     rule: Rule
@@ -29,12 +29,12 @@ class RouteMatch(NamedTuple):
 
 
 def host_pattern(hostname: str) -> str:
-    """The pattern for a hostname of a listener or a route."""
+    """Convert a Gateway API hostname to a routing table pattern, where a multi-label wildcard is written ``**.``."""
     return f"*{hostname}" if hostname.startswith("*.") else hostname
 
 
 def ordered_matches(listener: Listener, routes: Sequence[Route]) -> list[RouteMatch]:
-    """The matches on a listener. Of those with the same hostname, the first one that applies gets a request.
+    """Return the matches of all routes attached to a listener, highest precedence first.
 
     The sort is stable, so older routes and earlier rules win a tie.
     """
@@ -51,7 +51,10 @@ def ordered_matches(listener: Listener, routes: Sequence[Route]) -> list[RouteMa
 
 
 def backend_protocol(kind: str, app_protocol: str) -> str:
-    """How a kind of route connects to a port: "https", "h2c", "h2", or "" for plaintext as ``appProtocol`` selects."""
+    """Choose the backend protocol from the route's kind and the port's ``appProtocol``.
+
+    The result is "https", "h2c" or "h2", or "" for an HTTPRoute without TLS.
+    """
     is_tls = app_protocol.lower() in TLS_PROTOCOLS
     if kind == "GRPCRoute":
         return "h2" if is_tls else "h2c"
@@ -68,7 +71,7 @@ def _http_match(match: Mapping[str, Any]) -> tuple[Rank, Match]:
 
 
 def _grpc_match(match: Mapping[str, Any]) -> tuple[Rank, Match]:
-    """A gRPC call is a request for the path ``/SERVICE/METHOD``."""
+    """Convert a gRPC match to an HTTP match on the path ``/SERVICE/METHOD``, and return it with its precedence."""
     spec = match.get("method", {})
     headers = match.get("headers", [])
     service = spec.get("service", "")

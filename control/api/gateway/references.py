@@ -12,24 +12,24 @@ if TYPE_CHECKING:
 
 
 class Cluster(Protocol):
-    """The objects that resolution reads: ``names.RESOURCES``, ``services``, ``secrets`` and ``namespaces``."""
+    """Read access to the Gateway API objects, Services, Secrets and Namespaces needed to resolve routes."""
 
     def list(self, resource: str) -> Iterable[Any]:
-        """The objects of one of ``names.RESOURCES``; none if its CRD is not installed."""
+        """Return all objects of a Gateway API resource. The result is empty if the CRD is not installed."""
 
     def get(self, resource: str, key: str) -> Any | None:
-        """A Service, Secret or Namespace by its key."""
+        """Return a Service, Secret or Namespace by its key, or None if it does not exist."""
 
 
 class Problem(NamedTuple):
-    """The reason and the message of a condition that is not in its healthy state."""
+    """The reason and message for a status condition that reports a failure."""
 
     reason: str
     message: str
 
 
 class Reference(NamedTuple):
-    """An object that another one refers to."""
+    """A reference to a Kubernetes object."""
 
     group: str
     kind: str
@@ -38,12 +38,12 @@ class Reference(NamedTuple):
 
     @classmethod
     def parse(cls, ref: Mapping[str, Any], namespace: str, kind: str, group: str = "") -> Reference:
-        """Read a reference in a spec. The other arguments are the defaults."""
+        """Parse an object reference, using ``namespace``, ``kind`` and ``group`` as defaults for missing fields."""
         return cls(ref.get("group", group), ref.get("kind", kind), ref.get("namespace", namespace), ref.get("name", ""))
 
     @property
     def key(self) -> str:
-        """``namespace/name``."""
+        """The referenced object's key, as ``namespace/name``."""
         return f"{self.namespace}/{self.name}"
 
     @property

@@ -29,7 +29,7 @@ UNIT_S = {"h": 3600, "m": 60, "s": 1, "ms": 0.001}
 
 @dataclass(frozen=True)
 class Backend:
-    """A backendRef. With a ``problem``, its share of the requests gets status 500."""
+    """A resolved backendRef. If ``problem`` is set, requests routed to this backend get status 500."""
 
     service: str
     """The key of the Service."""
@@ -49,7 +49,7 @@ class Rule:
 
 @dataclass(frozen=True)
 class Parent:
-    """A parentRef that names one of our Gateways, and the listeners that it attaches to."""
+    """A route's reference to a knarr Gateway, and the listeners that the route is attached to."""
 
     ref: Mapping[str, Any]
     gateway: Gateway
@@ -78,7 +78,10 @@ class Route:
 
 
 def attach_routes(cluster: Cluster, gateways: Sequence[Gateway]) -> list[Route]:
-    """Return all routes in their order of precedence, the oldest first. Only those with parents have rules."""
+    """Attach routes to the Gateways and return all routes, oldest first.
+
+    Rules are resolved only for routes that refer to one of the Gateways.
+    """
     by_key = {meta.key(gateway.obj): gateway for gateway in gateways}
     objects = [(kind, obj) for kind, resource in names.ROUTES.items() for obj in cluster.list(resource)]
     objects.sort(key=lambda item: (item[1].metadata.creationTimestamp.seconds, meta.key(item[1])))
@@ -101,7 +104,7 @@ def attach_routes(cluster: Cluster, gateways: Sequence[Gateway]) -> list[Route]:
 
 
 def parse_duration(text: str) -> float:
-    """The seconds of a duration such as ``1m30s``."""
+    """Convert a duration such as ``1m30s`` to seconds."""
     return sum(int(number) * UNIT_S[unit] for number, unit in DURATION.findall(text))
 
 
@@ -197,7 +200,7 @@ def _check_backend(route: Route, target: Reference, number: int, cluster: Cluste
 
 
 def _unsupported_values(rule: Mapping[str, Any]) -> Iterator[str]:
-    """Describe the values of a rule that the CRD's schema may allow and the proxy cannot serve."""
+    """Yield a description of each value in a route rule that the proxy cannot handle."""
     for pattern in _patterns(rule):
         try:
             compile_route_pattern(pattern)

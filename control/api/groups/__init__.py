@@ -53,4 +53,4 @@ SERVED: tuple[Kind, ...] = (
     *authorization.KINDS,
     *authentication.KINDS,
 )
-"""In the order in which names are looked up: ``events`` are those of the core group."""
+"""All built-in kinds, in lookup order. Earlier kinds win, so ``events`` refers to the core group's Event."""

@@ -2,7 +2,7 @@
 
 GATEWAY_API = "gateway.networking.k8s.io"
 INSTALL_URL = "https://github.com/kubernetes-sigs/gateway-api/releases/download/v1.6.1/standard-install.yaml"
-"""The standard channel of the release that knarr is tested with."""
+"""The URL of the standard-channel CRDs for the Gateway API release that knarr is tested with."""
 INSTALL_HINT = (
     f"the Gateway API CRDs are not installed. To install them, run:\n  ctl apply --server-side -f {INSTALL_URL}"
 )
@@ -18,7 +18,7 @@ _NAMES = frozenset(
 
 
 def missing_crd_hint(name: str) -> str:
-    """The remedy for an unknown type, given as ``NAME[.VERSION][.GROUP]``; "" if it is not of the Gateway API."""
+    """Return installation instructions if ``name`` is a Gateway API resource type, and otherwise ""."""
     word, _, qualifier = name.lower().partition(".")
     if word not in _NAMES or qualifier not in ("", GATEWAY_API, f"v1.{GATEWAY_API}"):
         return ""

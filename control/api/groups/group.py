@@ -23,7 +23,10 @@ class Group(NamedTuple):
         categories: str = "",
         **parts: Any,
     ) -> Kind:
-        """A built-in kind of the group. Several names are separated by spaces; ``parts`` are attributes of Kind."""
+        """Declare a built-in kind in this group.
+
+        Lists of names are space-separated, and ``parts`` is passed to Kind.
+        """
         return Kind(
             group=self.name,
             version=self.version,
