@@ -43,7 +43,7 @@ class MalformedPatch(PatchError):
 
 
 def merge(target: JSON, patch: JSON) -> JSON:
-    """RFC 7386: objects merge, null removes, everything else replaces."""
+    """Apply a JSON merge patch (RFC 7386) and return the result."""
     if not isinstance(patch, dict):
         return copy.deepcopy(patch)
     result = dict(target) if isinstance(target, dict) else {}
@@ -59,9 +59,9 @@ def merge(target: JSON, patch: JSON) -> JSON:
 
 
 def apply_operations(target: JSON, operations: JSON) -> JSON:
-    """RFC 6902: apply the operations in order, all or none. ``replace`` also adds a missing member.
+    """Apply a JSON patch (RFC 6902) to a copy of ``target``. As in Kubernetes, ``replace`` may add a missing field.
 
-    Raises MalformedPatch, or PatchError for a missing path or a failed test.
+    Raises MalformedPatch if the patch is invalid, and PatchError for a missing path or a failed test.
     """
     if not isinstance(operations, list):
         raise MalformedPatch("", f"a JSON patch is a list of operations, got {describe(operations)}")
@@ -122,7 +122,7 @@ def _tokens(pointer: JSON, context: str) -> list[str]:
 
 
 def _index(token: str, items: list[JSON], context: str, end: int = 0) -> int:
-    """The index in ``items`` that ``token`` names. ``end`` 1 also allows the index after the last item."""
+    """Parse a JSON pointer token as an index into ``items``. Pass ``end=1`` to also allow ``len(items)``."""
     is_number = token.isascii() and token.isdigit() and (token == "0" or not token.startswith("0"))
     if not is_number or len(token) > 18 or int(token) >= len(items) + end:
         raise PatchError(context, f"there is no element {token!r} in a list of {len(items)}")
@@ -193,9 +193,9 @@ def _test(document: JSON, pointer: JSON, value: JSON, context: str) -> JSON:
 
 
 def strategic(target: JSON, patch: JSON, descriptor: MessageDescriptor | None) -> JSON:
-    """Kubernetes' strategic merge of ``patch`` into ``target``, the JSON of a message of ``descriptor``.
+    """Apply a strategic merge patch to ``target``. Raises MalformedPatch if the patch is invalid.
 
-    Without a descriptor (a map of strings, embedded JSON) it merges like RFC 7386. Raises MalformedPatch.
+    ``descriptor`` is the target's protobuf type, which determines how lists merge. If it is None, lists are replaced.
     """
     return _merge_object(target, patch, descriptor, "")
 
@@ -296,10 +296,9 @@ def _merge_list(target: list[JSON], patch: list[JSON], field: Field, path: str) 
 
 
 def _reorder(items: list[JSON], original: list[JSON], order: JSON, key: str) -> list[JSON]:
-    """Sort the ``items`` that ``order`` names, and merge the other items into them.
+    """Sort list items according to ``order``, as ``$setElementOrder`` requires.
 
-    If ``original`` has both a named and an unnamed item, they keep their relative order. A new item that ``order``
-    names comes before the unnamed items that have not been merged yet.
+    Items that are missing from ``order`` are interleaved according to their positions in ``original``.
     """
     if not isinstance(order, list):
         return items
@@ -314,6 +313,7 @@ def _reorder(items: list[JSON], original: list[JSON], order: JSON, key: str) -> 
     others = deque(item for item in items if name(item) not in rank)
     result: list[JSON] = []
     while named and others:
+        # A newly added item has no position, and goes before the remaining items that ``order`` does not list.
         left, right = positions.get(name(others[0])), positions.get(name(named[0]))
         comes_first = left is not None and right is not None and left < right
         result.append((others if comes_first else named).popleft())
@@ -326,13 +326,13 @@ def _identity(item: JSON, key: str) -> JSON:
 
 
 def find_field(descriptor: MessageDescriptor | None, member: str) -> Field | None:
-    """The field of a JSON member. None if the message has no such member, or there is no descriptor."""
+    """Look up a message's field by its JSON name. Return None if the field or the descriptor is missing."""
     entry = fields_of(descriptor).members.get(member) if descriptor is not None else None
     return entry[1] if entry else None
 
 
 def field_descriptor(field: Field | None) -> MessageDescriptor | None:
-    """The descriptor of a field's message. None for maps, and for messages that are one JSON value."""
+    """Return the descriptor of a field's type, or None for scalars, maps and scalar-like messages such as Quantity."""
     if field is None or field.map or not field.message:
         return None
     descriptor = class_of(field.message).DESCRIPTOR

@@ -49,7 +49,7 @@ def three_way_patch(
 
 
 class _Differ:
-    """Walks the three documents together, and collects the conflicts."""
+    """Compares the last applied, desired and live documents, and collects the conflicts."""
 
     def __init__(self, is_strategic: bool) -> None:
         self._is_strategic = is_strategic
@@ -64,7 +64,7 @@ class _Differ:
         path: str,
         retains: bool = False,
     ) -> Object:
-        """The patch of one object. ``retains``: it is a union, so members that ``desired`` lacks are cleared."""
+        """Return the patch for one JSON object. If ``retains`` is true, ``$retainKeys`` clears all undesired fields."""
         last = last if isinstance(last, dict) else {}
         patch: Object = {key: None for key in last if key not in desired}
         for key, value in desired.items():
@@ -83,7 +83,7 @@ class _Differ:
     def _diff_member(
         self, key: str, last: JSON, desired: JSON, live: JSON, parent: MessageDescriptor | None, path: str
     ) -> Object:
-        """The entries of the parent's patch for the member ``key``."""
+        """Return the patch entries for the field ``key``, to be merged into the parent object's patch."""
         field = find_field(parent, key)
         strategy = field.strategy if field else ()
         if isinstance(desired, dict) and isinstance(live, dict) and "replace" not in strategy:
@@ -156,7 +156,7 @@ def _index(items: list[Any], key: str) -> dict[ItemId, Object]:
 
 
 def _equal(left: JSON, right: JSON) -> bool:
-    """Equality of JSON values: unlike in Python, true is not 1."""
+    """Compare two JSON values. Unlike Python's ``==``, this does not treat true as equal to 1."""
     if isinstance(left, dict) and isinstance(right, dict):
         return left.keys() == right.keys() and all(_equal(value, right[key]) for key, value in left.items())
     if isinstance(left, list) and isinstance(right, list):

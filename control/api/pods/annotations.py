@@ -1,17 +1,32 @@
-"""Pod annotations with which ``ctl dev`` requests behavior of Docker that a pod has no field for.
+"""Pod annotations that ``ctl dev`` uses to request Docker behavior that a pod spec cannot express.
 
-Only knarr's kubelet knows them.
+Only knarr's kubelet honors these annotations.
 """
 
 KEEP_COMPLETED = "knarr.dev/keep-completed"
-"""``true``: with the restart policy Always, a container that exits with code 0 is restarted only with its sandbox. The
-pod stays Running, so that its ReplicaSet does not replace it."""
+"""If this annotation is "true", a container that exits with code 0 stays stopped despite restartPolicy Always.
+
+The container runs again only if the pod's sandbox is recreated. The pod stays Running, so that its ReplicaSet does not
+replace it.
+"""
 UNSET_ENV = "knarr.dev/unset-env"
-"""The variables of their images that the containers do not get, separated by ``=``, which no name contains."""
+"""The annotation that lists image environment variables to unset.
+
+Names are separated by ``=``, which cannot occur in a name.
+"""
 FILL_VOLUMES = "knarr.dev/fill-volumes"
-"""Mount paths, one on each line. A new claim or emptyDir there gets the files, owner and mode that the image has."""
+"""The annotation that lists mount paths, one per line, whose volumes are initialized from the image.
+
+A new PVC or emptyDir at such a path gets the image's files, owner and mode.
+"""
 KEEP_ADDRESS = "knarr.dev/keep-address"
-"""A name. The pod gets the address of an earlier pod of its namespace and node with this value, if it is free."""
+"""The annotation that lets a pod reuse the IP address of an earlier pod, if the address is free.
+
+Both pods must have the same annotation value, namespace and node.
+"""
 KEEP_ID_PEERS = "knarr.dev/keep-id-peers"
-"""The containers of other pods that share its claims and have a bind mount, in the format of
-``knarr/containers/id_sharing.py``. With ``ctl up --keep-id``, the pod gets their mapping of IDs."""
+"""The annotation that lists other pods' containers that share this pod's PVCs and use a bind mount.
+
+With ``ctl up --keep-id``, the pod gets the same user ID mapping as those containers. The format is defined in
+``knarr/containers/id_sharing.py``.
+"""

@@ -1,4 +1,4 @@
-"""The AppArmor profile of a container, which a field or a deprecated annotation selects. Pure."""
+"""Read a container's AppArmor profile from the deprecated pod annotation. Pure."""
 
 from collections.abc import Mapping
 
@@ -9,7 +9,7 @@ TYPES = {"runtime/default": "RuntimeDefault", "unconfined": "Unconfined"}
 
 
 def annotated_profile(annotations: Mapping[str, str], container: str) -> core.AppArmorProfile | None:
-    """The profile that a container's annotation names; None if there is no valid one."""
+    """Return the AppArmor profile from a container's annotation, or None if the annotation is missing or invalid."""
     value = annotations.get(APPARMOR_CONTAINER + container, "")
     if value.startswith("localhost/"):
         return core.AppArmorProfile(type="Localhost", localhostProfile=value.removeprefix("localhost/"))

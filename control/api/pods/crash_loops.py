@@ -1,23 +1,25 @@
-"""Whether a container is crash-looping, for ``ctl why``, ``ctl wait`` and ``ctl ui``. Pure.
+"""Detect crash-looping containers, for ``ctl why``, ``ctl wait`` and ``ctl ui``. Pure.
 
-Kubernetes has no such state: CrashLoopBackOff is shown only between two runs, and during each short run the container
-looks healthy. So a container counts as crash-looping while it is down after a crash, and after repeated crashes also
-until it has clearly outlived its last run.
+Kubernetes shows CrashLoopBackOff only between runs, so a crashing container looks healthy during each short run. Here,
+a container that has crashed repeatedly counts as crash-looping until it has run clearly longer than last time.
 
-The web UI runs in the browser, and has ``is_failing`` in JavaScript (``status.js``). One table tests both.
+The web UI has a JavaScript copy of ``is_failing`` in ``status.js``. Both are tested with the same cases.
 """
 
 from knarr.control.api.pods.restarts import should_restart
 from knarr.protos.k8s import core_v1_pb2 as core
 
 STABLE_S = 10
-"""By how much a container must outlive its last run to no longer count as crashing, in seconds."""
+"""The extra seconds that a restarted container must keep running before it is considered stable."""
 BACKOFF_RESET_S = 600
-"""Failures after longer runs do not count as a crash loop, in seconds. The kubelet then resets its back-off, too."""
+"""The run time in seconds after which a failure is not part of a crash loop.
+
+It matches the kubelet's back-off reset.
+"""
 EARLY_CRASH_S = 60
-"""After a shorter first run, a crash is likely to be the start of a crash loop, in seconds."""
+"""A first crash within this many seconds of starting is treated as the likely start of a crash loop."""
 SHUTDOWN_EXIT_CODES = (0, 137, 143, 255)
-"""These may come from a shutdown of the node, and are a failure only if the kubelet has backed off."""
+"""Exit codes that a node shutdown can cause, so they do not prove that a container crashed."""
 
 
 def has_crashed(pod: core.Pod, status: core.ContainerStatus) -> bool:
@@ -30,10 +32,10 @@ def has_crashed(pod: core.Pod, status: core.ContainerStatus) -> bool:
 
 
 def may_crash_again(status: core.ContainerStatus, now: float, has_backed_off: bool | None = None) -> bool:
-    """Whether a running container's last run was short and failed, and this one has not yet clearly outlived it.
+    """Return whether a running container failed quickly last time, and has not yet run clearly longer this time.
 
-    ``has_backed_off``: whether the kubelet reported a back-off after the last run. Callers without the pod's events
-    omit it, and a back-off is then assumed for every restart but the first, which is immediate.
+    ``has_backed_off`` says whether the kubelet reported a back-off after the last run. If it is None, a back-off is
+    assumed for every restart except the first.
     """
     if not (status.state.HasField("running") and status.lastState.HasField("terminated")):
         return False
@@ -57,9 +59,10 @@ def is_crash_looping(
 
 
 def is_failing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
-    """Whether a live view marks a container: it is crash-looping, or is in its second run after an early crash.
+    """Return whether a container should be shown as failing.
 
-    Without the second case, the mark would disappear between the first two crashes of every crash loop.
+    This includes a container that was just restarted after an early first crash. Otherwise, the container would briefly
+    look healthy at the start of every crash loop.
     """
     return is_crash_looping(pod, status, now) or (may_crash_again(status, now) and _last_run_s(status) < EARLY_CRASH_S)
 

@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 PROTECTION = "resource.kubernetes.io/delete-protection"
 """The finalizer of a claim that has allocated devices."""
 POD_CLAIM = "resource.kubernetes.io/pod-claim-name"
-"""Annotation of a claim that was created from a template: its name in the pod's ``spec.resourceClaims``."""
+"""The annotation that links a generated ResourceClaim to its entry in the pod's ``spec.resourceClaims``."""
 ADMIN_ACCESS = "resource.kubernetes.io/admin-access"
-"""Label of namespaces whose claims may have access to devices in use."""
+"""The namespace label that allows ResourceClaims to request admin access to devices that are in use."""
 
 
 def claim_names(pod: core.Pod) -> dict[str, str]:
@@ -53,7 +53,7 @@ def is_reserved(claim: "ResourceClaim", pod: core.Pod) -> bool:
 
 
 def ownership_error(claim: "ResourceClaim", pod: core.Pod) -> str:
-    """An error if the claim was created from a template for another pod; otherwise ""."""
+    """Return an error message if the claim was generated for a different pod, and otherwise ""."""
     owners = claim.metadata.ownerReferences
     if claim.metadata.annotations.get(POD_CLAIM) and all(owner.uid != pod.metadata.uid for owner in owners):
         return f'resourceclaim "{claim.metadata.name}" was created for another pod'

@@ -1,4 +1,4 @@
-"""The images that an object names. Whatever removes unused images must keep these. Pure."""
+"""Find the images that an object refers to, so that they can be protected from pruning. Pure."""
 
 import json
 import re
@@ -13,11 +13,11 @@ from knarr.control.api.pods.references import containers_of
 from knarr.control.api.serialization.custom_objects import PACKAGE
 
 LIST_NAMESPACE, LIST_NAME, LIST_KEY = "kube-system", "knarr-workload-images", "images"
-"""The ConfigMap with the images of all workloads, a line each. Only a cluster of 'ctl up --kubernetes' has it."""
+"""The ConfigMap that lists all workload images, one per line. It exists only with ``ctl up --kubernetes``."""
 BUILT_LIST_NAME = "knarr-built-images"
-"""The ConfigMap in the same namespace with the images that the test kit has built."""
+"""The name of the ConfigMap in kube-system that lists the images built by the test kit."""
 NAMED_IMAGES = "knarr.dev/images"
-"""An annotation: further images that an object needs, as for the pods that it starts, with spaces between them."""
+"""The annotation with a space-separated list of extra images that an object needs, such as for pods that it starts."""
 
 _TEMPLATED = ("replicationcontrollers", "replicasets", "deployments", "daemonsets", "statefulsets", "jobs")
 _POD_SPECS = {
@@ -32,12 +32,12 @@ _REFERENCE = re.compile(r"[\w.:/@\[\]-]{1,512}")
 
 
 def workload_kinds(kinds: Kinds) -> list[Kind]:
-    """The kinds whose objects may name images. Any custom resource may be a workload that has no pods now."""
+    """Return the kinds that can refer to images. All custom kinds are included, because any might be a workload."""
     return [*KINDS, *(kind for kind in kinds.stored() if kind.custom)]
 
 
 def images_of(obj: Any) -> set[str]:
-    """The images of the containers, image volumes and ``NAMED_IMAGES`` of an object of the ``workload_kinds``."""
+    """Return the images used by a workload's containers and volumes, or listed in its ``knarr.dev/images`` annotation."""
     return _in_spec(obj).union(obj.metadata.annotations.get(NAMED_IMAGES, "").split())
 
 
@@ -52,7 +52,7 @@ def _in_spec(obj: Any) -> set[str]:
 
 
 def _in_json(data: bytes) -> set[str]:
-    """The schema is not known, so fields such as ``image`` and ``sidecarImage`` count at any depth."""
+    """Find images in JSON of unknown structure, by looking for fields such as ``image`` or ``sidecarImage``."""
     with suppress(ValueError, RecursionError):
         if b"mage" in data:  # most custom resources need not be parsed
             return {*filter(_REFERENCE.fullmatch, _find(json.loads(data), False))}

@@ -6,7 +6,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def merge_label_keys(pod: core.Pod) -> None:
-    """Add the pod's own values of the keys to the selectors of its spread constraints and affinity terms."""
+    """Expand matchLabelKeys and mismatchLabelKeys into selector requirements, using the pod's own label values."""
     labels = pod.metadata.labels
     affinity = pod.spec.affinity
     for constraint in pod.spec.topologySpreadConstraints:

@@ -13,12 +13,15 @@ SYSTEM = {"system-cluster-critical": 2 * USER_MAX, "system-node-critical": 2 * U
 
 
 def default_class(classes: Iterable[PriorityClass]) -> PriorityClass | None:
-    """The class for pods that name none. If several are marked as default, the one with the lowest value."""
+    """Return the default PriorityClass, or None. If several classes are marked as default, the lowest value wins."""
     return min((class_ for class_ in classes if class_.globalDefault), key=lambda class_: class_.value, default=None)
 
 
 def assign(spec: core.PodSpec, priority_class: PriorityClass | None) -> None:
-    """Write the priority of ``priority_class`` (None: 0) to a pod's spec. Raises ValueError if the spec has another."""
+    """Set a pod's priority and preemption policy from its PriorityClass.
+
+    Without a class, the priority is 0. Raises ValueError if the spec already has different values.
+    """
     value = priority_class.value if priority_class is not None else 0
     if spec.HasField("priority") and spec.priority != value:
         raise ValueError(

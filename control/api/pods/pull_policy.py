@@ -6,7 +6,10 @@ REFERENCE = re.compile(r"(?![0-9a-f]{64}$)([\w.:\[\]-]{1,255}/)?[a-z0-9][a-z0-9.
 
 
 def pull_policy(image: str) -> str:
-    """Always for the tag ``latest`` or neither tag nor digest, else IfNotPresent, also for a malformed name."""
+    """Return an image's default pull policy.
+
+    It is Always for a valid reference with no digest whose tag is ``latest`` or missing, and IfNotPresent otherwise.
+    """
     if "@" in image or not REFERENCE.fullmatch(image):
         return "IfNotPresent"
     name = image.rsplit("/", 1)[-1]

@@ -9,7 +9,7 @@ RESOURCES = ("cpu", "memory")
 
 
 def qos_class(pod: Pod) -> str:
-    """The class that follows from the requests and limits of the pod, or of all containers if the pod sets none."""
+    """Return a pod's QoS class. Pod-level resources, if set, take precedence over the containers' resources."""
     spec = pod.spec
     containers = (*spec.initContainers, *spec.containers)
     requirements = [spec.resources] if spec.HasField("resources") else [container.resources for container in containers]

@@ -1,4 +1,4 @@
-"""The objects that a pod or a persistent volume references, which its node must read to run it. Pure."""
+"""Find the objects, such as Secrets, that a node must read to run a pod or mount a PersistentVolume. Pure."""
 
 from collections.abc import Iterator
 
@@ -7,10 +7,10 @@ from knarr.control.api.storage import claims
 from knarr.protos.k8s import core_v1_pb2 as core
 
 Reference = tuple[str, str]
-"""The plural of a kind and the name of an object in the pod's namespace."""
+"""A reference to an object in the pod's namespace, such as ``("secrets", "db-password")``."""
 
 WITH_SECRET = ("iscsi", "rbd", "flexVolume", "cinder", "cephfs", "scaleIO", "storageos")
-"""Sources of volumes that have a field ``secretRef``."""
+"""The volume types that have a ``secretRef`` field."""
 
 
 def containers_of(spec: core.PodSpec) -> list[core.Container | core.EphemeralContainerCommon]:

@@ -10,7 +10,7 @@ from knarr.protos.k8s.resource_pb2 import Quantity
 HUGE_PAGES = "hugepages-"
 """The name prefix of huge page resources."""
 Amounts = dict[str, int]
-"""Resource name to amount: millicores for cpu, units (bytes, devices) for the rest."""
+"""Maps resource names to amounts. CPU is in millicores, and other resources are in whole units such as bytes."""
 
 DEFAULT_CPU_MILLI = 100
 DEFAULT_MEMORY_BYTES = 200 << 20
@@ -39,12 +39,10 @@ def has_pod_level(pod: core.Pod) -> bool:
 
 
 def pod_requests(pod: core.Pod) -> Amounts:
-    """The resources that the pod needs, including the overhead of its runtime class.
+    """Return a pod's effective resource requests, including its RuntimeClass overhead.
 
-    That is the sum of its containers, or the largest init container if that is more. Pod-level requests replace it.
-
-    Init containers that keep running (restartPolicy Always) add to everything that starts after them.
-    Source: Kubernetes resource requests of a pod, KEP-753.
+    Each request is the sum over the containers, or the peak during initialization if that is higher. Sidecars count
+    toward everything that starts after them (KEP-753). A pod-level request overrides the computed value.
     """
     total = container_total(pod, lambda resources: resources.requests) | amounts(pod.spec.resources.requests)
     _add(total, amounts(pod.spec.overhead))
@@ -60,7 +58,10 @@ def pod_limits(pod: core.Pod) -> Amounts:
 
 
 def enforced_limits(pod: core.Pod) -> Amounts:
-    """The limits that bound the pod as a whole: its own, and the sum for a resource that every container limits."""
+    """Return the limits that apply to the whole pod.
+
+    A resource is included if it has a pod-level limit, or if every container has a limit for it.
+    """
     pod_level = amounts(pod.spec.resources.limits)
     containers = [amounts(spec.resources.limits) for spec in (*pod.spec.initContainers, *pod.spec.containers)]
     return {
@@ -71,7 +72,7 @@ def enforced_limits(pod: core.Pod) -> Amounts:
 
 
 def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], Mapping[str, Quantity]]) -> Amounts:
-    """The total of all containers' requests or limits, which ``part`` returns."""
+    """Return the effective total over a pod's containers. ``part`` selects either the requests or the limits."""
     total: Amounts = {}
     for spec in pod.spec.containers:
         _add(total, amounts(part(spec.resources)))
@@ -89,7 +90,7 @@ def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], M
 
 
 def scoring_requests(pod: core.Pod) -> tuple[int, int]:
-    """(millicores, bytes) that the pod is expected to use: requests, or an estimate for containers that set none."""
+    """Return the pod's CPU millicores and memory bytes for node scoring, using defaults for missing requests."""
     if pod.spec.resources.requests:
         total = pod_requests(pod)
         count = len(pod.spec.containers)

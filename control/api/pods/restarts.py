@@ -1,6 +1,7 @@
-"""Whether a container restarts after it exits: its own rules, then its own policy, then that of its pod. Pure.
+"""Decide whether a container restarts after it exits. Pure.
 
-Source: kubernetes.io, Pod Lifecycle.
+The container's restart rules are checked first, then its restart policy, and then the pod's policy. Source:
+kubernetes.io, Pod Lifecycle.
 """
 
 from knarr.protos.k8s import core_v1_pb2 as core

@@ -8,10 +8,8 @@ STARTING = ("", "ContainerCreating", "PodInitializing")
 
 
 def start_failure(waiting: core.ContainerStateWaiting) -> str:
-    """The reason why a container does not start; "" if it is starting normally, or is not waiting.
-
-    As in Kubernetes, a container whose volumes cannot be set up has a normal reason. knarr's kubelet adds a message.
-    """
+    """Return the reason why a container cannot start, or "" if it is starting normally or is not waiting."""
     if waiting.reason not in STARTING:
         return waiting.reason
+    # As in Kubernetes, a failed mount keeps a normal reason. knarr's kubelet also sets a message in that case.
     return FAILED_MOUNT if waiting.message else ""

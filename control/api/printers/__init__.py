@@ -1,7 +1,7 @@
-"""Objects as table rows, for ``ctl get`` and REST. Each kind declares its columns. Pure.
+"""Format objects as table rows, for ``ctl get`` and the REST API's Table responses. Pure.
 
-``model`` reads the cells that show a field, and ``parts`` has the formats that kinds share. The files of the API groups
-compute the other cells.
+Each kind declares its columns. ``model.py`` fills the columns that simply show a field, and the modules named after API
+groups compute the rest. ``common.py`` holds shared formatting helpers.
 """
 
 from functools import cache

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def policy_cells(policy: ValidatingAdmissionPolicy | MutatingAdmissionPolicy, now_s: float) -> dict[str, str]:
-    """The cells of an admission policy."""
+    """Compute the PARAMKIND column for an admission policy."""
     kind = policy.spec.paramKind
     return {"PARAMKIND": f"{kind.apiVersion}/{kind.kind}" if kind.kind else UNSET}
 
@@ -24,6 +24,6 @@ def policy_cells(policy: ValidatingAdmissionPolicy | MutatingAdmissionPolicy, no
 def binding_cells(
     binding: ValidatingAdmissionPolicyBinding | MutatingAdmissionPolicyBinding, now_s: float
 ) -> dict[str, str]:
-    """The cells of the binding of an admission policy."""
+    """Compute the PARAMREF column for an admission policy binding."""
     reference = binding.spec.paramRef
     return {"PARAMREF": f"{reference.namespace}/{reference.name}".lstrip("/") if reference.name else UNSET}

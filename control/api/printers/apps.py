@@ -11,11 +11,11 @@ if TYPE_CHECKING:
 
 
 def ready_cells(workload: Deployment | StatefulSet, now_s: float) -> dict[str, str]:
-    """The cells of a deployment or stateful set."""
+    """Compute the READY column for a Deployment or StatefulSet."""
     return {"READY": f"{workload.status.readyReplicas}/{workload.spec.replicas}"}
 
 
 def revision_cells(revision: ControllerRevision, now_s: float) -> dict[str, str]:
-    """The cells of a revision."""
+    """Compute the CONTROLLER column for a ControllerRevision."""
     owner = next((reference for reference in revision.metadata.ownerReferences if reference.controller), None)
     return {"CONTROLLER": f"{owner.kind.lower()}.{owner.apiVersion.partition('/')[0]}/{owner.name}" if owner else NONE}

@@ -17,11 +17,11 @@ STATES = (
     ("FailureTarget", "FailureTarget"),
     ("SuccessCriteriaMet", "SuccessCriteriaMet"),
 )
-"""Conditions that decide a job's status, strongest first, and the word for each."""
+"""Pairs of (Job condition, text for the STATUS column), in order of precedence."""
 
 
 def job_cells(job: Job, now_s: float) -> dict[str, str]:
-    """The cells of a job."""
+    """Compute the STATUS, COMPLETIONS and DURATION columns for a Job."""
     return {"STATUS": _job_status(job), "COMPLETIONS": completions(job), "DURATION": _duration(job, now_s)}
 
 
@@ -36,7 +36,7 @@ def _job_status(job: Job) -> str:
 
 
 def completions(job: Job) -> str:
-    """``1/3``, or ``0/1 of 4`` for a job with four parallel pods and no number of completions."""
+    """Format a Job's progress, such as ``1/3``. A Job with parallelism 4 and no completions shows ``0/1 of 4``."""
     if job.spec.HasField("completions"):
         return f"{job.status.succeeded}/{job.spec.completions}"
     parallelism = job.spec.parallelism if job.spec.HasField("parallelism") else 0
@@ -51,6 +51,6 @@ def _duration(job: Job, now_s: float) -> str:
 
 
 def cron_job_cells(cron: CronJob, now_s: float) -> dict[str, str]:
-    """The cells of a cron job."""
+    """Compute the SUSPEND and LAST SCHEDULE columns for a CronJob."""
     last = age(cron.status.lastScheduleTime, now_s) if cron.status.HasField("lastScheduleTime") else NONE
     return {"SUSPEND": str(cron.spec.suspend), "LAST SCHEDULE": last}

@@ -12,13 +12,13 @@ if TYPE_CHECKING:
 
 
 def request_cells(request: CertificateSigningRequest, now_s: float) -> dict[str, str]:
-    """The cells of a CertificateSigningRequest."""
+    """Compute the duration and condition columns for a CertificateSigningRequest."""
     duration = human_duration(request.spec.expirationSeconds) if request.spec.HasField("expirationSeconds") else NONE
     return {"REQUESTEDDURATION": duration, "CONDITION": _state(request)}
 
 
 def _state(request: CertificateSigningRequest) -> str:
-    """``Approved,Issued``."""
+    """Summarize the request's state, such as ``Pending`` or ``Approved,Issued``."""
     types = {condition.type for condition in request.status.conditions}
     decision = next((type_ for type_ in ("Denied", "Approved") if type_ in types), "Pending")
     failed = "Failed" in types

@@ -1,4 +1,4 @@
-"""The columns of ``get``: those of a kind, and those that flags add. Pure."""
+"""Build the table for ``ctl get``, including the extra columns that flags such as ``--show-labels`` add. Pure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Columns:
         return names + (["LABELS"] if self.show_labels else [])
 
     def row(self, obj: ApiObject, now_s: float) -> list[str]:
-        """The cells of one object."""
+        """Return the table row for one object."""
         printer = printer_of(self.kind)
         cells = printer.row(obj, now_s, self.wide)
         if self.show_kind and printer.names[0] == "NAME":

@@ -16,33 +16,33 @@ NONE = "<none>"
 UNKNOWN = "<unknown>"
 UNSET = "<unset>"
 LIST_MAX = 3
-"""Endpoints shown before `` + N more...``."""
+"""The number of list items to show before the rest is summarized as ``+ N more...``."""
 
 
 def age(instant: Time | MicroTime | None, now_s: float) -> str:
-    """How long ago a Time was."""
+    """Format the time since ``instant``, such as ``5m``, or return ``<unknown>`` if it is unset."""
     if instant is None or not (instant.seconds or instant.nanos):
         return UNKNOWN
     return human_duration(now_s - instant.seconds)
 
 
 def no_cells(obj: ApiObject, now_s: float) -> dict[str, str]:
-    """The computed cells of a kind whose columns all have paths."""
+    """Return no cells. This is the default for kinds that have no computed columns."""
     return {}
 
 
 def join_or_none(items: Iterable[str]) -> str:
-    """``a,b``, or ``<none>``."""
+    """Join items with commas, or return ``<none>`` if the result is empty."""
     return ",".join(items) or NONE
 
 
 def labels(pairs: Mapping[str, str]) -> str:
-    """``a=b,c=d`` in key order, or ``<none>``."""
+    """Format labels as ``a=b,c=d``, sorted by key, or return ``<none>``."""
     return join_or_none(f"{key}={pairs[key]}" for key in sorted(pairs))
 
 
 def selector(message: LabelSelector) -> str:
-    """A LabelSelector as text, as kubectl formats one."""
+    """Format a LabelSelector like kubectl."""
     parts = [f"{key}={message.matchLabels[key]}" for key in sorted(message.matchLabels)]
     parts += [_requirement(expression) for expression in message.matchExpressions]
     return ",".join(parts) or NONE
@@ -57,7 +57,7 @@ def _requirement(expression: LabelSelectorRequirement) -> str:
 
 
 def first_of(items: Sequence[str], limit: int = LIST_MAX) -> str:
-    """``a,b,c + 2 more...``, or ``<none>``."""
+    """Join the first ``limit`` items and count the rest, as in ``a,b,c + 2 more...``."""
     text = join_or_none(items[:limit])
     return text if len(items) <= limit else f"{text} + {len(items) - limit} more..."
 
@@ -68,7 +68,7 @@ def int_or_string(value: IntOrString) -> str:
 
 
 def address(ip: str, port: int) -> str:
-    """``ip:port``, brackets around IPv6."""
+    """Format an address as ``ip:port``, with brackets around an IPv6 address."""
     return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
 
 
@@ -81,5 +81,5 @@ _MODES = {
 
 
 def access_modes(modes: Iterable[str]) -> str:
-    """``RWO,ROX``."""
+    """Abbreviate volume access modes, such as ``RWO,ROX``."""
     return ",".join(_MODES.get(mode, mode) for mode in dict.fromkeys(modes))

@@ -17,7 +17,7 @@ ROLE_LABEL = "node-role.kubernetes.io/"
 
 
 def service_cells(service: core.Service, now_s: float) -> dict[str, str]:
-    """The cells of a service."""
+    """Compute the EXTERNAL-IP and PORT(S) columns for a Service."""
     return {"EXTERNAL-IP": external_ip(service), "PORT(S)": join_or_none(map(_service_port, service.spec.ports))}
 
 
@@ -38,12 +38,12 @@ def _service_port(port: core.ServicePort) -> str:
 
 
 def endpoints_cells(endpoints: core.Endpoints, now_s: float) -> dict[str, str]:
-    """The cells of an Endpoints object."""
+    """Compute the ENDPOINTS column for an Endpoints object."""
     return {"ENDPOINTS": endpoint_addresses(endpoints)}
 
 
 def endpoint_addresses(endpoints: core.Endpoints, port_name: str | None = None) -> str:
-    """``ip:port`` of the first three ready endpoints, and how many more there are. ``port_name`` selects one port."""
+    """Format the first three ready addresses and count the rest. ``port_name`` restricts the list to one port."""
     addresses = list(_iter_addresses(endpoints, port_name))
     return first_of(addresses)
 
@@ -58,7 +58,7 @@ def _iter_addresses(endpoints: core.Endpoints, port_name: str | None) -> Iterato
 
 
 def node_cells(node: core.Node, now_s: float) -> dict[str, str]:
-    """The cells of a node."""
+    """Compute the status, role, address and kernel columns for a Node."""
     info = node.status.nodeInfo
     addresses = {entry.type: entry.address for entry in reversed(node.status.addresses)}
     return {
@@ -71,7 +71,7 @@ def node_cells(node: core.Node, now_s: float) -> dict[str, str]:
 
 
 def node_status(node: core.Node) -> str:
-    """``Ready``, ``NotReady`` or ``Unknown``, and ``SchedulingDisabled``."""
+    """Return a node's STATUS column, such as ``NotReady`` or ``Ready,SchedulingDisabled``."""
     ready = next((condition.status for condition in node.status.conditions if condition.type == "Ready"), "Unknown")
     words = [{"True": "Ready", "False": "NotReady"}.get(ready, "NotReady" if ready == "Unknown" else "Unknown")]
     if not any(condition.type == "Ready" for condition in node.status.conditions):
@@ -88,12 +88,12 @@ def node_roles(node: core.Node) -> str:
 
 
 def config_map_cells(config: core.ConfigMap, now_s: float) -> dict[str, str]:
-    """The cells of a config map."""
+    """Compute the DATA column, which counts a ConfigMap's keys."""
     return {"DATA": str(len(config.data) + len(config.binaryData))}
 
 
 def event_cells(event: core.Event, now_s: float) -> dict[str, str]:
-    """The cells of an event."""
+    """Compute the table columns for an Event."""
     return {
         "LAST SEEN": last_seen(event, now_s),
         "OBJECT": involved_object(event),
@@ -105,7 +105,7 @@ def event_cells(event: core.Event, now_s: float) -> dict[str, str]:
 
 
 def involved_object(event: core.Event) -> str:
-    """``pod/kubia-x1``."""
+    """Return the kind and name of the object that an event is about, such as ``pod/web``."""
     return f"{event.involvedObject.kind.lower()}/{event.involvedObject.name}"
 
 
@@ -119,7 +119,7 @@ def last_seen(event: core.Event, now_s: float) -> str:
 
 
 def seen_summary(event: core.Event, now_s: float) -> str:
-    """Age of an event's latest occurrence; if there were several, also their number, and since when."""
+    """Format an event's age and any repetitions, such as ``2m (x5 over 10m)``."""
     count = _event_count(event)
     more = f" (x{count} over {_first_seen(event, now_s)})" if count > 1 else ""
     return f"{last_seen(event, now_s)}{more}"
@@ -140,7 +140,7 @@ def _source(event: core.Event) -> str:
 
 
 def quota_cells(quota: core.ResourceQuota, now_s: float) -> dict[str, str]:
-    """The cells of a quota."""
+    """Compute the REQUEST and LIMIT columns for a ResourceQuota."""
     requests: list[str] = []
     limits: list[str] = []
     for name in sorted(quota.status.hard):
@@ -151,12 +151,12 @@ def quota_cells(quota: core.ResourceQuota, now_s: float) -> dict[str, str]:
 
 
 def created_at(obj: ApiObject, now_s: float) -> dict[str, str]:
-    """The cell of a kind that shows its creation time instead of its age."""
+    """Compute the CREATED AT column, which some kinds show instead of AGE."""
     return {"CREATED AT": format_seconds(obj.metadata.creationTimestamp.seconds)}
 
 
 def volume_cells(volume: core.PersistentVolume, now_s: float) -> dict[str, str]:
-    """The cells of a volume."""
+    """Compute the table columns for a PersistentVolume."""
     spec = volume.spec
     claim = volume.spec.claimRef
     return {
@@ -168,7 +168,7 @@ def volume_cells(volume: core.PersistentVolume, now_s: float) -> dict[str, str]:
 
 
 def claim_cells(claim: core.PersistentVolumeClaim, now_s: float) -> dict[str, str]:
-    """The cells of a claim."""
+    """Compute the table columns for a PersistentVolumeClaim."""
     bound = bool(claim.spec.volumeName)
     capacity = claim.status.capacity
     return {
@@ -179,7 +179,7 @@ def claim_cells(claim: core.PersistentVolumeClaim, now_s: float) -> dict[str, st
 
 
 def component_cells(component: core.ComponentStatus, now_s: float) -> dict[str, str]:
-    """Whether a component is healthy, and why."""
+    """Compute the STATUS, MESSAGE and ERROR columns for a ComponentStatus."""
     healthy = next((condition for condition in component.conditions if condition.type == "Healthy"), None)
     if healthy is None:
         return {"STATUS": "Unknown", "MESSAGE": "", "ERROR": ""}

@@ -23,13 +23,13 @@ TYPES: dict[str, tuple[type, ...]] = {"integer": (int, float), "number": (int, f
 
 
 def columns_of(kind: Kind) -> Sequence[Column]:
-    """The columns after the name."""
+    """Return a custom kind's additionalPrinterColumns, or just an Age column if the CRD defines no columns."""
     assert kind.custom is not None
     return kind.custom.version.additionalPrinterColumns or (AGE,)
 
 
 def cells_of(kind: Kind, obj: ApiObject, now_s: float) -> list[JSON]:
-    """The object's name, then one value per column, of the column's type; None if the object has no such value."""
+    """Return a custom object's name, followed by one typed value per column. Missing values are None."""
     data = to_json(obj)
     return [obj.metadata.name, *(_cell(column, data, now_s) for column in columns_of(kind))]
 
@@ -68,5 +68,5 @@ class CustomPrinter(Printer):
         self._kind = kind
 
     def cells(self, obj: ApiObject, now_s: float) -> list[str]:
-        """One cell per column, the wide ones included."""
+        """Return the text of every column, including the columns for ``-o wide``."""
         return [jsonpath.show(cell) for cell in cells_of(self._kind, obj, now_s)]

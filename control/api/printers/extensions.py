@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 def api_service_cells(service: APIService, now_s: float) -> dict[str, str]:
-    """The cells of an API service."""
+    """Compute the SERVICE and AVAILABLE columns for an APIService."""
     reference = service.spec.service
     service_name = f"{reference.namespace}/{reference.name}" if service.spec.HasField("service") else "Local"
     condition = next((candidate for candidate in service.status.conditions if candidate.type == "Available"), None)

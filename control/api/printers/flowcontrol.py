@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def flow_schema_cells(schema: FlowSchema, now_s: float) -> dict[str, str]:
-    """The cells of a flow schema."""
+    """Compute the MISSINGPL column, which shows whether a FlowSchema's priority level is missing."""
     return {
         "MISSINGPL": next(
             (condition.status for condition in schema.status.conditions if condition.type == "Dangling"), "?"
@@ -20,7 +20,7 @@ def flow_schema_cells(schema: FlowSchema, now_s: float) -> dict[str, str]:
 
 
 def priority_level_cells(level: PriorityLevelConfiguration, now_s: float) -> dict[str, str]:
-    """The cells of a priority level."""
+    """Compute the concurrency and queuing columns for a PriorityLevelConfiguration."""
     spec = level.spec
     response = level.spec.limited.limitResponse
     share = spec.limited if spec.HasField("limited") else spec.exempt

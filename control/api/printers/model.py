@@ -1,9 +1,10 @@
-"""Turns the columns that a kind declares into the cells of its objects.
+"""Build table rows from a kind's column declaration, such as ``NAME|READY|+IP=status.podIP or <none>``.
 
-Columns are declared as ``NAME|READY|TYPE=spec.type|+IP=status.podIP or <none>``. A plus marks those of ``-o wide``
-only. ``=`` gives the path of the field that a column shows, and ``or`` the text that replaces an empty one. ``a[].b``
-shows ``b`` of each item of the list ``a``, and ``len(a)`` counts the items. The kind's function ``cells`` computes the
-columns that have no path.
+- ``+`` marks a column that appears only with ``-o wide``.
+- ``=PATH`` selects the field to show, and ``or TEXT`` is shown if that field is empty.
+- ``a[].b`` shows the field ``b`` of each item in the list ``a``, and ``len(a)`` counts the items.
+
+The kind's ``cells`` function computes the columns that have no path.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 Computed = Callable[[Any, float], Mapping[str, str]]
-"""Takes an object and the time, and returns cells by the names of their columns."""
+"""A function that takes an object and the current time, and returns cell text keyed by column name."""
 
 PATHS = {
     "NAME": "metadata.name",
@@ -27,11 +28,14 @@ PATHS = {
     "IMAGES": "spec.template.spec.containers[].image",
     "SELECTOR": "spec.selector",
 }
-"""The paths of columns that many kinds have."""
+"""The default field paths for common columns."""
 
 
 class Printer:
-    """The columns of one kind. ``convert`` returns an object in the version for which they are declared."""
+    """Formats one kind's objects as table rows.
+
+    ``convert`` converts an object to the API version that the columns use.
+    """
 
     def __init__(self, columns: str, computed: Computed, convert: Callable[[Any], Any] = lambda obj: obj) -> None:
         declared = [column.partition("=") for column in columns.split("|")]
@@ -47,11 +51,11 @@ class Printer:
         return self._select(self.names, wide)
 
     def row(self, obj: ApiObject, now_s: float, wide: bool) -> list[str]:
-        """The cells that are shown."""
+        """Return an object's table row. The ``-o wide`` columns are included only if ``wide`` is true."""
         return self._select(self.cells(obj, now_s), wide)
 
     def cells(self, obj: ApiObject, now_s: float) -> list[str]:
-        """One cell per column, the wide ones included. ``now_s`` is in seconds since 1970."""
+        """Return the text of every column, including the ``-o wide`` columns. ``now_s`` is the current Unix time."""
         obj = self._convert(obj)
         computed = self._computed(obj, now_s)
         return [computed[name] if name in computed else self._readers[name](obj, now_s) for name in self.names]

@@ -14,7 +14,7 @@ NODE_UNREACHABLE = "NodeLost"
 
 
 def cells(pod: core.Pod, now_s: float) -> dict[str, str]:
-    """The cells of a pod."""
+    """Compute the READY, STATUS, RESTARTS and READINESS GATES columns for a pod."""
     sidecars = sidecar_names(pod)
     statuses = [*pod.status.containerStatuses, *(s for s in pod.status.initContainerStatuses if s.name in sidecars)]
     ready = sum(status.ready and status.state.HasField("running") for status in statuses)
@@ -32,14 +32,14 @@ def sidecar_names(pod: core.Pod) -> set[str]:
 
 
 def readiness_gates(pod: core.Pod) -> str:
-    """``1/2``: the readiness gates that are true, and all of them."""
+    """Format how many of a pod's readiness gates are true, such as ``1/2``."""
     gates = [gate.conditionType for gate in pod.spec.readinessGates]
     true = {condition.type for condition in pod.status.conditions if condition.status == "True"}
     return f"{sum(gate in true for gate in gates)}/{len(gates)}" if gates else NONE
 
 
 def restarts(pod: core.Pod, now_s: float) -> str:
-    """``3 (2m ago)``: restarts of all containers, and when the last one was."""
+    """Format a pod's restart count and the time of the last restart, such as ``3 (2m ago)``."""
     relevant = [*pod.status.containerStatuses]
     if pod.status.initContainerStatuses and (_init_status(pod) or sidecar_names(pod)):
         relevant += pod.status.initContainerStatuses
@@ -50,7 +50,7 @@ def restarts(pod: core.Pod, now_s: float) -> str:
 
 
 def status_of(pod: core.Pod) -> str:
-    """The word in the STATUS column."""
+    """Return the text for a pod's STATUS column, such as ``Running`` or ``CrashLoopBackOff``."""
     reasons = [_init_status(pod), _from_containers(pod)]
     if _is_true(pod.status.conditions, "Initialized"):
         reasons.reverse()  # after initialization the containers matter more than a sidecar
@@ -63,7 +63,7 @@ def status_of(pod: core.Pod) -> str:
 
 
 def _init_status(pod: core.Pod) -> str:
-    """``Init:1/2`` or the reason of a failure until all init containers are done; then empty."""
+    """Return a status such as ``Init:1/2`` or ``Init:Error``, or "" if the pod is not initializing."""
     if not pod.status.initContainerStatuses:
         return ""
     sidecars = sidecar_names(pod)
@@ -90,9 +90,9 @@ def _exit_reason(terminated: core.ContainerStateTerminated) -> str:
 
 
 def _from_containers(pod: core.Pod) -> str:
-    """The reason of the first container that is waiting or terminated; empty if there is none.
+    """Return the status reason of the first waiting or terminated container, or "".
 
-    If that container is Completed but another one runs, the status is Running or NotReady.
+    If that container has completed while another container is still running, return Running or NotReady instead.
     """
     reason = ""
     any_running = False

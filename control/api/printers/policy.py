@@ -15,7 +15,7 @@ TARGETS_MAX = 2
 
 
 def budget_cells(budget: PodDisruptionBudget, now_s: float) -> dict[str, str]:
-    """The cells of a PodDisruptionBudget."""
+    """Compute the MIN AVAILABLE and MAX UNAVAILABLE columns for a PodDisruptionBudget."""
     spec = budget.spec
     return {
         "MIN AVAILABLE": int_or_string(spec.minAvailable) if spec.HasField("minAvailable") else "N/A",
@@ -24,7 +24,7 @@ def budget_cells(budget: PodDisruptionBudget, now_s: float) -> dict[str, str]:
 
 
 def binding_cells(binding: RoleBinding | ClusterRoleBinding, now_s: float) -> dict[str, str]:
-    """The cells of a binding."""
+    """Compute the role and subject columns for a RoleBinding or ClusterRoleBinding."""
 
     def subjects(kind: str) -> str:
         matching = (subject for subject in binding.subjects if subject.kind == kind)
@@ -41,7 +41,7 @@ def binding_cells(binding: RoleBinding | ClusterRoleBinding, now_s: float) -> di
 
 
 def autoscaler_cells(scaler: HorizontalPodAutoscaler, now_s: float) -> dict[str, str]:
-    """The cells of an autoscaler."""
+    """Compute the REFERENCE, TARGETS and MINPODS columns for a HorizontalPodAutoscaler."""
     target = scaler.spec.scaleTargetRef
     min_replicas = str(scaler.spec.minReplicas) if scaler.spec.HasField("minReplicas") else UNSET
     return {"REFERENCE": f"{target.kind}/{target.name}", "TARGETS": _targets(scaler), "MINPODS": min_replicas}
@@ -71,7 +71,7 @@ def _target(spec: MetricSpec, current: MetricStatus | None) -> str:
 
 
 def measurement(spec: MetricSpec, current: MetricStatus | None) -> tuple[Any, Any]:
-    """The source of an autoscaler's metric, and what was measured for it; None if there is nothing."""
+    """Return an autoscaler metric's source and its current value. The value is None if nothing has been measured."""
     name = spec.type[:1].lower() + spec.type[1:]
     has_value = current is not None and current.HasField(name)
     return getattr(spec, name), getattr(current, name).current if has_value else None

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def claim_cells(claim: ResourceClaim, now_s: float) -> dict[str, str]:
-    """The cells of a ResourceClaim."""
+    """Compute the STATE column for a ResourceClaim."""
     states = ["deleted"] if claim.metadata.HasField("deletionTimestamp") else []
     if claim.status.HasField("allocation"):
         states += ["allocated", "reserved"] if claim.status.reservedFor else ["allocated"]
@@ -19,5 +19,5 @@ def claim_cells(claim: ResourceClaim, now_s: float) -> dict[str, str]:
 
 
 def slice_cells(resource_slice: ResourceSlice, now_s: float) -> dict[str, str]:
-    """The cells of a ResourceSlice."""
+    """Compute the NODE column for a ResourceSlice."""
     return {"NODE": resource_slice.spec.nodeName or ("<all>" if resource_slice.spec.allNodes else UNSET)}
