@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 Fields = Mapping[str, Callable[[Any], str]]
-"""The value of each field that a selector may name."""
+"""Maps each selectable field name to a function that reads the field from an object."""
 
 COMMON: Fields = {
     "metadata.name": lambda obj: obj.metadata.name,
@@ -103,7 +103,7 @@ def parse_for(kind: Kind, text: str) -> FieldSelector:
 
 
 def _unknown_field_error(kind: Kind, name: str) -> str:
-    """Kubernetes' message for an unknown field. It differs for kinds with fields of their own."""
+    """Return Kubernetes' error message for an unsupported field selector. The wording depends on the kind."""
     if kind.native == "Job":
         return f'field label "{name}" not supported for Job'
     plain = ("ReplicaSet", "VolumeAttachment", "PersistentVolume", "PersistentVolumeClaim")

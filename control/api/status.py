@@ -4,7 +4,7 @@ from knarr.control.api.errors import AlreadyExists, ApiError, Cause, Details, Ex
 from knarr.protos.k8s.meta_v1_pb2 import Status, StatusCause
 
 BY_CODE = {class_.code: class_ for class_ in ApiError.subclasses.values() if class_ is not AlreadyExists}
-"""409 without a reason is a Conflict, as in Kubernetes' clients."""
+"""Maps an HTTP status code to its error class. As in Kubernetes' clients, 409 maps to Conflict."""
 
 
 def to_status(err: ApiError) -> Status:
@@ -26,9 +26,9 @@ def to_status(err: ApiError) -> Status:
 
 
 def from_status(status: Status) -> ApiError:
-    """The error that a Status describes.
+    """Convert a Status message to an ApiError.
 
-    The reason selects the class. Webhooks may send no reason or a custom one; the code then selects it.
+    The error class is chosen by the reason. If the reason is missing or unknown, the HTTP status code is used instead.
     """
     received = status.details
     causes = tuple(Cause(cause.reason, cause.message, cause.field) for cause in received.causes)

@@ -12,7 +12,7 @@ _LISTS = ("users", "userGroups", "verbs", "namespaces", "nonResourceURLs", "omit
 
 
 def parse_rules(text: str) -> list[dict[str, Any]]:
-    """The rules of a policy. A rule that omits the only stage that is logged gets the level None. Raises ValueError."""
+    """Parse an audit policy and return its rules. Raises ValueError if the policy is invalid."""
     documents = yaml_documents(text)
     if len(documents) != 1 or not isinstance(policy := documents[0], dict) or policy.get("kind") != "Policy":
         raise ValueError("its kind is not Policy")
@@ -28,6 +28,7 @@ def parse_rules(text: str) -> list[dict[str, Any]]:
         omitted = {*(policy.get("omitStages") or ()), *(rule.get("omitStages") or ())}
         if unknown := omitted.difference(STAGES):
             raise ValueError(f"omitStages has {min(unknown)!r}: use {', '.join(STAGES)}")
+        # knarr logs only this stage, so a rule that omits it logs nothing.
         if "ResponseComplete" in omitted:
             rule["level"] = "None"
         if rule.get("omitManagedFields") is None:
@@ -46,7 +47,7 @@ def _check_rule(rule: Any, path: str) -> None:
 
 
 def _check_fields(entry: object, path: str, lists: Collection[str], others: Collection[str]) -> None:
-    """Refuse unknown fields: a misspelled selector would make its rule match every request."""
+    """Reject unknown fields and malformed lists, because a misspelled field could make a rule match every request."""
     if not isinstance(entry, dict):
         raise ValueError(f"{path} is not a mapping")
     for name, value in entry.items():

@@ -1,6 +1,6 @@
-"""Compares certificates of one CA. Pure.
+"""Compare different certificates of the same CA. Pure.
 
-A CA keeps its name and key when its validity is extended, so several certificates of it can exist at the same time.
+A CA keeps its name and key when its validity is extended, so it can have several valid certificates at once.
 """
 
 from cryptography import x509
@@ -8,7 +8,7 @@ from cryptography.exceptions import InvalidSignature
 
 
 def covers(candidate: str, known: str) -> bool:
-    """Whether the PEM ``candidate`` can replace ``known``: self-signed by the same CA, and valid at least as long."""
+    """Return whether ``candidate`` is a certificate of the same CA as ``known``, and is valid for at least as long."""
     if candidate == known:
         return True
     try:

@@ -16,7 +16,7 @@ def rule(verbs: str, group: str, resources: str, names: str = "") -> rbac.Policy
 
 
 def subject(kind: str, name: str) -> rbac.Subject:
-    """A User or a Group in a binding."""
+    """Build an RBAC subject for a User or a Group."""
     return rbac.Subject(kind=kind, apiGroup=GROUP, name=name)
 
 
@@ -40,6 +40,6 @@ HOLLOW_NODES = (
 )
 
 PROXY_SUBJECTS = (subject("User", "system:kube-proxy"), subject("Group", nodecertificates.GROUP))
-"""The proxy of a joined host has the identity of its node."""
+"""The RBAC subjects that proxies run as. On a host that joined the cluster, the proxy uses its node's identity."""
 PROXY_ON_DEMAND = "knarr:proxy-on-demand"
 """The name of the roles that ``knarr.control.addons.proxy_access`` maintains."""

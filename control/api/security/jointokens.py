@@ -1,4 +1,4 @@
-"""Bootstrap tokens, with which hosts join a cluster: Secrets, signatures and the CA hash. Pure.
+"""Create and verify the bootstrap tokens that hosts use to join a cluster.
 
 Source: Kubernetes' reference "Authenticating with Bootstrap Tokens"; kubeadm's reference, "Token-based discovery".
 """
@@ -24,12 +24,12 @@ GROUP = "system:bootstrappers"
 INFO, INFO_NAMESPACE, KUBECONFIG = "cluster-info", "kube-public", "kubeconfig"
 """The publicly readable ConfigMap, its namespace, and the key that holds the cluster's address and CA."""
 SIGNATURE = "jws-kubeconfig-"
-"""Prefix of the keys in that ConfigMap with a signature for each token."""
+"""The prefix of the keys in the cluster-info ConfigMap that hold each token's signature."""
 
 
 @dataclass(frozen=True)
 class Token:
-    """``ID.SECRET``: the id is public."""
+    """A bootstrap token, written as ``ID.SECRET``. Only the ID is public."""
 
     id: str
     secret: str
@@ -39,7 +39,7 @@ class Token:
 
 
 def parse(text: str) -> Token | None:
-    """The token in ``text``, or None if it has another form."""
+    """Parse a bootstrap token, or return None if the text is malformed."""
     match = TOKEN.fullmatch(text)
     return Token(*match.groups()) if match else None
 
@@ -50,7 +50,7 @@ def generate() -> Token:
 
 
 def to_secret(token: Token, expires_s: int | None, description: str = "") -> Secret:
-    """The Secret that makes a token valid until ``expires_s`` (Unix time), or forever."""
+    """Build the Secret for a bootstrap token. ``expires_s`` is a Unix time, or None if the token never expires."""
     secret = Secret(type=TYPE)
     secret.metadata.name, secret.metadata.namespace = PREFIX + token.id, NAMESPACE
     texts = {"token-id": token.id, "token-secret": token.secret, "description": description}
@@ -68,7 +68,7 @@ def _text(secret: Secret, key: str) -> str:
 
 
 def expires_at(secret: Secret) -> int | None:
-    """When a token expires, in Unix time. None if it never does; 0 if its expiration cannot be parsed."""
+    """Return a token's expiry as a Unix time, or None if it never expires. A malformed expiry is returned as 0."""
     if not (text := _text(secret, "expiration")):
         return None
     try:
@@ -78,7 +78,10 @@ def expires_at(secret: Secret) -> int | None:
 
 
 def token_of(secret: Secret, usage: str, now_s: float) -> Token | None:
-    """The valid token in a secret, for a usage (``signing`` or ``authentication``). None if it has none."""
+    """Return the token in a Secret, or None if the token is malformed, expired or not enabled for ``usage``.
+
+    ``usage`` is "signing" or "authentication".
+    """
     token = parse(f"{_text(secret, 'token-id')}.{_text(secret, 'token-secret')}")
     expires_s = expires_at(secret)
     if token is None or secret.type != TYPE or secret.metadata.name != PREFIX + token.id:
@@ -118,9 +121,9 @@ def _url64(data: bytes) -> str:
 
 
 def hash_of_ca(pem: bytes) -> str:
-    """``sha256:...`` of a certificate's public key, which a joining host uses to verify the cluster.
+    """Return the ``sha256:...`` hash of a CA's public key, which a joining host uses to verify the cluster.
 
-    Raises ValueError.
+    Raises ValueError if the certificate is malformed.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat

@@ -39,7 +39,7 @@ def to_pem(key: "ec.EllipticCurvePrivateKey") -> bytes:
 def request_for(
     node: str, signer: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str] = ()
 ) -> CertificateSigningRequest:
-    """The request that a node sends to the API. ``hosts`` are for the serving certificate."""
+    """Build a node's CertificateSigningRequest. ``hosts`` become the subject alternative names."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.serialization import Encoding
@@ -62,7 +62,7 @@ def request_for(
 def self_signed(
     subject: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str], begin: "datetime", end: "datetime"
 ) -> bytes:
-    """A self-signed serving certificate, in PEM, for a server whose certificate no CA signs."""
+    """Create a self-signed serving certificate in PEM format."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.serialization import Encoding
@@ -99,6 +99,6 @@ def is_valid_for(certificate: "x509.Certificate", host: str) -> bool:
 
 
 def failure_reason(request: CertificateSigningRequest) -> str:
-    """Why a request was denied or has failed. Empty if it was not."""
+    """Return the reason why a certificate request was denied or failed, or "" if neither happened."""
     failures = (condition for condition in request.status.conditions if condition.type in ("Denied", "Failed"))
     return next((condition.message or condition.reason for condition in failures), "")

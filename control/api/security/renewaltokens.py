@@ -1,6 +1,7 @@
-"""The bearer token of a node whose client certificate is expired or not yet valid, so that TLS rejects it. Pure.
+"""Bearer tokens that let a node authenticate when its client certificate is expired or not yet valid.
 
-A token is ``PREFIX``, the certificate in hexadecimal, a dot, and a short-lived JWT signed with the certificate's key.
+A token has the form ``knarr-renewal.CERTIFICATE.JWT``. The certificate is hex-encoded, and the short-lived JWT is
+signed with the certificate's key.
 """
 
 from cryptography import x509
@@ -23,7 +24,7 @@ def create(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, now: 
 
 
 def verify(token: str, ca: bytes, now: float) -> x509.Certificate | None:
-    """The token's client certificate, if the CA with this PEM signed it and the proof is valid; else None."""
+    """Verify a renewal token against the PEM certificate ``ca``. Return the client certificate, or None on failure."""
     encoded, _, proof = token.removeprefix(PREFIX).partition(".")
     try:
         certificate = x509.load_der_x509_certificate(bytes.fromhex(encoded))

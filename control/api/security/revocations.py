@@ -1,6 +1,6 @@
-"""Certificate revocations by user name, and detection of nodes whose certificates may need to be revoked. Pure.
+"""Check whether client certificates are revoked, and detect deleted nodes that come back. Pure.
 
-A revocation covers all certificates of a name that were issued up to that time, so the name can get a new one.
+Revoking a user invalidates all certificates issued to that user so far. Certificates issued later are valid.
 """
 
 import json
@@ -9,17 +9,17 @@ from functools import lru_cache
 from typing import Any
 
 NAMESPACE, NAME, KEY = "kube-system", "knarr-revoked", "users.json"
-"""The ConfigMap with the list, and its key: user names, each with a Unix time."""
+"""The namespace, name and data key of the ConfigMap that maps revoked users to the Unix time of their revocation."""
 BACKDATED_S = 300
 """How far the cluster's CA backdates the start of a certificate's validity."""
 RETURNED = "knarr.dev/returned"
 """Annotation of a node that was deleted and has re-registered with an old certificate. The node cannot remove it."""
 JOIN_S = 900
-"""A joining node registers within this time after it receives its certificate."""
+"""The number of seconds within which a new node is expected to register after receiving its certificate."""
 
 
 class MalformedList(ValueError):
-    """The list cannot be read, so any certificate may be revoked."""
+    """Raised when the revocation list cannot be parsed, so it is unknown which certificates are revoked."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -30,7 +30,7 @@ class MalformedList(ValueError):
 
 @lru_cache(maxsize=2)
 def parse(text: str) -> Mapping[str, int]:
-    """The time of each user's revocation. Raises MalformedList, also for an empty text."""
+    """Parse the revocation list into a map of user names to Unix times. Invalid or empty text raises MalformedList."""
     try:
         revoked = json.loads(text, object_pairs_hook=_read_entries)
     except (ValueError, TypeError, OverflowError, RecursionError) as err:
@@ -41,7 +41,7 @@ def parse(text: str) -> Mapping[str, int]:
 
 
 def _read_entries(entries: list[tuple[str, Any]]) -> dict[str, int]:
-    """If a name is repeated, its latest time counts."""
+    """Convert JSON pairs to a map of revocation times, keeping the latest time for a repeated name."""
     revoked: dict[str, int] = {}
     for name, time in entries:
         if isinstance(time, bool) or int(time) < 0:
@@ -51,10 +51,10 @@ def _read_entries(entries: list[tuple[str, Any]]) -> dict[str, int]:
 
 
 def is_revoked(revoked: Mapping[str, int], user: str, valid_from_s: float) -> bool:
-    """Whether a certificate of ``user`` that is valid from this time on is revoked."""
+    """Return whether a user's certificate is revoked. ``valid_from_s`` is the certificate's notBefore time."""
     return user in revoked and valid_from_s + BACKDATED_S <= revoked[user]
 
 
 def has_returned(valid_from_s: float | None, now_s: float) -> bool:
-    """Whether a node that registers now has had its certificate for longer than a new one would."""
+    """Return whether a registering node's certificate is too old for the node to be joining for the first time."""
     return valid_from_s is not None and now_s - valid_from_s > BACKDATED_S + JOIN_S

@@ -1,7 +1,7 @@
-"""Create a protobuf class per custom kind at run time, so that code for built-in objects works on custom ones too.
+"""Create a protobuf class for each custom kind at run time, so that custom and built-in objects can share code.
 
-The classes differ only in their names, see protos/knarr/custom.proto. A class outlives its definition, and a later
-definition with the same names uses it again.
+All classes are renamed copies of the message in protos/knarr/custom.proto. A class is never removed, and is reused if
+its CRD is deleted and created again.
 """
 
 import json
@@ -18,14 +18,15 @@ PACKAGE = "custom"
 
 
 def message_name(group: str, version: str, kind: str) -> str:
-    """``stable_example_com_v1_CronTab``: an identifier. It is unique because the names contain no underscores."""
+    """Return the protobuf message name for a custom kind, such as ``stable_example_com_v1_CronTab``."""
+    # The result is unique, because groups, versions and kinds contain no underscores.
     name = f"{group}.{version}.{kind}".replace("-", "__").replace(".", "_")
     return f"_{name}" if name[0].isdigit() else name
 
 
 @cache
 def message_class(name: str) -> type[Any]:
-    """The protobuf class called ``name``, which ``message_name`` returned."""
+    """Return the protobuf class for a custom kind's message name, creating the class on first use."""
     file = descriptor_pb2.FileDescriptorProto(name=f"{PACKAGE}/{name}.proto", package=PACKAGE)
     file.dependency.extend(dependency.name for dependency in FILE.dependencies)
     CustomObject.DESCRIPTOR.CopyToProto(file.message_type.add())

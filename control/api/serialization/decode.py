@@ -23,13 +23,16 @@ if TYPE_CHECKING:
 
 INT_BITS = {"int32": 31, "int64": 63}
 ZERO = {"string": "", "bytes": "", "bool": False, "int32": 0, "int64": 0, "double": 0}
-"""What null means as an item of a list or map."""
+"""The value that replaces a JSON null in a list or map, for each scalar type."""
 UNKNOWN = "unknown field"
 SENSITIVE_TYPE = "k8s.io.api.core.v1.Secret"
 """The type whose values must not appear in errors, since errors go to terminals, logs and events."""
 TYPE = ("apiVersion", "kind")
 SCHEMA_LEVELS = 40
-"""How many schemas are nested as messages. Protobuf's parsers refuse more than 100 levels, and a schema takes two."""
+"""The nesting depth at which a CRD subschema is stored as JSON text instead of as a protobuf message.
+
+Protobuf parsers allow only 100 levels, and each schema level uses two.
+"""
 
 
 def from_json(
@@ -123,7 +126,7 @@ class _Decoder:
                 self._member(target, fields, str(key), data[key], path)
 
     def _fill_schema(self, target: JSONSchemaProps, fields: Fields, data: dict[str, JSON], path: str) -> None:
-        """Decode a schema. A deeply nested one is folded into JSON text, which ``encode`` unfolds."""
+        """Decode a CRD schema. Deeply nested subschemas are stored as JSON text, to stay within protobuf's depth limit."""
         self.schemas += 1
         for key, value in data.items():
             self._member(target, fields, str(key), value, path)
@@ -223,9 +226,9 @@ class _Decoder:
             return None
 
     def _unquoted_scalar_error(self, value: int | float, path: str) -> str:
-        """The error for a number or boolean in a string field. It suggests quoting what the user typed.
+        """Return the error for a number or boolean in a string field, with a suggestion to quote the value.
 
-        For the number 1.1 that was typed as 1.10, ``"1.1"`` would be wrong advice.
+        The suggestion uses the original text, so that ``1.10`` is not shown as ``"1.1"``.
         """
         if self.private:
             return "expected a string: put the value in quotes"

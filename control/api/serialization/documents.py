@@ -16,12 +16,15 @@ from knarr.control.api.serialization.parsing import yaml_documents as yaml_docum
 from knarr.control.api.serialization.scalars import JSON, describe
 
 Document = dict[str, Any]
-"""An object as plain data, as a manifest has it."""
+"""A Kubernetes object as a plain dict."""
 
 
 @dataclass(frozen=True)
 class Manifest:
-    """One object of a file: decoded, and as the data that the user wrote. ``unknown``: the paths of unknown fields."""
+    """An object from a manifest file, both decoded (``obj``) and as the user wrote it (``data``).
+
+    ``unknown`` lists the paths of unknown fields.
+    """
 
     obj: Any
     data: JSON
@@ -62,18 +65,24 @@ def _remove_field(data: JSON, path: str) -> None:
 
 
 def from_yaml_documents(text: str, doubtful: list[str] | None = None) -> list[Any]:
-    """The decoded objects of ``parse_manifests``."""
+    """Parse YAML or JSON text into API objects.
+
+    If ``doubtful`` is given, it collects warnings about unknown fields and duplicate keys, which are otherwise errors.
+    """
     return [manifest.obj for manifest in parse_manifests(text, doubtful)]
 
 
 def parse_manifests(
     text: str, ambiguous: list[str] | None = None, warn: Callable[[str], object] | None = None
 ) -> list[Manifest]:
-    """The objects in YAML or JSON text. A ``kind: List`` is replaced by its items.
+    """Parse YAML or JSON text into manifests, expanding any ``kind: List`` into its items.
 
-    ``ambiguous`` receives a warning for each unknown field, and ``warn`` is that of ``yaml_documents``; it defaults to
-    adding to ``ambiguous``. Without them, such input is an error. Raises DecodeError with the errors of all documents.
-    If there are several documents, each path begins with ``document N:``.
+    Args:
+        text: one or more documents.
+        ambiguous: a list that collects warnings. If it is None, unknown fields are errors.
+        warn: a callback for warnings about the YAML itself. By default, duplicate keys are added to ``ambiguous``.
+    Raises:
+        DecodeError: with the errors of all documents. If there are several, each path starts with ``document N:``.
     """
     if not text.endswith("\n"):
         text += "\n"  # kubectl reads whole lines, so a block at the end of a file keeps its line break
@@ -98,9 +107,9 @@ def parse_manifests(
 
 
 def _flatten(data: JSON) -> list[JSON]:
-    """The non-empty items of a list; any other object by itself.
+    """Return the items of a List document, or ``[data]`` for any other document.
 
-    The kind's name is not sufficient: a kind that ends in ``List`` is a list only if it has ``items``.
+    A document counts as a List if its kind ends in ``List`` and it has an ``items`` field.
     """
     if not isinstance(data, dict) or not str(data.get("kind", "")).endswith("List") or "items" not in data:
         return [data]

@@ -11,16 +11,19 @@ from knarr.control.api.serialization.fields import Field, fields_of
 from knarr.control.api.serialization.scalars import ENCODE, JSON
 
 TYPED = "volumeClaimTemplates"
-"""The only list whose items include their apiVersion and kind in Go."""
+"""The only list field whose items Kubernetes serializes with their apiVersion and kind."""
 SCHEMA, FOLDED = "k8s.io.api.apiextensions.v1.JSONSchemaProps", "\0folded"
-"""The one message that contains itself. With the ``id`` FOLDED, its ``example`` has the whole schema as JSON."""
+"""The name of the recursive CRD schema message, and the ``id`` that marks a schema stored as JSON text.
+
+A marked schema keeps its JSON in the ``example`` field.
+"""
 
 
 def to_json(message: MessageLike) -> dict[str, JSON]:
-    """The JSON object of ``message``: apiVersion and kind first when its type has them, then the fields in Go's order.
+    """Convert a protobuf object to JSON data, with apiVersion and kind first if its type has them.
 
-    Empty fields are omitted if Go omits them, else written as Go writes them: null, "", 0, false or {}.
-    Raises ValueError for a value that has no JSON form (a year past 9999, an invalid quantity).
+    Field order and the handling of empty fields match the Kubernetes API server. Raises ValueError for a value that has
+    no JSON form, such as an invalid quantity.
     """
     type_meta = type_name(message)
     head = {"apiVersion": type_meta[0], "kind": type_meta[1]} if type_meta else {}
@@ -28,7 +31,7 @@ def to_json(message: MessageLike) -> dict[str, JSON]:
 
 
 def without_managed_fields(message: MessageLike) -> dict[str, Any]:
-    """The JSON object without managedFields, which are meant for programs."""
+    """Convert an object to JSON data, leaving out ``metadata.managedFields``."""
     data = to_json(message)
     data.get("metadata", {}).pop("managedFields", None)
     return data
@@ -64,7 +67,7 @@ def encode(message: Any) -> Any:
 
 
 def _either(fields: Sequence[Field], message: MessageLike) -> JSON:
-    """The value of the field that is set. If none is, that of the field that is not a pointer."""
+    """Encode a union message, such as JSONSchemaPropsOrBool, as the value of whichever alternative is set."""
     for field in fields:
         if field.pointer and message.HasField(field.name):
             return encode(getattr(message, field.name))
@@ -76,7 +79,7 @@ def _either(fields: Sequence[Field], message: MessageLike) -> JSON:
 
 
 def _unset(field: Field, message: MessageLike) -> JSON:
-    """What Go writes for a field that is not set and never omitted."""
+    """Return the JSON value for an unset field that Kubernetes always includes in its output."""
     if field.repeated or field.map:
         return [] if field.json == "items" else None
     return None if field.pointer else _converter(field)(getattr(message, field.name))

@@ -1,7 +1,7 @@
-"""The JSON form of every protobuf field, from protos/fields.tsv, which has a block of lines for each message.
+"""Describe how each protobuf field is represented in JSON.
 
-The table is generated from the comments of the .proto files. It is read once; the fields of a message are resolved on
-first use. The descriptions of messages and fields are in a second table, which is read only on demand.
+The data comes from protos/fields.tsv, which is generated from the comments in the .proto files. Each message is parsed
+on first use. Field documentation is in a second table, which is read only on demand.
 """
 
 from dataclasses import dataclass
@@ -18,24 +18,24 @@ if TYPE_CHECKING:
 
 TABLE = Path(protos.__file__).with_name("fields.tsv")
 CUSTOM = "knarr.custom.v1.CustomObject"
-"""The message whose fields all messages of package ``custom`` have."""
+"""The name of the protobuf message that serves as the template for all custom kinds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One field: the name of its JSON member, when it is written, how patches merge it.
+    """Describes how one protobuf field is written as JSON and merged by patches.
 
-    ``scalar`` is the type of the field or its elements: string, bool, int32, int64, double or bytes. It is empty for
-    messages, whose full name is ``message``. ``inline``: the members of the message appear in the parent.
-
-    ``always``: JSON has the member even if the field is not set. ``pointer``: the field distinguishes zero from unset.
-    Other fields treat zero and unset alike, and are then omitted unless ``always`` is set.
-
-    ``strategy`` and ``merge_key`` belong to strategic merge patches, ``list_type`` to server-side apply: atomic, set or
-    ``map:`` and its keys for lists; map-atomic, map-granular, struct-atomic or struct-granular for others.
-
-    ``go_type`` is the name of the Go type of the field or its items, if it has its own. ``enum`` has the valid values,
-    in the order in which errors list them. ``default`` is the JSON of the value that an omitted key of a list item has.
+    Attributes:
+        scalar: the type of the field or its items, such as "string" or "int32". It is empty for a message.
+        message: the full name of the field's message type, if any.
+        inline: whether the nested message's fields appear directly in the parent object.
+        always: whether the field appears in JSON even when it is unset.
+        pointer: whether a zero value is distinct from an unset field.
+        strategy, merge_key: the settings for strategic merge patches.
+        list_type: the setting for server-side apply, such as "set", "map:name", "map-atomic" or "struct-granular".
+        go_type: the name of the Go type of the field or its items, if that is a named type.
+        enum: the valid values, in the order in which errors list them.
+        default: the JSON value to assume if this field is a list item's key and is omitted.
     """
 
     name: str
@@ -57,12 +57,14 @@ class Field:
 
 @dataclass(frozen=True)
 class Fields:
-    """The fields of a message in JSON order.
+    """Describes how a protobuf message is written as JSON.
 
-    ``special`` is set if the whole message is one JSON value. It names the encoding in ``scalars``, or is ``either``
-    if the value is that of one of the fields. ``members`` maps the name of a JSON member to the names of the inlined
-    fields that lead to it, and to its field. ``rest`` names the field that holds all other members, if any may exist.
-    A message that ``is_atomic`` is owned as a whole in server-side apply.
+    Attributes:
+        special: the name of a custom encoding, such as "time" or "quantity", or "either" for a union.
+        ordered: the fields in JSON order.
+        members: maps a JSON name to the path of inlined messages that contain the field, and the field itself.
+        rest: the name of the field that stores all undeclared JSON fields, if any.
+        is_atomic: whether server-side apply treats the message as a single value.
     """
 
     special: str
@@ -85,7 +87,7 @@ _resolved: dict[str, Fields] = {}
 
 
 def fields_of(descriptor: "MessageDescriptor") -> Fields:
-    """The fields of a message; none if the table does not have the message."""
+    """Return the JSON layout of a message type. A type that is missing from fields.tsv has no fields."""
     fields = _resolved.get(descriptor.full_name)
     if fields is None:
         fields = _resolved[descriptor.full_name] = _resolve(descriptor)
@@ -93,12 +95,12 @@ def fields_of(descriptor: "MessageDescriptor") -> Fields:
 
 
 def enum_of(message: Any, member: str) -> tuple[str, ...]:
-    """The values that a member of a message, or of its class, can have."""
+    """Return the allowed values of an enum field. ``message`` can be a protobuf class or instance."""
     return fields_of(message.DESCRIPTOR).members[member][1].enum
 
 
 def descriptions() -> dict[str, str]:
-    """The comments of messages and fields, by their full names. Each call reads the table, so no process keeps it."""
+    """Return the documentation of all messages and fields, by full name. The result is not cached, to save memory."""
     lines = _read_table(TABLE.with_name("descriptions.tsv")).splitlines()
     return dict(line.split("\t") for line in lines)
 
@@ -113,7 +115,7 @@ def _read_table(table: Path) -> str:
 
 @cache
 def _blocks() -> dict[str, tuple[str, str]]:
-    """For each message, its special encoding and the lines of its fields."""
+    """Read fields.tsv into a map from message name to (custom encoding, unparsed field lines)."""
     blocks = {}
     for block in _read_table(TABLE).removesuffix("\n").split("\n\n"):
         head, _, rows = block.partition("\n")

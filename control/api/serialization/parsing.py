@@ -22,11 +22,11 @@ _SEPARATORS = re.compile(r"(?:\s+|---(?=\s|$))*")
 def yaml_documents(
     text: str, duplicates: list[str] | None = None, warn: Callable[[str], object] | None = None
 ) -> list[JSON]:
-    """The documents of YAML (or JSON) text as plain data, without empty ones. Raises DecodeError with the line.
+    """Parse YAML or JSON text into a list of its non-empty documents. Raises DecodeError if the text is invalid.
 
-    JSON documents may follow one another without a separator, as some programs write them. ``warn`` is called for
-    input that loses a value, such as a duplicate key. ``duplicates`` is as for ``parse_json``, with the lines, and
-    accepts the rest of such input silently. Without either, that input is an error.
+    JSON documents need no separator between them. Input that loses a value, such as a duplicate key, is an error unless
+    ``warn`` or ``duplicates`` is given. ``warn`` is a callback for such warnings, and ``duplicates`` is a list that
+    collects the warnings about duplicate keys.
     """
     if text.lstrip().startswith("{"):
         try:
@@ -46,7 +46,7 @@ def yaml_documents(
 
 
 def ignore_warning(message: str) -> None:
-    """The ``warn`` for text that is read again later, or by a program that reports on it."""
+    """Discard a warning. Use this callback when the same text will be parsed and reported on elsewhere."""
 
 
 def _json_documents(text: str) -> list[JSON] | None:
@@ -86,9 +86,9 @@ def _check_surrogates(data: JSON, text: str | bytes) -> None:
 
 
 def typed_in(text: str) -> Callable[[int, str], str | None]:
-    """Return a function that finds a scalar as it is typed in ``text``: ``1.10``, where the value is 1.1.
+    """Return a function that looks up a scalar's original spelling in ``text``, such as ``1.10`` for the value 1.1.
 
-    Its arguments are the number of the document, from 0, and the path of the scalar.
+    The function takes a zero-based document index and the scalar's path.
     """
     from knarr.control.api.serialization import yaml_io
 
@@ -115,7 +115,7 @@ def parse_json(text: str | bytes, duplicates: list[str] | None = None) -> JSON:
 
 
 class _Repeated(dict[str, JSON]):
-    """A JSON object whose source text has the keys ``repeated`` more than once."""
+    """A parsed JSON object that had duplicate keys, which are listed in ``repeated``."""
 
     repeated: Collection[str] = ()
 

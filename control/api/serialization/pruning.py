@@ -16,14 +16,17 @@ META = ("apiVersion", "kind", "metadata")
 
 
 def prune(value: JSON, schema: dict[str, Any] | None) -> list[str]:
-    """Drop unknown members of ``value``, in place. Returns their paths: ``spec.replicsa``."""
+    """Remove the fields that the schema does not define from ``value``, in place. Return the removed paths."""
     dropped: list[str] = []
     _prune(value, schema, "", dropped)
     return sorted(dropped)
 
 
 def _prune(value: JSON, schema: dict[str, Any] | None, path: str, dropped: list[str], keep: bool = False) -> None:
-    """``keep`` preserves unknown members of ``value``. Known members do not inherit it: their own schema decides."""
+    """Recursively remove unknown fields, and add their paths to ``dropped``.
+
+    ``keep`` preserves unknown fields at this level, but not inside fields that have their own schema.
+    """
     schema = schema or {}
     keep = keep or schema.get(PRESERVE, False)
     if isinstance(value, list) and not (keep and "items" not in schema):
@@ -47,7 +50,7 @@ def _prune(value: JSON, schema: dict[str, Any] | None, path: str, dropped: list[
 
 
 def _prune_metadata(value: JSON, path: str, dropped: list[str]) -> None:
-    """Drop the members that ObjectMeta does not define. The other values (apiVersion, kind) have no members."""
+    """Remove unknown and empty fields from an embedded object's metadata. Values other than dicts are ignored."""
     if isinstance(value, dict):
         known = fields_of(ObjectMeta.DESCRIPTOR).members
         unknown = [key for key in value if key not in known]

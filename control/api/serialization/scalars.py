@@ -1,7 +1,7 @@
-"""Convert messages that are a single JSON value: times, quantities, IntOrString, embedded JSON.
+"""Encode and decode the messages that have a custom JSON form, such as Time, Quantity and IntOrString.
 
-``ENCODE[special](message)`` returns the JSON value, ``DECODE[special](value, message)`` fills the message or raises
-ValueError. fields.tsv has ``special`` for each message. Source: the custom (un)marshallers of apimachinery.
+``ENCODE`` and ``DECODE`` are keyed by the encoding names in fields.tsv. A decoder fills in a message or raises
+ValueError. Source: the custom marshallers of apimachinery.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ def _parse_embedded(raw: bytes) -> JSON:
 
 
 def _compact(value: JSON, sort_keys: bool = False) -> bytes:
-    """Compact JSON. Raises RecursionError beyond DEPTH_MAX: stored data must be readable at any stack depth."""
+    """Serialize compact JSON. Raises RecursionError if the value is nested too deeply to be read back safely."""
     text = json.dumps(value, separators=(",", ":"), sort_keys=sort_keys, ensure_ascii=False).encode()
     if len(text) > 2 * DEPTH_MAX and text.count(b"{") + text.count(b"[") > DEPTH_MAX:
         level = [value]

@@ -1,4 +1,4 @@
-"""Write plain data as YAML, and find how a value is typed in a manifest.
+"""Write plain data as YAML, and look up the original spelling of a value in a manifest.
 
 This is a separate module so that a process that uses no YAML does not load the library.
 """
@@ -35,7 +35,7 @@ def _items(node: Node) -> list[Node]:
 
 
 def typed_at(nodes: list[Node], number: int, path: str) -> str | None:
-    """The scalar at ``path`` (for example ``.spec.containers[0].name``) as it was typed, or None if there is none."""
+    """Return the source text of the scalar at ``path`` in document ``number``, or None if there is no such scalar."""
     node = _node_at(nodes[number], path) if number < len(nodes) else None
     return node.text if node is not None and node.is_scalar else None
 
@@ -50,7 +50,7 @@ def _node_at(node: Node, path: str) -> Node | None:
 
 
 def _children(node: Node) -> Iterator[tuple[str, Node]]:
-    """The values in a mapping or list, each with the ways in which a path may name it."""
+    """Yield (path segment, child) for a YAML node. Mapping keys are yielded both as ``.key`` and as ``[key]``."""
     if isinstance(node.value, dict):
         for name, member in node.value.items():
             yield f".{name}", member.value

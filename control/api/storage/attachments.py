@@ -10,7 +10,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 MANAGED_NAME = re.compile(r"csi-[0-9a-f]{64}")
-"""Matches the names of VolumeAttachments that the controller creates. Other attachments belong to their creator."""
+"""Matches the names of the VolumeAttachments that the controller creates and manages."""
 CSI_VOLUME_PREFIX = "kubernetes.io/csi/"
 OUT_OF_SERVICE = "node.kubernetes.io/out-of-service"
 """The taint of a node that is permanently shut down, and therefore uses no volumes."""
@@ -27,7 +27,7 @@ def name_on_node(driver: str, handle: str) -> str:
 
 
 def attachment_of(name: str, node: str) -> str:
-    """The VolumeAttachment name for a volume listed in a node's status; "" if it is not a CSI volume."""
+    """Return the VolumeAttachment name for a volume in a node's status, or "" if it is not a CSI volume."""
     driver, separator, handle = name.removeprefix(CSI_VOLUME_PREFIX).partition("^")
     return attachment_name(driver, handle, node) if separator and name.startswith(CSI_VOLUME_PREFIX) else ""
 

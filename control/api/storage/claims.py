@@ -11,14 +11,14 @@ from knarr.protos.k8s.resource_pb2 import Quantity
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 NODE_DISK = "knarr.io/node-disk"
-"""The provisioner of volumes that are directories on a node. Each kubelet creates those of its own node."""
+"""The name of knarr's built-in provisioner. Each kubelet creates its node's volumes as local directories."""
 NO_PROVISIONER = "kubernetes.io/no-provisioner"
 
 DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
-"""Claim annotation: the node of its first pod, set by the scheduler. The volume must be accessible from that node."""
+"""The PVC annotation in which the scheduler records the node that must be able to access the volume."""
 PROVISIONERS = ("volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner")
-"""Claim annotations that name the provisioner of its volume. Provisioners check one or the other."""
+"""The current and beta PVC annotations that specify the provisioner. Some provisioners read only one of them."""
 PROVISIONER = PROVISIONERS[0]
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
@@ -27,15 +27,15 @@ READ_WRITE_ONCE_POD = "ReadWriteOncePod"
 """The access mode of a claim that only one pod may use at a time."""
 
 NODE_FIELD = "nodeName"
-"""The field by which a kubelet selects the claims and volumes that it provisions. Only knarr's API server has it."""
+"""A knarr-specific field selector that lets a kubelet watch only the claims and volumes for its own node."""
 HOSTNAME = "kubernetes.io/hostname"
 
 CLAIM_PROTECTION, VOLUME_PROTECTION = "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection"
-"""Finalizers: they keep a claim while a pod uses it, and a volume while a claim uses it."""
+"""The finalizers that prevent the deletion of a PVC or a PersistentVolume while it is in use."""
 
 
 def name_for(pod: core.Pod, volume: core.Volume) -> str:
-    """The name of the claim behind a volume of the pod; "" if the volume has none."""
+    """Return the name of the PVC that backs a pod's volume, or "" if the volume does not use a PVC."""
     if volume.volumeSource.HasField("ephemeral"):
         return f"{pod.metadata.name}-{volume.name}"
     return volume.volumeSource.persistentVolumeClaim.claimName
@@ -47,7 +47,7 @@ def used_by(pod: core.Pod) -> list[str]:
 
 
 def ownership_error(pod: core.Pod, claim: core.PersistentVolumeClaim) -> str:
-    """An error if the claim has the name of one of the pod's ephemeral volumes but another owner; otherwise ""."""
+    """Return an error message if the PVC for an ephemeral volume is not owned by the pod, and otherwise ""."""
     ephemeral = (name_for(pod, volume) for volume in pod.spec.volumes if volume.volumeSource.HasField("ephemeral"))
     is_owned = any(owner.controller and owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
     if is_owned or claim.metadata.name not in ephemeral:
@@ -57,7 +57,7 @@ def ownership_error(pod: core.Pod, claim: core.PersistentVolumeClaim) -> str:
 
 
 class DataSourceError(Exception):
-    """``NODE_DISK`` cannot populate a volume from the claim's data source, or not yet."""
+    """Raised when the built-in provisioner cannot currently fill a volume from a claim's data source."""
 
 
 def has_data_source(claim: core.PersistentVolumeClaim) -> bool:
@@ -70,9 +70,9 @@ def clone_source(
     claim_of: Callable[[str], core.PersistentVolumeClaim | None],
     volume_of: Callable[[str], core.PersistentVolume | None],
 ) -> core.PersistentVolume:
-    """The volume that ``NODE_DISK`` copies for a claim with a data source. Raises DataSourceError.
+    """Return the volume to copy when cloning a PVC. Raises DataSourceError if the source cannot be cloned.
 
-    ``claim_of`` takes the name of a claim in the same namespace.
+    ``claim_of`` looks up a claim in the same namespace by name.
     """
     spec = claim.spec
     reference = spec.dataSourceRef if spec.dataSourceRef.name else spec.dataSource
@@ -97,12 +97,12 @@ def clone_source(
 
 
 def selected_node(claim: core.PersistentVolumeClaim) -> str:
-    """The node that the scheduler has chosen for the claim's volume; "" if none."""
+    """Return the node that the scheduler selected for the claim's volume, or "" if no node is selected."""
     return claim.metadata.annotations.get(SELECTED_NODE, "")
 
 
 def node_of(volume: core.PersistentVolume) -> str:
-    """The node on whose disk ``NODE_DISK`` created the volume; "" for other volumes."""
+    """Return the node that stores a volume from knarr's built-in provisioner, or "" for any other volume."""
     is_local = volume.spec.persistentVolumeSource.HasField("local")
     if not is_local or volume.metadata.annotations.get(PROVISIONED_BY) != NODE_DISK:
         return ""
@@ -149,7 +149,7 @@ def belongs_to(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim)
 
 
 def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> str:
-    """Why the claim cannot bind to the volume; "" if the volume is available and meets all requirements."""
+    """Return the reason why the claim cannot bind to the volume, or "" if it can."""
     spec = volume.spec
     requested = claim.spec
     if volume.metadata.HasField("deletionTimestamp"):
@@ -181,7 +181,7 @@ def fits(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bo
 def best_match(
     claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVolume]
 ) -> core.PersistentVolume | None:
-    """The volume for the claim: one that is reserved for it, or else the smallest that fits."""
+    """Choose a suitable volume for a claim, preferring a volume reserved for the claim, and then the smallest."""
     candidates = [volume for volume in volumes if fits(volume, claim)]
     return min(
         candidates, key=lambda v: (not belongs_to(v, claim), size(v.spec.capacity), v.metadata.name), default=None
