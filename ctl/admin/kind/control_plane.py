@@ -12,7 +12,7 @@ from knarr.ctl.local.upstream.binaries import NEWEST, OLDEST, Binaries, Version
 from knarr.installation.release import KUBERNETES_MINOR
 
 KUBERNETES_VARIABLE = "KNARR_KIND_KUBERNETES"
-LAST_REMOVALS = (1, 26)
+LAST_REMOVALS = (1, 25)
 """The last version of Kubernetes that removed APIs which many manifests used."""
 
 Report = Callable[[str], None]

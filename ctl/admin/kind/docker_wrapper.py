@@ -91,7 +91,7 @@ def run(docker: str, words: Sequence[str]) -> int:
             return node_containers.print_ports(*found, arguments[1:])
         if words[:2] == ["network", "connect"] and NETWORK in arguments:
             return 0
-        raise CtlError(_not_a_container(*found))
+        node_audit.refuse(*found, _not_a_container(*found))
     _run_docker(docker, words)
 
 
@@ -104,7 +104,7 @@ def _network_flags(arguments: Sequence[str]) -> list[str]:
     networks = [value for flag, value in pairwise(words) if flag in ("--net", "--network")]
     for network in networks:
         if network.startswith("container:") and (found := find_node(network.removeprefix("container:"))):
-            raise CtlError(_not_a_container(*found))
+            node_audit.refuse(*found, _not_a_container(*found))
     flags = []
     for cluster in named_clusters.find_all() if NETWORK in networks else ():
         if cluster.layout.rootless.exists():
@@ -133,7 +133,7 @@ def _not_a_container(cluster: LocalCluster, node: Node) -> str:
     name = cluster.settings.cluster_name
     return (
         f"{node.name} is a node of knarr, and not a container. Its address is {node.ip}; "
-        f"'ctl --cluster {name} status', 'down' and 'up' show, stop and start its cluster.\n{REAL_KIND}"
+        f"'ctl --cluster {name} status', 'down' and 'up' show, stop and start its cluster"
     )
 
 

@@ -95,6 +95,9 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
                 _prepare(layout, settings, plan)
                 _start(layout, flags, output)
                 cluster = LocalCluster.load(layout)
+                output.info(
+                    f" • Pods use {cluster.settings.cluster_cidr}, and Services {cluster.settings.service_cidr}"
+                )
                 asyncio.run(system_objects.install(cluster, output.warn))
                 is_internal = any(flag.startswith("--node-ip=") for flag in flags)
                 server = contexts.server_of(cluster, is_internal)
@@ -145,7 +148,7 @@ def _inspect_host(layout: Layout, docker_socket: str) -> Host:
             other = read_settings(Layout(directory))
             taken |= dict.fromkeys(map(IPv4Network, other.ranges), f"the cluster in {directory}")
     running_socket = docker_socket if os.access(docker_socket, os.F_OK) else ""
-    return Host(Path.cwd(), _free_port, _read_yaml, own_address, taken, lowest_port, running_socket)
+    return Host(Path.cwd(), _free_port, _read_yaml, own_address, taken, lowest_port, running_socket, os.environ)
 
 
 def _read_yaml(path: Path) -> dict[str, Any]:

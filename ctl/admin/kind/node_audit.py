@@ -5,12 +5,14 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import PurePosixPath
+from typing import NoReturn
 
-from knarr.containers.kind import boundary, differences
+from knarr.containers.kind import REAL_KIND, boundary, differences
 from knarr.containers.node_files import KUBELET, RUNTIME_CONFIG
 from knarr.ctl.admin.kind.node_commands import LOG_VARIABLE, WRAPPERS, Finding, classify, install_wrappers
 from knarr.ctl.admin.kind.node_shell import CANNOT_EXECUTE, NOT_FOUND, PROGRAM_DIRECTORIES
 from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node, own_files
@@ -27,6 +29,13 @@ def report(cluster: LocalCluster, node: Node, texts: Iterable[str]) -> None:
         cli.echo(differences.warning(found), err=True)
         with suppress(OSError):  # the user has seen the warning
             differences.record(node.files(cluster.layout).kubelet, found)
+
+
+def refuse(cluster: LocalCluster, node: Node, text: str) -> NoReturn:
+    """Raise CtlError for a command that needs a real node, and record the reason for ``ctl why``."""
+    with suppress(OSError):
+        differences.record(node.files(cluster.layout).kubelet, [text])
+    raise CtlError(f"{text}.\n{REAL_KIND}")
 
 
 class Audit:

@@ -13,7 +13,10 @@ from knarr.storage.files import replace_file
 
 WRAPPERS = PurePosixPath("/run/knarr-bin")
 LOG_VARIABLE = "KNARR_COMMAND_LOG"
-MISSING = ("apt", "apt-get", "containerd", "crictl", "ctr", "dpkg", "iscsiadm", "kubeadm", "kubelet", "runc", "service")
+MISSING = (
+    *("apt", "apt-get", "dpkg", "iscsiadm", "service", "systemd"),
+    *("containerd", "crictl", "ctr", "kubeadm", "kubelet", "runc"),
+)
 """The programs that the wrappers refuse to run, because the host's copies cannot administer the node."""
 _NETWORK = "affects only pods with hostNetwork, because the traffic of other pods does not pass through the node"
 _FILTERS = ("iptables", "iptables-legacy", "iptables-nft", "iptables-restore")
@@ -64,7 +67,8 @@ def classify(argv: Sequence[str]) -> Finding | None:
     if _SAME_EFFECT.match(line):
         return None
     if program in MISSING:
-        return Finding(f"a shell on the node has no {program}", is_breaking=True)
+        where = "a shell on the node" if program in ("crictl", "ctr") else "the node"  # 'docker exec' runs these two
+        return Finding(f"{where} has no {program}", is_breaking=True)
     if program in LIMITED:
         return Finding(f"'{line}' {LIMITED[program]}", is_breaking=True)
     if program in HARMLESS:

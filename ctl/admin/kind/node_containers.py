@@ -4,6 +4,7 @@ import json
 import re
 from argparse import ArgumentParser
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from knarr.containers.kind import NETWORK, REAL_KIND
@@ -115,7 +116,8 @@ def print_list(arguments: Sequence[str]) -> bool:
     parser.add_argument("-q", "--quiet", action="store_true")
     parser.add_argument("--format", default="")
     options, _ = parser.parse_known_args(arguments)
-    if not options.filter:
+    if not any(text.startswith("label=") for text in options.filter):
+        _report_unlisted([text.removeprefix("name=") for text in options.filter if text.startswith("name=")])
         return False
     documents = [describe(cluster, node) for cluster in named_clusters.find_all() for node in nodes(cluster.settings)]
     visible = [document for document in documents if options.all or document["State"]["Running"]]
@@ -123,6 +125,20 @@ def print_list(arguments: Sequence[str]) -> bool:
     if rows:
         cli.echo(format_rows(rows, "{{.ID}}" if options.quiet else options.format, COLUMNS), nl=False, raw=True)
     return bool(rows) and any(text.startswith(f"label={CLUSTER_LABEL}=") for text in options.filter)
+
+
+def _report_unlisted(patterns: Sequence[str]) -> None:
+    """Say that ``docker ps`` omits the nodes. That breaks a script that searches for them with a name pattern."""
+    text = "'docker ps' lists the nodes only if it filters by kind's labels: use 'kind get nodes'"
+    clusters = named_clusters.find_all()
+    if clusters and not patterns:
+        cli.echo(f"Note: {text}", err=True)
+    with suppress(re.error):  # docker reports an invalid pattern
+        for cluster in clusters:
+            for node in nodes(cluster.settings):
+                if any(re.search(pattern, name) for pattern in patterns for name in (node.name, f"/{node.name}")):
+                    report(cluster, node, [text])
+                    return
 
 
 def _filters_of(document: dict[str, Any]) -> set[str]:

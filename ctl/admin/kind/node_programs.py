@@ -8,9 +8,10 @@ from argparse import ArgumentParser
 from collections.abc import Sequence
 from pathlib import PurePosixPath
 
-from knarr.containers.kind import REAL_KIND, differences
+from knarr.containers.kind import differences
 from knarr.containers.node_files import REGISTRY_HOSTS, RUNTIME_CONFIG
-from knarr.ctl.admin.kind.node_audit import report
+from knarr.ctl.admin.kind.node_audit import refuse, report
+from knarr.ctl.admin.kind.node_commands import LOG_VARIABLE
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -24,10 +25,8 @@ SYSTEMCTL = f"""\
 #!/bin/sh
 # knarr's nodes have no systemd. This records which units to restart when 'docker exec' has ended.
 refuse() {{
-    cat >&2 <<'END'
-systemctl: a node of knarr can only restart containerd and kubelet.
-{REAL_KIND}
-END
+    echo "systemctl: a node of knarr can only restart containerd and kubelet" >&2
+    echo systemd >>"${{{LOG_VARIABLE}:-/dev/null}}"
     exit 1
 }}
 case "$1" in
@@ -72,7 +71,7 @@ def run_ctr(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> int:
             return run_ctl(cluster, node, "cri", "pull", image)
         case ["images" | "image" | "i", "tag", source, target]:
             return run_ctl(cluster, node, "image", "tag", source, target)
-    raise CtlError(f"a node of knarr has only 'ctr images list', 'import', 'pull' and 'tag'.\n{REAL_KIND}")
+    refuse(cluster, node, "a node of knarr has only 'ctr images list', 'import', 'pull' and 'tag'")
 
 
 def _list_images(cluster: LocalCluster, node: Node, is_quiet: bool) -> int:

@@ -14,12 +14,11 @@ from knarr.storage.files import replace_file
 HEADER = "#!/bin/sh\n# Written by 'ctl env --kind'.\n"
 DOCKER = """\
 case "$1" in
-    ps) case "$*" in *io.x-k8s.kind.*) exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;; esac ;;
     run | create)
         case "$*" in *--net*[\\ =]kind* | *--net*container:*)
             exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;;
         esac ;;
-    exec | cp | container | network | inspect | port | logs | top | stats | commit | attach | \\
+    ps | exec | cp | container | network | inspect | port | logs | top | stats | commit | attach | \\
     start | stop | restart | pause | unpause | kill | update | rm)
         exec {python} knarr.ctl.admin.kind.docker_wrapper {docker} "$@" ;;
 esac

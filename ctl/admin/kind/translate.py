@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path, PurePosixPath
 
-from knarr.containers.kind import API_PORT, REAL_KIND, boundary
-from knarr.containers.node_files import KUBELET, NodeFiles, NodeMount
+from knarr.containers.kind import API_PORT, NETWORK, REAL_KIND, boundary
+from knarr.containers.node_files import KUBELET, LOGINS, SECCOMP_PROFILES, NodeFiles, NodeMount
 from knarr.control.api.cluster.nodes import CONTROL_PLANE as CONTROL_PLANE_ROLE
 from knarr.control.kubelet.config import settings as kubelet_settings
 from knarr.control.kubelet.config.thresholds import SettingError
@@ -56,6 +56,7 @@ class Host:
     taken: Mapping[IPv4Network, str] = field(default_factory=dict)
     lowest_port: int = 0
     docker_socket: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass
@@ -134,6 +135,7 @@ class _Translation:
         with _in_key("name"):
             check_node_name(names[first])
         plan.flags += [f"--node-name={names[first]}", f"--nodes={len(order)}", "--node-files", "--node-networks"]
+        self._variables()
         self._images()
         node_files = [self._node(number, index, names[index]) for number, index in enumerate(order, 1)]
         self._networking()
@@ -152,6 +154,14 @@ class _Translation:
 
     def _need_kubernetes(self, key: str) -> None:
         self._plan.kubernetes_key = self._plan.kubernetes_key or key
+
+    def _variables(self) -> None:
+        for name, value in self._host.environment.items():
+            if name == "KIND_EXPERIMENTAL_DOCKER_NETWORK":
+                if value not in ("", NETWORK):
+                    self._warn_real(f"${name}", f"the nodes are connected to the network {NETWORK}, and not to {value}")
+            elif name.startswith("KIND_EXPERIMENTAL_") and value not in ("", "docker"):
+                self._warn(f"${name}", "it has no effect, because the nodes are not containers")
 
     def _images(self) -> None:
         nodes = sorted(self._config.nodes, key=lambda node: node.role != CONTROL_PLANE)
@@ -284,8 +294,8 @@ class _Translation:
                 self._warn_real(
                     key, "the cluster creates its own keys, and uses those in the mount only if a flag names them"
                 )
-            if KUBELET.is_relative_to(mount.node_path):
-                self._warn(key, "the kubelet keeps its files in the state directory")
+            if _hides_kubelet_files(mount.node_path):
+                self._warn_real(key, f"only pods see {mount.node_path}, so the kubelet finds no plugins or files there")
             yield mount
 
     def _mount_source(self, key: str, path: str) -> Path:
@@ -376,7 +386,7 @@ class _Translation:
         for program, requests in self._cluster.programs.items():
             for name, value in requests.flags:
                 if name == "bind-address" and program != "kube-apiserver":  # it would open a port of the host
-                    self._warn_real("kubeadmConfigPatches", f"{program} does not listen at the node's address")
+                    self._warn("kubeadmConfigPatches", f"{program} does not listen at the node's address")
                     continue
                 self._need_kubernetes(f"the flag {name} of {program} in kubeadmConfigPatches")
                 if value.startswith("/") and name.endswith(PATH_FLAGS):
@@ -420,6 +430,12 @@ class _Translation:
             self._warn_real(
                 "containerdConfigPatchesJSON6902", "it has no effect: use containerdConfigPatches for registries"
             )
+
+
+def _hides_kubelet_files(path: PurePosixPath) -> bool:
+    """Return whether a mount covers a part of the kubelet's directory, other than its logins and seccomp profiles."""
+    is_honored = path == LOGINS or path.is_relative_to(SECCOMP_PROFILES)
+    return KUBELET.is_relative_to(path) or (path.is_relative_to(KUBELET) and not is_honored)
 
 
 def to_switches(key: str, values: Mapping[str, object]) -> str:

@@ -52,6 +52,7 @@ HARMLESS_SETTINGS = (
     *("serialize*", "maxparallelimagepulls", "max_concurrent_downloads", "snapshotter", "discard_unpacked_layers"),
     *("sandbox_image", "imagerepository", "imagepullpolicy", "ignorepreflighterrors", "clustername", "conntrack"),
     *("datadir", "unsafe-no-fsync", "quota-backend-bytes", "strictarp", "authentication-token-webhook"),
+    *("kubernetesversion", "metricsbindaddress", "listen-metrics-urls"),  # a Service for metrics gets its own warning
 )
 """Patterns for the settings of kubeadm, the kubelet and containerd that affect only logs, speed or the installation."""
 

@@ -2,6 +2,7 @@
 
 import json
 import tomllib
+from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
 
@@ -22,7 +23,7 @@ FILES = {"/project/s.yaml": "{clientConnection: {kubeconfig: /etc/kubernetes/sch
 TAKEN = {IPv4Network("192.168.1.0/24"): "wlan0", IPv4Network("10.244.0.0/16"): "the cluster in /other"}
 
 
-def plan_of(text, image="", lowest_port=0):
+def plan_of(text, image="", lowest_port=0, **environment):
     requested = config.parse(
         json.dumps({"kind": "Cluster", "apiVersion": config.API_VERSION, **yaml.safe_load(text)}), print
     )
@@ -30,7 +31,7 @@ def plan_of(text, image="", lowest_port=0):
     host = Host(
         Path("/project"), lambda: 40000, lambda path: yaml.safe_load(FILES[str(path)]), own_address, TAKEN, lowest_port
     )
-    return translate(requested, LAYOUT, host)
+    return translate(requested, LAYOUT, replace(host, environment=environment))
 
 
 def patched(patch, key="kubeadmConfigPatches"):
@@ -202,7 +203,9 @@ def test_only_what_a_real_node_would_honor_points_to_the_real_kind():
         ("{nodes: [{extraMounts: [{hostPath: a, containerPath: /var/lib/containerd}]}]}", False),
         (patched("{kind: KubeletConfiguration, cpuManagerPolicy: static}"), True),
         (patched("{kind: KubeletConfiguration, aFutureSetting: 1}"), True),
-        (patched("{kind: ClusterConfiguration, scheduler: {extraArgs: {bind-address: 0.0.0.0}}}"), True),
+        (patched("{kind: ClusterConfiguration, scheduler: {extraArgs: {bind-address: 0.0.0.0}}}"), False),
+        ("{nodes: [{extraMounts: [{hostPath: a, containerPath: /var/lib/kubelet}]}]}", True),
+        ("{nodes: [{extraMounts: [{hostPath: a, containerPath: /var/lib/kubelet/device-plugins}]}]}", True),
         (patched("[plugins.cri]\nenable_cdi = true", "containerdConfigPatches"), True),
         ("{networking: {kubeProxyMode: none}}", True),
         ("{featureGates: {PodCertificateRequest: true}}", True),
@@ -214,6 +217,11 @@ def test_every_difference_is_mentioned_but_a_harmless_one_gets_no_advice(text, i
     plan = plan_of(text)
     assert len(plan.warnings) == 1
     assert plan.breaking == (plan.warnings if is_breaking else [])
+
+
+def test_another_docker_network_needs_the_real_kind():
+    assert plan_of("{}", KIND_EXPERIMENTAL_DOCKER_NETWORK="kind", KIND_EXPERIMENTAL_PROVIDER="docker").warnings == []
+    assert "and not to own" in plan_of("{}", KIND_EXPERIMENTAL_DOCKER_NETWORK="own").breaking[0]
 
 
 def test_dockers_socket_cannot_be_mounted_without_a_daemon():

@@ -10,6 +10,7 @@ import pytest
 from knarr.containers.kind import REAL_KIND, differences
 from knarr.ctl.admin.kind import lifecycle
 from knarr.ctl.admin.kind.lifecycle import delete
+from knarr.ctl.admin.kind.node_containers import print_list
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
 from knarr.ctl.local.state import named_clusters, topology
@@ -180,3 +181,10 @@ def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, cap
     monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: None)
     run(["kind", "delete", "cluster"])
     assert capsys.readouterr().err.splitlines()[-2:] == ["  - a file has no effect", REAL_KIND]
+
+
+@pytest.mark.parametrize(("flags", "level"), [([], "Note"), (["-f", "name=^vm$"], "WARNING"), (["-f", "name=db"], "")])
+def test_docker_ps_says_when_it_omits_the_nodes(parent, capsys, flags, level):
+    store(parent / "kind", "kind")
+    assert not print_list(flags)
+    assert capsys.readouterr().err.partition(":")[0] == level
