@@ -27,7 +27,7 @@ def matches(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attribute
 
 
 def matches_path(schema: flowcontrol.FlowSchema, user: "User", verb: str, path: str) -> bool:
-    """Like ``matches``, for a non-resource URL. A rule's URL that ends with ``*`` is a prefix."""
+    """Return whether the schema matches a request for a non-resource URL. A trailing ``*`` in a rule is a wildcard."""
     return any(
         any(_is_subject(subject, user) for subject in rule.subjects)
         and not {"*", verb}.isdisjoint(url_rule.verbs)
@@ -57,6 +57,8 @@ def _covers(rule: flowcontrol.ResourcePolicyRule, attributes: "Attributes") -> b
 
 
 def flow_of(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attributes") -> str:
-    """The flow within the schema: requests of one flow wait for each other, not for those of others."""
+    """Return the name of the request's flow, which is the schema name plus any user or namespace that the schema groups
+    by.
+    """
     distinguishers = {"ByUser": user.name, "ByNamespace": attributes.namespace}
     return f"{schema.metadata.name} {distinguishers.get(schema.spec.distinguisherMethod.type, '')}"

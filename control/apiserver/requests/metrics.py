@@ -56,7 +56,7 @@ class RequestMetrics:
 
 
 def write_objects(text: Text, feed: Feed) -> None:
-    """Add how many objects the cluster has, and the state of its pods and nodes."""
+    """Write metrics for the number of stored objects, pods by phase, and nodes by readiness."""
     for kind in feed.kinds.served():
         if kind.source == STORED and not kind.stored_as:
             text.gauge("apiserver_storage_objects", "Objects.", len(feed.cache(kind)), resource=kind.resource)

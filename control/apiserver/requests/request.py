@@ -15,11 +15,14 @@ write_options: ContextVar[dict[str, JSON] | None] = ContextVar("write_options", 
 
 @dataclass(frozen=True)
 class Request:
-    """One write, or the opening of a stream (verb ``connect``). ``obj`` is None for deletions, ``old`` for creates.
+    """An admission request for a create, update, delete or connect operation.
 
-    For the subresources scale, binding, eviction and token, ``obj`` and ``old`` are of the type that the client sends,
-    such as Scale. ``version`` is the API version of the request, if ``kind`` is the stored version of another.
-    ``body`` has the options of a stream, and ``options`` those of a deletion.
+    Attributes:
+        obj: the new object, or None for a deletion. It can also be a Scale, Binding, Eviction or TokenRequest.
+        old: the existing object, or None for a creation.
+        version: the request's API version, if it differs from the storage version.
+        body: the options of a connect request.
+        options: the options of a delete request.
     """
 
     verb: str
@@ -35,17 +38,17 @@ class Request:
     body: dict[str, JSON] | None = None
     options: dict[str, JSON] | None = None
     is_reviewed: bool = False
-    """Whether policies and webhooks see another request in its place, such as that for its Scale."""
+    """Whether to skip policies and webhooks because they review a related request instead, such as a Scale update."""
 
     @property
     def operation(self) -> str:
-        """The verb as webhooks and policies name it."""
+        """The verb in upper case, as used in the rules of webhooks and policies."""
         return self.verb.upper()
 
 
 @dataclass(frozen=True)
 class Attributes:
-    """One request: ``resource`` is the plural, with ``/subresource`` when there is one."""
+    """The attributes by which a request is authorized. ``resource`` has the form ``pods`` or ``pods/log``."""
 
     verb: str
     resource: str
@@ -58,10 +61,10 @@ class Attributes:
     def of(
         cls, verb: str, kind: Kind, namespace: str, name: str = "", subresource: str = "", field_selector: str = ""
     ) -> "Attributes":
-        """The attributes of a request for objects of a kind, over either transport.
+        """Build the authorization attributes of a request for objects of ``kind``.
 
-        Roles of a namespace count for its objects and for the Namespace itself, not for other cluster-scoped objects.
-        A list whose selector allows one name is a request for that name.
+        A Namespace object counts as being in its own namespace. A list or watch that selects on ``metadata.name``
+        counts as a request for that name.
         """
         if not kind.namespaced:
             namespace = name if kind.native == "Namespace" and verb != "create" else ""

@@ -10,20 +10,20 @@ from collections import deque
 BATCH = 8
 """How many writes start together."""
 PAUSE = 8
-"""Iterations of the event loop between two batches: about as many as a read takes from its arrival to its response."""
+"""The number of event loop iterations between write batches, which is about enough to serve one read."""
 
 
 class WritePacer:
-    """The writes that have not started. Flows are served round-robin, so a flood in one flow delays no other."""
+    """Queues writes and starts them in batches. The queues take turns, so one busy client cannot starve the others."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
-        """By flow; the first one is next."""
+        """The queued writes by flow name, in the order in which the flows will be served."""
         self._started = 0
-        """How many writes the current batch has."""
+        """The number of writes started in the current batch."""
 
     async def take(self, flow: str) -> None:
-        """Return when the write may start: immediately, unless the current batch is full."""
+        """Wait until a write may start. There is no wait unless the current batch is full."""
         if self._started == BATCH:
             waiter = asyncio.get_running_loop().create_future()
             self._waiting.setdefault(flow, deque()).append(waiter)

@@ -60,7 +60,7 @@ DOCUMENTS = "/openapi/v3"
 
 
 class Aggregator:
-    """Proxies requests to the servers behind API services. ``tls`` is our client certificate; None without TLS."""
+    """Proxies requests to extension API servers. ``tls`` supplies the client certificate, if any."""
 
     def __init__(self, registry: Registry, tls: TLS | None) -> None:
         self._registry = registry
@@ -71,7 +71,7 @@ class Aggregator:
         self._documents: dict[str, dict[str, Any]] = {}
         """The entry of each API service in the index of OpenAPI v3 documents."""
         self._checked: dict[str, tuple[tuple[str, ...], float]] = {}
-        """For each API service, the versions of the objects on which the last check was based, and when that was."""
+        """For each APIService, the resource versions and the time at its last availability check."""
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -80,11 +80,11 @@ class Aggregator:
 
     @property
     def serves_any(self) -> bool:
-        """Whether any other server is available."""
+        """Whether any extension API server is available."""
         return bool(self._resources)
 
     def find(self, path: str) -> APIService | None:
-        """The API service that serves a path, or describes it, if it is another server's."""
+        """Return the APIService for an API or OpenAPI path, or None if no extension API server handles the path."""
         parts = path.removeprefix(DOCUMENTS).strip("/").split("/")
         if parts[0] != "apis" or len(parts) < 3:
             return None
@@ -93,12 +93,10 @@ class Aggregator:
         return service if service is not None and service.spec.HasField("service") else None
 
     async def serve(self, request: web.Request, service: APIService, user: User) -> web.StreamResponse:
-        """Proxy a request to the other server. Raises Forbidden, Unavailable.
-
-        The first request waits for the first check, so that a client with a response also finds the kinds in discovery.
-        """
+        """Proxy a request to an extension API server. Raises Forbidden or Unavailable."""
         self._authorize(user, request.method, request.rel_url)
         name = service.metadata.name
+        # Check a new server first, so that a client that gets a response also finds the kinds in discovery.
         if not (name in self._resources and service.status.conditions) and (error := await self._check(service)):
             raise errors.Unavailable(f"the server for {name} is not responding: {error}")
         headers = forwarded_headers(request, user)
@@ -133,7 +131,7 @@ class Aggregator:
             return response
 
     def _resolve(self, service: APIService, path: str) -> tuple[URL, ssl.SSLContext, str]:
-        """URL, TLS context and TLS server name of the other server. Raises NotFound, Unavailable, ValueError."""
+        """Return an extension API server's URL, TLS context and TLS server name. Raises ApiError or ValueError."""
         spec = service.spec
         port = spec.service.port if spec.service.HasField("port") else 443
         address, number = service_address(self._registry.feed, spec.service.namespace, spec.service.name, port)
@@ -151,7 +149,7 @@ class Aggregator:
         headers: "LooseHeaders",
         body: aiohttp.StreamReader | None = None,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        """The request to the other server. Raises NotFound, Unavailable, ValueError."""
+        """Start a request to an extension API server. Raises NotFound, Unavailable or ValueError."""
         url, context, name = self._resolve(service, path)
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
@@ -163,7 +161,7 @@ class Aggregator:
         return self._session.request(method, url, headers=headers, **options)
 
     async def read(self, path: str, user: User) -> bytes:
-        """The JSON response to a user's GET. Raises NotFound if there is no such server, and the server's errors."""
+        """GET a path from an extension API server on behalf of ``user``, and return the JSON body. Raises ApiError."""
         url = URL(path, encoded=True)
         parts = url.path.strip("/").split("/")
         if len(parts) == 2 and (group := self.api_group(parts[1])) is not None:
@@ -181,7 +179,10 @@ class Aggregator:
         return reply.checked().body
 
     async def measured(self, kind: Kind) -> list[Any] | None:
-        """The usage of all nodes or pods, as another server has measured it; None if the API service has none now."""
+        """Fetch all NodeMetrics or PodMetrics from an extension API server.
+
+        Return None if no such server is available.
+        """
         if f"{kind.version}.{kind.group}" not in self._resources:
             return None
         try:
@@ -213,7 +214,9 @@ class Aggregator:
                 await cache.changed()
 
     def _is_due(self, service: APIService) -> bool:
-        """Whether the API service or the addresses of its server have changed since the last check, or it is old."""
+        """Return whether an APIService needs a new availability check, because it has changed or enough time has
+        passed.
+        """
         reference = service.spec.service
         now = time.monotonic()
         versions = [
@@ -229,7 +232,10 @@ class Aggregator:
         return True
 
     async def _check(self, service: APIService) -> str:
-        """Fetch the server's resources, and update the API service's condition. Returns the error, or ""."""
+        """Check an extension API server and update its Available condition.
+
+        Return the error message, or "" on success.
+        """
         name = service.metadata.name
         error = ""
         path = f"/apis/{service.spec.group}/{service.spec.version}"
@@ -252,7 +258,10 @@ class Aggregator:
         return error
 
     async def _read(self, service: APIService, path: str, method: str = "GET") -> dict[str, Any]:
-        """The response to the aggregator's own request. Raises as ``_call`` does, and ValueError unless it is 200."""
+        """Send a request as the aggregator itself, and return the parsed JSON.
+
+        Raises ValueError unless the status is 200.
+        """
         headers = [("Accept", "application/json"), *identity_headers(AGGREGATOR)]
         async with asyncio.timeout(RESPONSE_TIMEOUT_S), self._call(service, method, path, headers) as response:
             if response.status != 200:
@@ -269,11 +278,11 @@ class Aggregator:
             self._documents.pop(service.metadata.name, None)
 
     def extend(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Add what other servers serve to an APIGroupList or an APIGroupDiscoveryList."""
+        """Add the extension API servers' groups to an APIGroupList or APIGroupDiscoveryList."""
         return extension_discovery.extend_discovery(document, self._sorted_resources())
 
     def api_group(self, group: str) -> dict[str, Any] | None:
-        """GET /apis/GROUP for a group that only other servers serve; None for any other."""
+        """Return the APIGroup document of an aggregated API group, or None if no extension API server serves the group."""
         return extension_discovery.api_group(group, self._sorted_resources())
 
     def _sorted_resources(self) -> dict[str, extension_discovery.Resources]:
@@ -281,7 +290,7 @@ class Aggregator:
         return extension_discovery.sort_by_priority(self._resources, (entry.obj for entry in entries))
 
     def add_documents(self, index: dict[str, Any]) -> dict[str, Any]:
-        """Add the descriptions of other servers to the list of OpenAPI documents."""
+        """Add the extension API servers' documents to the OpenAPI v3 index."""
         for name, entry in self._documents.items():
             version, _, group = name.partition(".")
             index["paths"][f"apis/{group}/{version}"] = entry
@@ -290,10 +299,10 @@ class Aggregator:
     # -- namespaces ----------------------------------------------------------------------------------------------
 
     async def empty(self, namespace: str) -> AsyncIterator[tuple[str, list[dict[str, Any]]]]:
-        """Delete what a namespace contains at other servers. Yields each resource and the objects that are left.
+        """Delete a namespace's objects on all extension API servers, and yield (resource, remaining objects).
 
-        Raises Unavailable if a server does not respond, since its content is unknown. A server whose Service is gone is
-        skipped, so that the namespace that contains the server itself can be deleted.
+        Raises Unavailable if a server does not respond. A server whose Service no longer exists is skipped, so that the
+        server's own namespace can be deleted.
         """
         cache = self._registry.feed.cache(API_SERVICES)
         for item in cache.items(API_SERVICES.registry_prefix):
@@ -321,7 +330,7 @@ class Aggregator:
 
 
 def forwarded_headers(request: web.Request, user: User) -> list[tuple[str, str]]:
-    """The headers for another server. It trusts the identity in them, so any that the client sent is dropped. Pure."""
+    """Return the headers for a proxied request, replacing any client-supplied identity headers with those of ``user``."""
     sent = [(name, value) for name, value in forwardable_headers(request) if not name.lower().startswith(REMOTE)]
     return sent + identity_headers(user)
 
@@ -338,7 +347,7 @@ def identity_headers(user: User) -> list[tuple[str, str]]:
 
 
 def attributes(method: str, url: URL) -> Attributes | None:
-    """The attributes that a request for another server's objects needs permission for; None for discovery."""
+    """Return the authorization attributes of a request to an extension API server, or None for discovery requests."""
     parts = url.path.strip("/").split("/")
     group = parts[1]
     rest = parts[3:]

@@ -28,9 +28,9 @@ PATCH_TYPES = {
 }
 JSON_TYPES = ("application/json", "", "*/*")
 SHOWN_BYTES = 30
-"""How much of an unparsable body an error shows."""
+"""The number of bytes of an unparsable request body to quote in the error message."""
 VALUES_MAX = 250_000
-"""Maximum number of values in a JSON body. No other thread runs while C code parses them, or the GC scans them."""
+"""The maximum number of values in a JSON body. It is limited because the C parser blocks all other threads."""
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml")
 
 
@@ -48,10 +48,9 @@ def media_type(header: str) -> str:
 
 
 def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str, validation: str) -> Body:
-    """The object of class ``message`` in a body. ``validation``: Strict, Warn (default) or Ignore unknown and duplicate
-    fields.
+    """Decode a request body into a ``message`` object. Raises BadRequest or UnsupportedMediaType.
 
-    Raises BadRequest naming every bad field, UnsupportedMediaType.
+    ``validation`` is Strict, Warn or Ignore, and controls how unknown and duplicate fields are handled.
     """
     type_ = media_type(content_type)
     content: JSON = None
@@ -77,16 +76,16 @@ def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str
 
 
 def expect(message: type[MessageT], obj: MessageLike) -> MessageT:
-    """``obj``, if it is a ``message``. Raises DecodeError if not."""
+    """Return ``obj`` if it is an instance of ``message``, or else raise DecodeError."""
     if not isinstance(obj, message):
         raise DecodeError([("kind", f"expected a {message.DESCRIPTOR.name}, got a {obj.DESCRIPTOR.name}")])
     return obj
 
 
 def parse_body(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
-    """Parse JSON or YAML. ``duplicates`` receives a message for each duplicate key; without it they are errors.
+    """Parse a JSON or YAML body. Raises DecodeError or UnsupportedMediaType.
 
-    Raises DecodeError, UnsupportedMediaType.
+    Duplicate keys are reported in ``duplicates`` if that list is given, and are errors otherwise.
     """
     if (type_ in JSON_TYPES or data.lstrip().startswith(b"{")) and _has_too_many_values(data):
         raise errors.TooLarge(f"Request entity too large: the body has more than {VALUES_MAX} values")
@@ -108,7 +107,7 @@ def _has_too_many_values(text: bytes) -> bool:
 
 
 def decode_patch(data: bytes, content_type: str, is_strict: bool) -> tuple[str, JSON, list[str]]:
-    """(type, body, warnings about duplicate keys) of a patch. Raises BadRequest, UnsupportedMediaType."""
+    """Return a patch's type, parsed body and duplicate key warnings. Raises BadRequest or UnsupportedMediaType."""
     type_ = media_type(content_type)
     if type_ not in PATCH_TYPES:
         raise errors.unknown_format(tuple(PATCH_TYPES))

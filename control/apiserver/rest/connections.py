@@ -1,4 +1,4 @@
-"""The connections of the HTTP API, with Kubernetes' limits for the heads and bodies of requests."""
+"""Accept connections to the HTTP API, and enforce size and time limits on request headers and bodies."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -14,18 +14,18 @@ from knarr.control.apiserver.rest.responses import error_response
 from knarr.rpc.client_trust import guard_http
 
 HEAD_S, BODY_S = 30.0, 60.0
-"""Timeouts for receiving the head of a request and its body. The TLS handshake has the timeout of a head."""
+"""The timeouts for receiving a request's headers and its body. The header timeout also applies to the TLS handshake."""
 HEAD_BYTES_MAX = 1 << 20
 BODY_BYTES_MAX = 3 << 20
 HEADERS_MAX, PARAMETERS_MAX, SEGMENTS_MAX = 4096, 10_000, 256
-"""aiohttp's router takes time in proportion to the length of a path times the number of its segments."""
+"""The maximum numbers of headers, query parameters and path segments. aiohttp routes paths with many segments slowly.
+"""
 
 
 class _Connection(web.RequestHandler):
-    """Closes the connection when the head of a request takes too long, or grows too large.
+    """An HTTP connection that closes if a request's headers are too large or arrive too slowly.
 
-    aiohttp has only one time limit for heads and idle connections. A short one would close an idle connection just when
-    a client that writes every 30 s uses it again.
+    aiohttp's own timeout is not used for this, because it would also close idle keep-alive connections.
     """
 
     def __init__(self, server: web.Server) -> None:
@@ -53,7 +53,7 @@ class _Connection(web.RequestHandler):
         super().connection_lost(exc)
 
     def set_handling(self, is_handling: bool) -> None:
-        """Record that a handler starts or finishes. In both cases no head is being received."""
+        """Record whether a handler is running, and reset the header timeout and byte count."""
         if self._closing is not None:
             self._closing.cancel()
         self._is_handling = is_handling
@@ -66,7 +66,7 @@ class _Connection(web.RequestHandler):
 
 
 async def _handle(handler: Callable[[Any], Awaitable[web.StreamResponse]], request: Any) -> web.StreamResponse:
-    """Handle a request whose head has arrived."""
+    """Check the URL's size limits, and then call the request handler."""
     path, _, query = request.raw_path.partition("?")
     request.protocol.set_handling(True)
     try:
@@ -79,7 +79,7 @@ async def _handle(handler: Callable[[Any], Awaitable[web.StreamResponse]], reque
 
 
 async def body_of(request: web.Request) -> bytes:
-    """The body of a request. Raises TooLarge, and Timeout: the request holds one of the server's seats meanwhile."""
+    """Read a request's body. Raises TooLarge or Timeout if it exceeds the size or time limit."""
     try:
         async with asyncio.timeout(BODY_S):
             return await request.read()

@@ -1,4 +1,4 @@
-"""The discovery documents, plain and aggregated, from the kinds table. Pure."""
+"""Build the legacy and aggregated API discovery documents. This module is pure (it does no I/O)."""
 
 import base64
 import hashlib
@@ -29,7 +29,7 @@ SUBRESOURCES: dict[str, tuple[tuple[str, str, str] | None, list[str]]] = {
 
 
 def groups(kinds: Kinds) -> dict[str, list[str]]:
-    """The versions of every group but the core one, in table order; the preferred one first."""
+    """Return the versions of each API group except the core group, with the preferred version first."""
     by_group: dict[str, list[str]] = {}
     for kind in kinds.served():
         if kind.group and kind.version not in by_group.setdefault(kind.group, []):
@@ -38,12 +38,15 @@ def groups(kinds: Kinds) -> dict[str, list[str]]:
 
 
 def kinds_in(kinds: Kinds, group: str, version: str) -> list[Kind]:
-    """The kinds of a group version, in table order."""
+    """Return the kinds that are served in an API group and version."""
     return [kind for kind in kinds.served() if (kind.group, kind.version) == (group, version)]
 
 
 def _options(kind: Kind, name: str) -> tuple[str, str, str]:
-    """The body of ``proxy`` is named after the kind, such as PodProxyOptions; others have the parent's kind."""
+    """Return the (group, version, kind) for a subresource.
+
+    The proxy subresource uses a kind such as PodProxyOptions.
+    """
     return (kind.group, kind.version, f"{kind.kind}ProxyOptions" if name == "proxy" else kind.kind)
 
 
@@ -59,7 +62,7 @@ def subresources_of(kind: Kind) -> Iterable[tuple[str, tuple[str, str, str], lis
 
 
 def root_paths(kinds: Kinds, others: Iterable[str]) -> dict[str, Any]:
-    """GET /. ``others`` are the paths outside /api and /apis."""
+    """Build the response to GET /. ``others`` lists the paths outside /api and /apis."""
     paths = ["/api", "/api/v1", "/apis", *others]
     for group, versions in groups(kinds).items():
         paths += [f"/apis/{group}", *(f"/apis/{group}/{version}" for version in versions)]
@@ -67,18 +70,18 @@ def root_paths(kinds: Kinds, others: Iterable[str]) -> dict[str, Any]:
 
 
 def api_versions(address: str) -> dict[str, Any]:
-    """GET /api. ``address`` is the server's host and port."""
+    """Build the response to GET /api. ``address`` is the server's host and port."""
     addresses = [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}]
     return {"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": addresses}
 
 
 def api_group_list(kinds: Kinds) -> dict[str, Any]:
-    """GET /apis."""
+    """Build the response to GET /apis."""
     return {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_group(*item) for item in groups(kinds).items()]}
 
 
 def api_group(kinds: Kinds, group: str) -> dict[str, Any] | None:
-    """GET /apis/GROUP; None for a group that is not served."""
+    """Build the response to GET /apis/GROUP, or return None if the group is not served."""
     versions = groups(kinds).get(group)
     return {"kind": "APIGroup", "apiVersion": "v1", **_group(group, versions)} if versions else None
 
@@ -89,7 +92,7 @@ def _group(group: str, versions: Sequence[str]) -> dict[str, Any]:
 
 
 def api_resource_list(kinds: Kinds, group: str, version: str) -> dict[str, Any] | None:
-    """GET /api/v1 and /apis/GROUP/VERSION; None when nothing is served there."""
+    """Build the APIResourceList of an API group and version, or return None if it has no resources."""
     served = kinds_in(kinds, group, version)
     if not served:
         return None
@@ -99,7 +102,7 @@ def api_resource_list(kinds: Kinds, group: str, version: str) -> dict[str, Any] 
 
 
 def _storage_hash(kind: Kind) -> str:
-    """Changes with the version in which the objects are stored. Tools that migrate stored objects watch it."""
+    """Return the kind's ``storageVersionHash``, which migration tools use to detect a new storage version."""
     stored = f"{kind.group}/{kind.custom.storage}" if kind.custom else kind.stored_as or kind.api_version
     group, _, version = stored.rpartition("/")
     return base64.b64encode(hashlib.sha256(f"{group}/{version}/{kind.kind}".encode()).digest()[:8]).decode()
@@ -132,7 +135,7 @@ def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
 
 
 def aggregated_discovery(kinds: Kinds, core: bool, version: str) -> dict[str, Any]:
-    """The APIGroupDiscoveryList of /api (``core``) or /apis, in apidiscovery.k8s.io ``version``."""
+    """Build the APIGroupDiscoveryList for /api if ``core`` is true, or else for /apis."""
     versions = {"": ["v1"]} if core else groups(kinds)
     return {
         "kind": "APIGroupDiscoveryList",

@@ -18,11 +18,11 @@ from knarr.linux.architecture import architecture
 
 OTHER_PATHS = (*health.ENDPOINTS, "/metrics", "/metrics/slis", "/openapi/v2", "/openapi/v3", "/version")
 COMMIT = openapi.RELEASE.partition("+")[2]
-"""The commit of the code that runs."""
+"""The Git commit of the running knarr release."""
 
 
 class Documents:
-    """Serves the documents. Discovery includes the API services of the aggregator."""
+    """Serves the discovery, OpenAPI and OIDC documents."""
 
     def __init__(self, registry: Registry, aggregator: Aggregator) -> None:
         self._registry = registry
@@ -30,7 +30,7 @@ class Documents:
         self._kinds = registry.feed.kinds
 
     def find(self, path: str, request: web.Request) -> web.Response | None:
-        """The discovery and OpenAPI documents; None for any other path."""
+        """Return the response for a discovery, OpenAPI or OIDC path, or None for any other path."""
         if path == "/":
             return responses.indented_document(discovery.root_paths(self._kinds, OTHER_PATHS))
         if path in ("/api", "/apis"):
@@ -91,7 +91,7 @@ def _discovery_json(kinds: Kinds, core_group: bool, version: str, age: int) -> b
 
 
 def version() -> dict[str, str]:
-    """GET /version."""
+    """Build the response to GET /version."""
     major, minor = KUBERNETES.removeprefix("v").split(".")
     return {
         "major": major,
@@ -127,7 +127,7 @@ def _swagger(kinds: Kinds, request: web.Request) -> web.Response:
 
 
 def _cacheable_response(request: web.Request, body: bytes, type_: str, digest: str) -> web.Response:
-    """A document, or 304 if the client has it already."""
+    """Return a response with an ETag, or status 304 if the client's copy is current."""
     etag = f'"{digest}"'
     if request.headers.get("If-None-Match") == etag:
         return web.Response(status=304, headers={"ETag": etag})

@@ -1,6 +1,7 @@
-"""Adds the resources of extension API servers to the discovery documents. Pure.
+"""Add the resources of extension API servers to the discovery documents.
 
-An API service is called ``VERSION.GROUP``, and its resources are those of an APIResourceList.
+The ``served`` arguments map APIService names (``VERSION.GROUP``) to the entries of their APIResourceLists. This module
+is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,7 +14,7 @@ Resources = Sequence[dict[str, Any]]
 
 
 def extend_discovery(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[str, Any]:
-    """Add what ``served`` has to an APIGroupList or an APIGroupDiscoveryList, in the same order."""
+    """Add the group versions in ``served`` to an APIGroupList or APIGroupDiscoveryList, preserving their order."""
     is_list = document["kind"] == "APIGroupList"
     items: list[dict[str, Any]] = document["groups" if is_list else "items"]
     by_group = {item["name"] if is_list else item["metadata"].get("name"): item for item in items}
@@ -32,13 +33,13 @@ def extend_discovery(document: dict[str, Any], served: Mapping[str, Resources]) 
 
 
 def api_group(group: str, served: Mapping[str, Resources]) -> dict[str, Any] | None:
-    """GET /apis/GROUP for a group that only other servers serve; None for any other."""
+    """Return the APIGroup document for ``group``, or None if the group is not in ``served``."""
     groups = extend_discovery({"kind": "APIGroupList", "groups": []}, served)["groups"]
     return next(({"kind": "APIGroup", "apiVersion": "v1", **entry} for entry in groups if entry["name"] == group), None)
 
 
 def collections(resources: Resources) -> list[str]:
-    """The resources that a namespace contains and that can be listed and deleted."""
+    """Return the names of the namespaced resources that support list and delete."""
     return [
         resource["name"]
         for resource in resources
@@ -49,7 +50,7 @@ def collections(resources: Resources) -> list[str]:
 
 
 def sort_by_priority(served: Mapping[str, Resources], services: Iterable[APIService]) -> dict[str, Resources]:
-    """``served`` in the order of discovery: groups by priority and name, the preferred version first."""
+    """Sort ``served`` by group priority and name, with each group's preferred version first."""
     specs = {service.metadata.name: service.spec for service in services if service.metadata.name in served}
     group_priority: dict[str, int] = {}
     for spec in specs.values():
@@ -63,7 +64,7 @@ def sort_by_priority(served: Mapping[str, Resources], services: Iterable[APIServ
 
 
 def _entries(resources: Resources, group: str, version: str) -> list[dict[str, Any]]:
-    """The resources of an APIResourceList as an APIGroupDiscoveryList has them: subresources below their parents."""
+    """Convert APIResourceList entries to the aggregated discovery format, which nests subresources under their parents."""
     entries: dict[str, dict[str, Any]] = {}
     for resource in sorted(resources, key=lambda resource: resource["name"]):
         plural, _, subresource = resource["name"].partition("/")

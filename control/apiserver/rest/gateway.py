@@ -46,7 +46,7 @@ ENTRY = request_key("entry")
 """Key of the audit log's entry for the request."""
 
 SEAT = request_key("seat")
-"""Key of the seat of a non-resource request. Other requests have theirs in the audit entry."""
+"""The request key that stores the flow control classification of a non-resource request."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -93,9 +93,10 @@ class Gateway:
         tls: TLS | None = None,
         authenticate: Callable[[str | None], User] | None = None,
     ) -> None:
-        """``tls`` is our certificate as a client of other API servers.
+        """Create the HTTP API. ``tls`` supplies the client certificate for extension API servers.
 
-        ``authenticate`` finds the user of a token, and replaces all other ways to log in. It raises Unauthorized.
+        If ``authenticate`` is given, it replaces the normal authentication. It maps a token to a user, or raises
+        Unauthorized.
         """
         self._registry = registry
         self._authenticate = authenticate
@@ -106,7 +107,7 @@ class Gateway:
         self._documents = Documents(registry, self._aggregator)
 
     def application(self, before: "Middleware | None" = None) -> web.Application:
-        """The aiohttp application. Its only route takes every path that the middleware ``before`` does not handle."""
+        """Create the aiohttp application. The optional middleware ``before`` runs ahead of the API's handler."""
         middlewares: list[Middleware] = [self._reformat, errors_as_status]
         if before is not None:
             middlewares.append(before)
@@ -119,7 +120,7 @@ class Gateway:
 
     @web.middleware
     async def _reformat(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Give objects, documents and errors the layout that the client asks for."""
+        """Convert JSON responses to YAML or indented JSON if the client asks for that."""
         response = await handler(request)
         if isinstance(response, responses.JsonResponse):
             # Only the web UI has its own login. Its scripts gain nothing from the indentation that browsers get.
@@ -187,7 +188,7 @@ class Gateway:
         raise errors.NotFound("the server could not find the requested resource")
 
     async def _admit_public(self, request: web.Request, path: str) -> None:
-        """A public path needs no credentials, but those that are sent must be valid. Raises Unauthorized, Forbidden."""
+        """Check the credentials, if any, of a request for a public path. Raises Unauthorized or Forbidden."""
         if self._authenticate is not None and token_of(request) is None:
             return
         try:
@@ -198,13 +199,16 @@ class Gateway:
             pass  # health checks must also respond while the store cannot confirm a token
 
     async def _store_error(self) -> str:
-        """Why the store cannot be used, or "". The text names no directory, since health checks are public."""
+        """Return why the store is unusable, or "" if it is healthy.
+
+        The message omits paths, because health checks are public.
+        """
         if self._registry.feed.is_suspended:
             return "the store cannot be used"
         return etcd_errors.DISK_FULL if await self._registry.disk_trouble() else ""
 
     def _classify(self, request: web.Request, user: User, path: str) -> None:
-        """Find the flow of a non-resource request, so that the response can name it."""
+        """Look up the FlowSchema and priority level of a non-resource request, for the response headers."""
         if (fairness := self._registry.auditor.fairness) is not None:
             request[SEAT] = fairness.classify(user, request.method.lower(), path)
 
@@ -213,9 +217,9 @@ class Gateway:
         return resolve_impersonation(await self._caller(request), request.headers.items(), self._registry.feed)
 
     async def _caller(self, request: web.Request) -> User:
-        """The user of the client certificate, or else of the token. Raises Unauthorized for invalid credentials.
+        """Authenticate the caller by client certificate or token. Raises Unauthorized for invalid credentials.
 
-        Without TLS every caller is ``LOCAL``; with neither a certificate nor a token, the caller is ``ANONYMOUS``.
+        A TLS client without credentials is anonymous. A plaintext client is the local administrator.
         """
         if self._authenticate is not None:
             return require_not_revoked(self._authenticate(token_of(request)), self._registry.feed)

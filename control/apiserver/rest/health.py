@@ -20,9 +20,10 @@ class Health:
         self._results = Counter[tuple[str, str, str]]()
 
     def respond(self, path: str, is_verbose: bool, excluded: Collection[str], store: str) -> tuple[int, str] | None:
-        """Status and text for a path; None if it is not a health endpoint. ``/readyz/NAME`` runs a single check.
+        """Return the HTTP status and body for a health endpoint, or None for any other path.
 
-        ``store`` is the reason why the store cannot be used, or "".
+        A path such as ``/readyz/NAME`` runs a single check. ``store`` is the store's error message, or "" if it is
+        healthy.
         """
         endpoint = f"/{path.strip('/').partition('/')[0]}"
         name = path.strip("/").partition("/")[2]

@@ -8,22 +8,25 @@ TRUE = ("1", "t", "T", "true", "True", "TRUE")
 """The values that Go's ParseBool reads as true."""
 INTERACTIVE_AGENTS = ("curl", "Wget", "Mozilla")
 DEPTH_MAX = 100
-"""Deeper levels are not indented further. Otherwise a small object could make a response of gigabytes."""
+"""The maximum indentation depth. Without a limit, a small but deeply nested object could expand to gigabytes."""
 TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|\{\}|\[\]|[][{},:]|[^][{},:"\n]+')
 LINE_BREAKS = [b"\n" + b"  " * depth for depth in range(DEPTH_MAX + 1)]
 
 
 def wants_indentation(pretty: str, agent: str, accept: str) -> bool:
-    """``pretty`` is the parameter of the query. Without it, command-line tools and browsers get indented JSON."""
+    """Return whether to indent a JSON response.
+
+    Without a ``pretty`` parameter, curl, Wget and browsers get indentation.
+    """
     if "pretty" in accept and next(parse_accept(accept)).get("pretty") == "1":
         return True
     return pretty in TRUE if pretty else agent.startswith(INTERACTIVE_AGENTS)
 
 
 def indent(compact: bytes) -> bytes:
-    """JSON text with each member and item on its own line.
+    """Indent compact JSON text.
 
-    It is not parsed, because the C parser would block all other requests for the length of a long list.
+    The text is tokenized in Python, because the C parser would block other requests while parsing a long list.
     """
     text = bytearray()
     depth = 0

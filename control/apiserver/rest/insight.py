@@ -1,7 +1,7 @@
-"""``GET /knarr/v1/NAME``: the RPCs of protos/knarr/insight.proto, with the fields in the query and a JSON response.
+"""Serve the diagnostic RPCs of protos/knarr/insight.proto over HTTP, as ``GET /knarr/v1/NAME``.
 
-An object is named as ``?kind=pods&namespace=default&name=web``, with any name of its kind; ``apiVersion`` is optional.
-Other fields have the JSON names of their messages, as in ``/knarr/v1/history?kind=pods&name=web&withObjects=true``.
+The request fields are passed as query parameters, and the response is JSON. An example is
+``/knarr/v1/history?kind=pods&namespace=default&name=web&withObjects=true``.
 """
 
 from collections.abc import Awaitable, Callable
@@ -50,7 +50,7 @@ async def handle(registry: Registry, user: User, request: web.Request, name: str
 
 
 def _read(request: web.Request, message: type[Message]) -> Message:
-    """The request message that a query describes. Raises BadRequest."""
+    """Parse the query parameters into a request message. Raises BadRequest."""
     fields = {field.json_name: field for field in message.DESCRIPTOR.fields}
     data: dict[str, Any] = {}
     for key in request.query:
@@ -72,7 +72,7 @@ def _value(field: "FieldDescriptor | NativeFieldDescriptor", text: str) -> bool 
 
 
 def _plain(registry: Registry, message: Message) -> dict[str, Any]:
-    """The JSON of a response. Objects in it have Kubernetes' form."""
+    """Convert a response message to JSON, with embedded API objects in Kubernetes' JSON format."""
     contents: list[Any] = []
     for version in getattr(message, "versions", ()):
         if version.HasField("content"):

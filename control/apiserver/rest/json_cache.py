@@ -30,7 +30,7 @@ def dumps(data: object) -> bytes:
 
 
 class JsonCache:
-    """JSON texts by kind and uid. Each object has one entry, for the version that was read last."""
+    """Caches the JSON encoding of the most recently read version of each object."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -39,7 +39,7 @@ class JsonCache:
         self._texts: dict[tuple[Any, str, str], tuple[str, bytes]] = {}
 
     def of(self, obj: "ApiObject", part: str = "") -> bytes:
-        """The object without apiVersion and kind, as lists have it, or only its field ``part``."""
+        """Return the object's JSON without apiVersion and kind. If ``part`` is given, encode only that field."""
         key = (obj.DESCRIPTOR, obj.metadata.uid, part)
         version = obj.metadata.resourceVersion
         cached_version, text = self._texts.get(key, ("", b""))
@@ -56,7 +56,7 @@ class JsonCache:
         return encoded
 
     def encode_object(self, obj: "ApiObject") -> bytes:
-        """The object with apiVersion and kind."""
+        """Return the object's JSON, including apiVersion and kind."""
         type_meta = type_name(obj)
         text = self.of(obj)
         return (
@@ -67,4 +67,4 @@ class JsonCache:
 
 
 STORED = JsonCache()
-"""The cache of this process."""
+"""The process-wide cache of the JSON of stored objects."""

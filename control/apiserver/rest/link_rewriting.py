@@ -22,7 +22,7 @@ def add_prefix(address: str, prefix: str, host: str) -> str:
 
 
 def rewrite(page: str, prefix: str, host: str) -> str:
-    """The page with its links moved below ``prefix``. Everything else stays as it is written."""
+    """Add ``prefix`` to the links in an HTML page that have an absolute path on ``host``."""
     writer = _Writer(prefix, host)
     writer.feed(page)
     writer.close()

@@ -23,18 +23,18 @@ class NotAcceptable(ApiError):
 
 @dataclass(frozen=True)
 class MediaType:
-    """``type;name=value;...``: parameters as (name, value) pairs."""
+    """A media type and its parameters, as (name, value) pairs."""
 
     type: str
     parameters: tuple[tuple[str, str], ...] = ()
 
     def get(self, name: str) -> str:
-        """A parameter, or empty text."""
+        """Return a parameter's value, or an empty string if it is missing."""
         return dict(self.parameters).get(name, "")
 
 
 def parse_accept(header: str) -> Iterator[MediaType]:
-    """The media types of an Accept header, by descending ``q``, then wildcards last, then in the order written."""
+    """Parse an Accept header into media types, sorted by ``q`` value and then by specificity."""
     accepted = []
     for part in header[:ACCEPT_MAX].split(","):
         type_, *parameters = (piece.strip() for piece in part.split(";"))
@@ -63,16 +63,16 @@ TRANSFORMS = ("Table", "PartialObjectMetadata", "PartialObjectMetadataList")
 
 
 def negotiate(header: str, has_metadata: bool = True) -> Form | None:
-    """The first form in an Accept header that the server supports; None if there is none (406).
+    """Return the client's most preferred response format that is supported, or None if there is no match.
 
-    Objects without metadata, such as reviews, support no transforms.
+    If ``has_metadata`` is false, the Table and PartialObjectMetadata formats are not offered.
     """
     return _negotiate(header[:ACCEPT_MAX], has_metadata)
 
 
 @lru_cache(maxsize=64)
 def _negotiate(header: str, has_metadata: bool) -> Form | None:
-    """A request negotiates several times, and a client sends the same header in each."""
+    """Choose a response format. The result is cached, because clients send the same header repeatedly."""
     transforms = TRANSFORMS if has_metadata else ()
     for accepted in parse_accept(header):
         transform = accepted.get("as")
@@ -80,18 +80,19 @@ def _negotiate(header: str, has_metadata: bool) -> Form | None:
             return Form()
         if accepted.type in (JSON, YAML) and (not transform or transform in transforms):
             return Form(accepted.type, transform if accepted.get("g") == "meta.k8s.io" else "")
+        # JSON is preferred, because every client can read errors and watch events in it.
         if accepted.type == PROTOBUF and not transform and not _accepts_json(header):
             return Form(PROTOBUF)
     return None
 
 
 def _accepts_json(header: str) -> bool:
-    """Whether JSON is acceptable, too. It is then preferred: every client reads it, errors and watches included."""
+    """Return whether an Accept header allows JSON."""
     return any(accepted.type in (JSON, *ANY) for accepted in parse_accept(header))
 
 
 def wants_aggregated(header: str) -> str:
-    """The version of aggregated discovery that is accepted first: "v2", "v2beta1", or "" for the plain documents."""
+    """Return the aggregated discovery version that the client prefers, or "" if it prefers legacy discovery."""
     for accepted in parse_accept(header):
         if accepted.get("as") == "APIGroupDiscoveryList" and accepted.get("v") in ("v2", "v2beta1"):
             return accepted.get("v")
