@@ -1,4 +1,4 @@
-"""OpenAPI v3 of the served kinds, with one document for each group version. Pure."""
+"""Build the OpenAPI v3 documents, one for each API group and version."""
 
 import hashlib
 import json
@@ -15,7 +15,7 @@ from knarr.control.apiserver.rest.operations import TEXT, Operation, Parameter, 
 from knarr.installation.release import release
 
 RELEASE = release()
-"""It determines the built-in kinds. It is read once, because an upgrade replaces the files first."""
+"""The running knarr release. It is read at import time, because an upgrade may replace the files later."""
 
 
 def document_paths(kinds: Kinds) -> list[str]:
@@ -24,7 +24,7 @@ def document_paths(kinds: Kinds) -> list[str]:
 
 
 def index(kinds: Kinds) -> dict[str, Any]:
-    """GET /openapi/v3."""
+    """Build the response to GET /openapi/v3."""
     return {
         "paths": {
             path: {"serverRelativeURL": f"/openapi/v3/{path}?hash={digest(kinds, path)}"}
@@ -34,12 +34,12 @@ def index(kinds: Kinds) -> dict[str, Any]:
 
 
 def digest(kinds: Kinds, path: str) -> str:
-    """The hash by which clients cache a document. It covers the inputs, so that the index builds no document."""
+    """Return the hash that clients use to cache an OpenAPI document. It is computed without building the document."""
     return _digest(kinds, path, kinds.age)
 
 
 def document(kinds: Kinds, path: str) -> bytes | None:
-    """GET /openapi/v3/PATH as JSON text; None for a path that has no document."""
+    """Return the JSON body for GET /openapi/v3/PATH, or None if the path is unknown."""
     return _document(kinds, path, digest(kinds, path)) if path in document_paths(kinds) else None
 
 
@@ -90,7 +90,7 @@ def _operation(operation: Operation) -> dict[str, Any]:
 
 @cache
 def _parameter(parameter: Parameter) -> dict[str, Any]:
-    """Thousands of operations share the result."""
+    """Convert a parameter to OpenAPI v3. The result is cached and shared by thousands of operations."""
     members: dict[str, Any] = {"name": parameter.name, "in": parameter.location, "description": parameter.description}
     if parameter.location == "path":
         members["required"] = True

@@ -1,6 +1,6 @@
-"""The operations of the HTTP API, derived from the served kinds, for both versions of OpenAPI. Pure.
+"""Describe the HTTP API's operations for the OpenAPI v2 and v3 documents.
 
-Their IDs, tags and parameters follow Kubernetes' rules, because generators name a client's methods after them.
+Operation IDs, tags and parameters match Kubernetes, because code generators derive method names from them.
 """
 
 import re
@@ -24,11 +24,11 @@ from knarr.protos.k8s import meta_v1_pb2 as meta
 
 ANY = ("*/*",)
 TEXT = ""
-"""Stands for the schema of a body that is plain text."""
+"""A placeholder schema name for plain text bodies."""
 
 
 class Parameter(NamedTuple):
-    """A parameter in the path or in the query. ``type`` is that of JSON."""
+    """A path or query parameter. ``type`` is a JSON Schema type."""
 
     location: str
     name: str
@@ -38,7 +38,7 @@ class Parameter(NamedTuple):
 
 @dataclass(frozen=True)
 class Operation:
-    """One method of one path. ``body`` and ``result`` name schemas, and ``codes`` are the statuses of a success."""
+    """An OpenAPI operation. ``body`` and ``result`` are schema names, and ``codes`` lists the success status codes."""
 
     path: str
     method: str
@@ -55,7 +55,7 @@ class Operation:
     gvk: tuple[str, str, str] | None = None
 
     def common_members(self) -> dict[str, Any]:
-        """The members that both versions of OpenAPI write in the same way."""
+        """Return the operation's fields that are identical in OpenAPI v2 and v3."""
         members: dict[str, Any] = {"description": self.description, "tags": [self.tag], "operationId": self.id}
         if self.gvk is not None:
             members["x-kubernetes-action"] = self.action
@@ -64,7 +64,10 @@ class Operation:
 
 
 class Verb(NamedTuple):
-    """How a verb of the API appears in HTTP. ``name`` begins its ID, and ``options`` has its query parameters."""
+    """The HTTP mapping of an API verb.
+
+    ``name`` is the prefix of the operation ID. ``options`` is the message class that defines the query parameters.
+    """
 
     method: str
     name: str
@@ -93,12 +96,12 @@ STREAM_OPTIONS = {
     "portforward": core.PodPortForwardOptions,
 }
 WITH_OWN_BODY = ("scale", "binding", "eviction", "token")
-"""The subresources that take and return another type than that of their object."""
+"""The subresources whose body has its own type, such as a Scale."""
 PROXY_METHODS = ("get", "put", "post", "delete", "options", "head", "patch")
 NOT_IN_QUERY = ("preconditions", "shardSelector", "sinceTime")
 ONLY_FOR_WATCHES = ("watch", "allowWatchBookmarks")
 MESSAGES = (meta.APIResourceList, meta.DeleteOptions, meta.Patch, meta.Status, meta.WatchEvent)
-"""The bodies and results that every group has."""
+"""The request and response types that all API groups share."""
 DISCOVERY_MESSAGES = (meta.APIGroup, meta.APIGroupList, meta.APIVersions)
 
 NAME = Parameter("path", "name", "string", "The name of the object.")
@@ -110,14 +113,14 @@ PRETTY = Parameter(
 
 
 def schemas_for(kinds: Sequence[Kind], others: Iterable[type[Any]] = ()) -> dict[str, Schema]:
-    """The schemas to which the operations on these kinds refer, and those of other messages."""
+    """Return the schemas needed by the operations on ``kinds``, plus the schemas of the message classes in ``others``."""
     bodies = [_message_of(gvk) for kind in kinds for name, gvk, _ in subresources_of(kind) if name in WITH_OWN_BODY]
     lists = [kind for kind in kinds if "list" in verbs_of(kind)]
     return schemas_of(kinds, lists, [*bodies, *MESSAGES, *others])
 
 
 def operations_of(kinds: Sequence[Kind]) -> Iterator[Operation]:
-    """The operations on kinds, and the discovery of their group versions."""
+    """Yield the OpenAPI operations for ``kinds``, including the discovery endpoints of built-in group versions."""
     for kind in {kind.api_version: kind for kind in kinds if not kind.custom}.values():
         name = f"get{_title(kind.group)}{_title(kind.version)}APIResources"
         yield _discovery(root_of(kind), name, _tag(kind), meta.APIResourceList)
@@ -126,7 +129,7 @@ def operations_of(kinds: Sequence[Kind]) -> Iterator[Operation]:
 
 
 def group_operations(kinds: Sequence[Kind]) -> Iterator[Operation]:
-    """The discovery of the groups of built-in kinds."""
+    """Yield the OpenAPI operations for /api, /apis and /apis/GROUP."""
     yield _discovery("/api", "getCoreAPIVersions", "core", meta.APIVersions)
     yield _discovery("/apis", "getAPIVersions", "apis", meta.APIGroupList)
     for group, kind in {kind.group: kind for kind in kinds if kind.group}.items():
@@ -193,7 +196,7 @@ def _operation(kind: Kind, verb_name: str, all_namespaces: bool = False) -> Oper
 
 
 def _on_subresource(kind: Kind, verb_name: str, name: str, gvk: tuple[str, str, str]) -> Operation:
-    """The operation on an object, adapted to one of its subresources."""
+    """Build the OpenAPI operation for a verb on a subresource."""
     verb = VERBS[verb_name]
     read = _operation(kind, "get")
     schema = message_name(_message_of(gvk)) if name in WITH_OWN_BODY else name_of(kind)
@@ -260,7 +263,7 @@ def _result(kind: Kind, verb: str) -> str:
 
 
 def _media_types(kind: Kind, verb: str) -> tuple[Sequence[str], Sequence[str]]:
-    """The types that an operation consumes, and those that it produces."""
+    """Return an operation's request media types and response media types."""
     if kind.custom:
         return CUSTOM_PATCHES if verb == "patch" else (JSON, YAML), (JSON, YAML)
     produces = [JSON, YAML, PROTOBUF]
@@ -275,7 +278,7 @@ def _query(options: type[Any] | None) -> Sequence[Parameter]:
 
 @cache
 def _parameters_by_message() -> dict[type[Any], list[Parameter]]:
-    """The fields of each message of options as query parameters. One call reads the descriptions for all."""
+    """Return the query parameters defined by each options message, such as ListOptions."""
     texts = descriptions()
     of_verbs = {verb.options for verb in VERBS.values() if verb.options}
     messages: list[type[Any]] = [*of_verbs, core.PodLogOptions, *STREAM_OPTIONS.values()]
@@ -289,18 +292,21 @@ def _parameters_by_message() -> dict[type[Any], list[Parameter]]:
 
 
 def _id_of(kind: Kind, is_namespaced: bool, infix: str = "") -> str:
-    """``AppsV1NamespacedDeployment``, with ``infix`` after the version."""
+    """Return the main part of an operation ID, such as ``AppsV1NamespacedDeployment``.
+
+    ``infix`` follows the version.
+    """
     scope = "Namespaced" if is_namespaced else ""
     return f"{_title(kind.group)}{_title(kind.version)}{infix}{scope}{kind.kind}"
 
 
 def _tag(kind: Kind) -> str:
-    """``rbacAuthorization_v1``."""
+    """Return the OpenAPI tag of a kind, such as ``rbacAuthorization_v1``."""
     group = _title(kind.group)
     return f"{group[0].lower()}{group[1:]}_{kind.version}"
 
 
 def _title(name: str) -> str:
-    """A group or a version as part of an ID: ``RbacAuthorization`` for ``rbac.authorization.k8s.io``."""
+    """Convert a group or version to CamelCase, such as ``RbacAuthorization`` for ``rbac.authorization.k8s.io``."""
     words = re.split("[.-]", name.removesuffix(".k8s.io") or "core")
     return "".join(word.capitalize() for word in words)

@@ -22,7 +22,7 @@ MATCH_FIELD = "resourceVersionMatch"
 
 
 def int_parameter(query: Mapping[str, str], name: str) -> int:
-    """A number in the query; 0 if it is missing. Raises BadRequest."""
+    """Parse an integer query parameter, which defaults to 0. Raises BadRequest."""
     text = query.get(name) or "0"
     parsed = number(text)
     if parsed is None:
@@ -32,7 +32,7 @@ def int_parameter(query: Mapping[str, str], name: str) -> int:
 
 
 def flag(query: Mapping[str, str], name: str) -> bool:
-    """Whether a parameter of the query is set; everything but ``false`` and ``0`` sets it."""
+    """Parse a boolean query parameter. It is true if present with any value other than ``false`` or ``0``."""
     return query.get(name, "false").lower() not in ("false", "0")
 
 
@@ -55,7 +55,7 @@ def _raise_if_invalid(options: str, field_errors: FieldErrors) -> None:
 
 @dataclass(frozen=True)
 class ListOptions:
-    """The options of a list or watch besides selectors. ``limit`` 0 is none."""
+    """The options of a list or watch request, apart from the selectors. A ``limit`` of 0 means no limit."""
 
     limit: int
     token: str
@@ -117,7 +117,10 @@ def _check_watch(options: ListOptions, has_initial: bool, field_errors: FieldErr
 
 
 def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> bool:
-    """Whether a write is a dry run. Validates all its options, whose kind is ``options``. Raises Invalid."""
+    """Validate a write's query parameters, and return whether it is a dry run. Raises Invalid.
+
+    ``options`` is the type name to use in errors, such as "CreateOptions".
+    """
     field_errors = FieldErrors()
     manager = query.get("fieldManager", "")
     if patch_type == "apply" and not manager:
@@ -154,7 +157,7 @@ def queried_delete_options(query: MultiMapping[str]) -> DeleteOptions:
 
 
 def delete_options(message: DeleteOptionsMessage) -> DeleteOptions:
-    """The options in a message. Raises Invalid."""
+    """Validate a DeleteOptions message and convert it to the internal options. Raises Invalid."""
     field_errors = FieldErrors()
     propagation = message.propagationPolicy
     if message.HasField("orphanDependents"):

@@ -1,8 +1,8 @@
-"""Parse URL paths. Pure.
+"""Parse and build the URL paths of API resources.
 
-``/api/v1/...`` is the core group, ``/apis/GROUP/VERSION/...`` the others; then ``[namespaces/NS/]PLURAL[/NAME[/SUB]]``.
-Only the subresource ``proxy`` has a path of its own behind it. ``watch/`` after the version is the deprecated form of
-``?watch=true``.
+A path starts with ``/api/v1/`` or ``/apis/GROUP/VERSION/``, followed by ``[namespaces/NS/]PLURAL[/NAME[/SUB]]``. Only
+the ``proxy`` subresource allows further segments. A ``watch/`` segment after the version is a deprecated form of
+``?watch=true``. This module is pure (it does no I/O).
 """
 
 from dataclasses import dataclass, replace
@@ -16,7 +16,7 @@ PROXY = "proxy"
 
 @dataclass(frozen=True)
 class Target:
-    """A collection (no name), an object, or a subresource of one."""
+    """The collection, object or subresource that a URL refers to. ``name`` is empty for a collection."""
 
     kind: Kind
     namespace: str = ""
@@ -26,7 +26,7 @@ class Target:
 
 
 def parse(kinds: Kinds, path: str) -> Target | None:
-    """The target that a path names, or None when it names nothing that is served."""
+    """Parse a URL path into a Target, or return None if it does not refer to a served resource."""
     parts = [part for part in path.split("/") if part]
     if parts[:1] == ["api"] and len(parts) > 2:
         return _parse_in_version(kinds, "", parts[1], parts[2:])
@@ -45,7 +45,7 @@ def _parse_in_version(kinds: Kinds, group: str, version: str, rest: list[str]) -
 
 
 def _is_of_namespace(group: str, rest: list[str]) -> bool:
-    """Whether the path is a subresource of a Namespace, such as ``namespaces/NAME/status``, and not a kind in it."""
+    """Return whether the path refers to a Namespace's subresource, such as ``namespaces/NAME/status``."""
     return group == "" and len(rest) == 3 and rest[2] in NAMESPACES.subresources
 
 
@@ -66,6 +66,6 @@ def root_of(kind: Kind) -> str:
 
 
 def path_of(kind: Kind, namespace: str = "{namespace}", name: str = "") -> str:
-    """The path of a kind's collection, or of an object in it. An empty namespace stands for all."""
+    """Return the URL path of a collection or object. An empty namespace means all namespaces."""
     scope = f"/namespaces/{namespace}" if kind.namespaced and namespace else ""
     return f"{root_of(kind)}{scope}/{kind.plural}" + (f"/{name}" if name else "")

@@ -18,14 +18,14 @@ from knarr.streams.spdy.forwarding import TUNNEL, SpdyForwarder
 from knarr.streams.spdy.link import MessageStream, SpdyLink
 
 PORTS_MAX = 127
-"""A channel's number is one byte, and each port takes two channels."""
+"""The maximum number of ports per WebSocket. Each port needs two channels, and channel numbers are one byte."""
 V4_TEXT = "v4.base64.channel.k8s.io"
 
 Relay = Callable[
     [int, AsyncIterator[stream.PortForwardRequest]],
     AsyncGenerator[stream.PortForwardResponse, None],
 ]
-"""One connection to a port of the pod: takes the client's messages, yields the pod's."""
+"""A function that connects to a pod's port, sends the client's messages, and yields the pod's responses."""
 
 
 async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResponse:

@@ -39,27 +39,27 @@ _UNCHECKED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _UNCHECKED.check_hostname = False
 _UNCHECKED.verify_mode = ssl.CERT_NONE  # pods and services have their own certificates, which we cannot verify
 PAGE_BYTES_MAX = 16 << 20
-"""Larger HTML pages are passed on unchanged."""
+"""The maximum size of a proxied HTML page whose links are rewritten."""
 
 
 @dataclass(frozen=True)
 class Backend:
-    """Where a request goes."""
+    """The server that a proxied request is sent to."""
 
     host: str
     port: int
     scheme: str = "http"
     tls: ssl.SSLContext | None = None
-    """For a kubelet, which requires our client certificate."""
+    """The TLS context with the API server's client certificate. It is set only if the backend is a kubelet."""
 
     def url(self, path: str, query: str) -> URL:
-        """The URL of an encoded path there."""
+        """Build the backend URL from an already encoded path and query."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return URL(f"{self.scheme}://{host}:{self.port}{path}{'?' if query else ''}{query}", encoded=True)
 
 
 def split_name(text: str) -> tuple[str, str, str]:
-    """(scheme, name, port) of ``[SCHEME:]NAME[:PORT]``. Raises BadRequest."""
+    """Split ``NAME``, ``NAME:PORT`` or ``SCHEME:NAME:PORT`` into (scheme, name, port). Raises BadRequest."""
     parts = text.split(":")
     scheme, name, port = {1: ["", *parts, ""], 2: ["", *parts], 3: parts}.get(len(parts), ["?", "", ""])
     if scheme not in ("", "http", "https") or not name:
@@ -138,7 +138,7 @@ class Proxy:
         return self._session
 
     async def serve(self, request: web.Request, target: Target) -> web.StreamResponse:
-        """Proxy ``request`` to its backend. Raises ApiError if there is none, or if it does not respond."""
+        """Proxy a request to a pod, Service or node. Raises ApiError if the backend is missing or unreachable."""
         path, prefix = _split_path(request, target)
         if not path and request.method in ("GET", "HEAD"):
             query = f"?{request.rel_url.raw_query_string}" if request.rel_url.raw_query_string else ""
@@ -187,7 +187,7 @@ class Proxy:
 
 
 def _split_path(request: web.Request, target: Target) -> tuple[str, str]:
-    """The encoded path after ``proxy``, and the path up to it."""
+    """Split the request path after the ``proxy`` segment, and return (backend path, prefix)."""
     parts = request.rel_url.raw_path.split("/")
     count = 8 if target.namespace else 6
     rest = parts[count:]
@@ -202,7 +202,6 @@ def forwardable_headers(request: web.Request) -> list[tuple[str, str]]:
 
 
 def _backend_headers(request: web.Request, prefix: str) -> list[tuple[str, str]]:
-    """The headers for the backend."""
     return [
         *forwardable_headers(request),
         ("X-Forwarded-For", request.remote or ""),

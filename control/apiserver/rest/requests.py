@@ -28,7 +28,7 @@ from knarr.protos.knarr import stream_pb2 as stream
 
 
 async def selection(request: web.Request, target: Target) -> Selection:
-    """The objects that the path and its selectors choose. Raises BadRequest."""
+    """Build the Selection for a request's path and selectors. Raises BadRequest."""
     query = request.query
     fields = query.get("fieldSelector", "")
     if target.name:
@@ -37,7 +37,7 @@ async def selection(request: web.Request, target: Target) -> Selection:
 
 
 async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bodies.Body:
-    """The object in the body. Its warnings are also part of an error response. Raises BadRequest."""
+    """Decode the object in the request body, and collect any warnings for the response. Raises BadRequest."""
     content_type = request.headers.get("Content-Type", "")
     validation = request.query.get("fieldValidation", "Warn")
     body = await compute(bodies.decode_object, kind, message, await body_of(request), content_type, validation)
@@ -92,15 +92,14 @@ def _decode_options(data: bytes, type_: str) -> DeleteOptions:
 
 
 def program_of(request: web.Request) -> str:
-    """The program that makes a request, for managedFields: its ``fieldManager``, or else its User-Agent. Server-side
-    apply requires a ``fieldManager``."""
+    """Return a request's field manager. It defaults to the User-Agent's product name, except for server-side apply."""
     manager = request.query.get("fieldManager", "")
     is_apply = bodies.media_type(request.headers.get("Content-Type", "")) == "application/apply-patch+yaml"
     return manager if manager or is_apply else request.headers.get("User-Agent", "").partition("/")[0][:128]
 
 
 def container_ref(request: web.Request, target: Target) -> stream.ContainerRef:
-    """The container that the query names; an empty name means the pod's default."""
+    """Return a reference to the requested container. An empty container name selects the pod's default container."""
     container = request.query.get("container", "")
     return stream.ContainerRef(namespace=target.namespace, pod=target.name, container=container)
 
@@ -124,7 +123,7 @@ def stream_options(request: web.Request, target: Target) -> dict[str, JSON]:
 
 
 def log_request(request: web.Request, target: Target) -> stream.LogRequest:
-    """The log, and the part of it, that the query asks for. Raises BadRequest."""
+    """Parse the query parameters of a pod log request. Raises BadRequest."""
     query = request.query
     log_options = stream.LogRequest(
         target=container_ref(request, target),

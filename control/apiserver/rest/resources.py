@@ -1,4 +1,4 @@
-"""Serves the HTTP requests for resources: it authorizes one, calls the registry, and encodes the response."""
+"""Handle HTTP requests for API resources by authorizing them, calling the registry and encoding the response."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import replace
@@ -111,7 +111,7 @@ WARNINGS = request_key("warnings")
 
 
 class Resources:
-    """Has a handler for each entry of ``ROUTES``."""
+    """The HTTP handlers for API resources and their subresources."""
 
     def __init__(self, registry: Registry, relay: NodeRelay) -> None:
         self._registry = registry
@@ -140,7 +140,10 @@ class Resources:
         return response
 
     def _route(self, request: web.Request, target: Target) -> tuple[str, Callable[..., Awaitable[Any]]]:
-        """(verb, handler) of a request. Raises MethodNotAllowed, NotFound for an unknown subresource."""
+        """Return the verb and handler for a request.
+
+        Raises MethodNotAllowed, or NotFound for an unknown subresource.
+        """
         if target.is_watch and request.method != "GET":
             raise _method_not_allowed()
         watching = request.method == "GET" and (target.is_watch or flag(request.query, "watch"))
@@ -307,7 +310,7 @@ class Resources:
         return await self._backend_proxy.serve(request, target)
 
     async def _admit_stream(self, request: web.Request, target: Target, user: User) -> None:
-        """Run admission webhooks for opening a stream. Raises the ApiError of one that denies it."""
+        """Run admission for an exec, attach, port-forward or proxy request. Raises ApiError if it is denied."""
         options = stream_options(request, target)
         await self._registry.connect(target.kind, target.namespace, target.name, target.subresource, user, options)
 
@@ -338,7 +341,7 @@ def _method_not_allowed() -> errors.MethodNotAllowed:
 
 
 def _form(request: web.Request, kind: Kind) -> Form:
-    """Negotiate the response format. Kubernetes' clients have no protobuf form of custom objects."""
+    """Negotiate the response format. Protobuf is not offered for custom objects."""
     form = negotiate(request.headers.get("Accept", ""), has_metadata=kind.source != ANSWERED)
     types = (JSON, YAML) if kind.custom else (JSON, YAML, PROTOBUF)
     if form is None or form.encoding not in types:

@@ -23,14 +23,14 @@ from knarr.control.apiserver.rest.tables import partial, row_of, table
 from knarr.protos.k8s.meta_v1_pb2 import Status
 
 PLAIN = Form()
-"""JSON without a transform."""
+"""The default response format, which is the full object as JSON."""
 PARTIAL = b'"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1"'
 STEP = 20
 """How many objects of a list are encoded before yielding to other requests."""
 WARNINGS_MAX = 40
-"""Python's clients reject a response with more than 100 headers."""
+"""The maximum number of Warning headers. Python clients reject responses with more than 100 headers."""
 WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
-"""Kubernetes' limits. If the warnings exceed the first, each is cut to the second and the last ones are dropped."""
+"""The maximum total length of a response's warnings, and the length to which each is cut if that total is exceeded."""
 
 T = TypeVar("T")
 
@@ -44,12 +44,12 @@ class JsonResponse(web.Response):
 
 
 def document(data: object, status: int = 200, headers: Mapping[str, str] | None = None) -> JsonResponse:
-    """A JSON body."""
+    """Build a JSON response."""
     return JsonResponse(dumps(data), status, headers)
 
 
 def indented_document(data: object) -> web.Response:
-    """A JSON body that Kubernetes indents for every client."""
+    """Build a JSON response that is always indented."""
     return web.Response(body=indent(dumps(data)), content_type=JSON)
 
 
@@ -72,7 +72,7 @@ def error_response(err: errors.ApiError) -> web.Response:
 
 
 def status_json(err: errors.ApiError) -> dict[str, Any]:
-    """The Status of an error. As in Kubernetes, that of a BadRequest has no details."""
+    """Convert an error to a Status in JSON form. As in Kubernetes, details are omitted for BadRequest."""
     status = to_status(err)
     if isinstance(err, errors.BadRequest):
         status.ClearField("details")
@@ -80,7 +80,7 @@ def status_json(err: errors.ApiError) -> dict[str, Any]:
 
 
 def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Response:
-    """A Status that reports success. As in Kubernetes, that of a deletion has no code."""
+    """Build a response with a Success Status. As in Kubernetes, the ``code`` field is omitted if it is 200."""
     status = Status(status="Success", code=None if code == 200 else code)
     status.details.name = name
     status.details.group = kind.group
@@ -90,14 +90,14 @@ def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> w
 
 
 def stored_response(kind: Kind, obj: ApiObject, form: Form, include: str) -> web.Response:
-    """One object as it is stored."""
+    """Build the response for an unmodified stored object, using cached JSON if possible."""
     return JsonResponse(STORED.encode_object(obj)) if form == PLAIN else object_response(kind, obj, form, include)
 
 
 def object_response(
     kind: Kind, obj: ApiObject, form: Form, include: str, code: int = 200, warnings: Sequence[str] = ()
 ) -> web.Response:
-    """One object, as a write returns it. Warnings become headers."""
+    """Build the response for a single object, with ``warnings`` as Warning headers."""
     if form.encoding == PROTOBUF:
         response = web.Response(body=to_envelope(obj), status=code, content_type=PROTOBUF)
     else:
@@ -123,9 +123,9 @@ def _object(kind: Kind, obj: ApiObject, form: Form, include: str) -> dict[str, A
 
 
 async def list_response(kind: Kind, page: Listing, form: Form, include: str, texts: JsonCache = STORED) -> web.Response:
-    """A list of objects. If they differ from the stored ones, ``texts`` must be a new cache.
+    """Build a list response. Objects are encoded in batches, so that a long list does not block other requests.
 
-    The list is encoded in steps, so that a long list does not block other requests.
+    Pass an empty cache as ``texts`` if the objects differ from their stored versions.
     """
     metadata: dict[str, Any] = {"resourceVersion": str(page.revision)}
     if page.continue_token:
@@ -154,7 +154,7 @@ async def list_response(kind: Kind, page: Listing, form: Form, include: str, tex
 
 
 def _row(kind: Kind, obj: ApiObject, now_s: float, include: str, texts: JsonCache) -> bytes:
-    """A row of a table. Most clients request the metadata with it, whose JSON may already be cached."""
+    """Encode an object as a Table row, reusing the cached JSON of its metadata if possible."""
     if include in ("Object", "None"):
         return dumps(row_of(kind, obj, now_s, include))
     row = dumps(row_of(kind, obj, now_s, "None"))
@@ -171,15 +171,16 @@ async def _map_in_steps(objects: Sequence[Any], convert: Callable[[Any], T]) -> 
 
 
 def _with_parts(head: dict[str, Any], name: str, parts: Sequence[bytes]) -> bytes:
-    """JSON text: the members of ``head``, and a list of texts under ``name``."""
+    """Encode ``head`` as JSON, adding the already encoded ``parts`` as an array under the key ``name``."""
     head.pop(name, None)
     return b'%b,"%b":[%b]}' % (dumps(head)[:-1], name.encode(), b",".join(parts))
 
 
 async def _list_envelope(kind: Kind, page: Listing, metadata: dict[str, Any]) -> bytes:
-    """The list as stored bytes. Each item is encoded by itself: messages that are joined as bytes are merged."""
+    """Encode a list in Kubernetes' protobuf format."""
     head = kind.list_message()
     for name, value in metadata.items():
         setattr(head.metadata, name, value)
+    # The items can be encoded separately, because protobuf merges concatenated messages.
     parts = _map_in_steps(page.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
     return to_envelope(head, b"".join(await parts))

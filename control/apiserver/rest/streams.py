@@ -20,7 +20,7 @@ from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1,
 from knarr.streams.resize import SizeReader
 
 BASE64 = "base64.binary.k8s.io"
-"""The protocol of browsers that cannot read binary messages of a log."""
+"""The WebSocket subprotocol that sends logs as base64 text, for clients that cannot read binary messages."""
 
 
 async def stream_channels(request: web.Request, message: type[Any], relay: Relay) -> web.StreamResponse:
@@ -72,7 +72,7 @@ async def _send_text(socket: web.WebSocketResponse, data: bytes) -> None:
 
 
 async def _pump(channels: WebSocketChannels, output: AsyncGenerator[stream.StreamResponse, None]) -> dict[str, Any]:
-    """Send output as it comes; returns the Status that ends the stream."""
+    """Forward a process's output to the client, and return the final Status."""
     try:
         async with aclosing(output) as responses:
             async for response in responses:
@@ -95,7 +95,7 @@ def exit_status(result: stream.Exit) -> dict[str, Any]:
 
 
 async def _requests(channels: WebSocketChannels, message: type[Any], disconnected: asyncio.Event) -> AsyncIterator[Any]:
-    """The client's input as ExecRequests or AttachRequests. Sets ``gone`` when the client disconnects."""
+    """Yield the client's input as ExecRequests or AttachRequests. Set ``disconnected`` when the client disconnects."""
     sizes = SizeReader()
     while (received := await channels.receive()) is not None:
         if received.channel == STDIN:

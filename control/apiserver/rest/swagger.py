@@ -32,20 +32,23 @@ if TYPE_CHECKING:
 
 PROTOBUF = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
 PROTOBUF_NAMES = (PROTOBUF, "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")
-"""The second is an older name, which kubectl uses."""
+"""The accepted media types for the protobuf document, including the older spelling that kubectl uses."""
 DEFINITIONS = "#/definitions/"
 DEPTH_MAX = 28
-"""Deeper schemas allow anything. A level takes three messages of the binary form, whose parsers stop at 100."""
+"""The nesting depth beyond which schemas are omitted.
+
+Each schema level takes three nested protobuf messages, and protobuf parsers stop at a depth of 100.
+"""
 JUNCTORS = ("allOf", "anyOf", "oneOf", "not")
 ONLY_TEXT = ("io.k8s.apimachinery.pkg.api.resource.Quantity", "io.k8s.apimachinery.pkg.util.intstr.IntOrString")
-"""Swagger 2.0 has no type for "number or string", so these are written as strings."""
+"""The types that are declared as strings, because Swagger 2.0 cannot express "number or string"."""
 UNKNOWN_FIELDS = "x-kubernetes-preserve-unknown-fields"
 OPEN: dict[str, Any] = {"type": "object"}
 HEAD: dict[str, Any] = {"swagger": "2.0", "info": {"title": "Kubernetes", "version": "v1"}}
 
 
 class Document(NamedTuple):
-    """The document in both forms, and the hash by which clients cache it."""
+    """The Swagger document as JSON and as protobuf, with the hash that clients use for caching."""
 
     json: bytes
     protobuf: bytes
@@ -60,7 +63,7 @@ class Part(NamedTuple):
 
 
 def form_of(accept: str) -> str:
-    """The first media type of an Accept header that is served; "" if there is none."""
+    """Return the supported media type that the client prefers, or an empty string if there is no match."""
     for accepted in parse_accept(accept):
         if accepted.type in (JSON, *ANY):
             return JSON
@@ -70,7 +73,7 @@ def form_of(accept: str) -> str:
 
 
 def document(kinds: Kinds) -> Document:
-    """The document of all kinds. It is rebuilt after a custom kind has changed."""
+    """Return the Swagger document for all kinds. It is cached until a custom kind changes."""
     return _document(kinds, kinds.age)
 
 
@@ -89,7 +92,7 @@ def _document(kinds: Kinds, age: int) -> Document:
 
 @cache
 def _built_in() -> tuple[Part, bytes]:
-    """The part of the built-in kinds, which never changes, and its binary form."""
+    """Return the Swagger paths and definitions of the built-in kinds, and their protobuf encoding."""
     operations = [*group_operations(SERVED), *operations_of(SERVED)]
     part = _part(operations, schemas_for(SERVED, DISCOVERY_MESSAGES))
     return part, pb.Document(swagger=HEAD["swagger"], info=HEAD["info"]).SerializeToString() + _binary(part)
@@ -124,7 +127,7 @@ def _operation(operation: Operation) -> dict[str, Any]:
 
 @cache
 def _parameter(parameter: Parameter) -> dict[str, Any]:
-    """Thousands of operations share the result."""
+    """Convert a parameter to Swagger 2.0. The result is cached and shared by thousands of operations."""
     members: dict[str, Any] = {"name": parameter.name, "in": parameter.location, "description": parameter.description}
     if parameter.location == "path":
         members["required"] = True
@@ -146,11 +149,7 @@ def _to_v2(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 def _to_swagger_schema(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
-    """A schema without what Swagger 2.0 does not have.
-
-    A schema that allows null or unknown fields loses its type and members. kubectl would refuse other members and
-    null values, and the whole document for an array without items.
-    """
+    """Convert an OpenAPI v3 schema to Swagger 2.0, dropping unsupported keywords."""
     if depth > DEPTH_MAX:
         return {}
     if "$ref" in schema:
@@ -159,6 +158,8 @@ def _to_swagger_schema(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]
     result = {name: value for name, value in schema.items() if name not in JUNCTORS}
     if referred:
         return {**_to_swagger_schema(referred[0]), **result}
+    # Drop the type and members, or kubectl would reject the nulls and unknown fields that the schema allows. It also
+    # rejects the whole document if an array has no items.
     if result.pop("nullable", False) or (
         result.get(UNKNOWN_FIELDS) and result.get("type") in (None, "object", "array")
     ):
@@ -178,7 +179,7 @@ def _to_swagger_schema(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]
 
 
 def _binary(part: Part) -> bytes:
-    """The part as fields of a ``Document``."""
+    """Serialize paths and definitions as a protobuf ``Document``."""
     message = pb.Document()
     for path, operations in part.paths.items():
         item = message.paths.path.add(name=path).value
@@ -250,5 +251,5 @@ def _add_extensions(message: Any, data: Mapping[str, Any]) -> None:
 
 @lru_cache(maxsize=128)
 def _snake(name: str) -> str:
-    """``uniqueItems`` as ``unique_items``."""
+    """Convert a camelCase name to snake_case."""
     return re.sub("[A-Z]", lambda match: f"_{match[0].lower()}", name)
