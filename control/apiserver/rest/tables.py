@@ -24,9 +24,10 @@ def table(
     metadata: dict[str, Any] | None = None,
     columns: bool = True,
 ) -> dict[str, Any]:
-    """The Table of ``objects``. ``include`` is what each row carries: Metadata (default), Object or None.
+    """Build a Table with one row per object.
 
-    ``columns`` False omits the column definitions, for the later events of a watch.
+    ``include`` selects what each row embeds, and is "Metadata", "Object" or "None". Pass ``columns=False`` to omit the
+    column definitions, as watches do after their first event.
     """
     return {
         "kind": "Table",
@@ -62,7 +63,7 @@ def _custom_column(column: CustomResourceColumnDefinition) -> dict[str, Any]:
 
 
 def row_of(kind: Kind, obj: Any, now_s: float, include: str) -> dict[str, Any]:
-    """The row of one object."""
+    """Build the Table row for an object."""
     cells = cells_of(kind, obj, now_s) if kind.custom else list(printer_of(kind).cells(obj, now_s))
     row: dict[str, Any] = {"cells": cells}
     if kind.native == "Pod" and obj.status.phase in ("Succeeded", "Failed"):

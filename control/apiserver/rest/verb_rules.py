@@ -1,4 +1,4 @@
-"""The rules of POST, PUT and DELETE that only the REST API has. Source: the storage of each kind in Kubernetes."""
+"""Kind-specific behavior of POST, PUT and DELETE in the HTTP API. Source: each kind's storage in Kubernetes."""
 
 from knarr.control.api.errors import InternalError
 from knarr.control.api.kind import Kind
@@ -27,6 +27,6 @@ def requires_version(kind: Kind) -> bool:
 
 
 def check_unversioned(obj: ApiObject) -> None:
-    """Raise InternalError, as Kubernetes does, if a new object has the resourceVersion of a stored one."""
+    """Raise InternalError, as Kubernetes does, if an object to be created already has a resourceVersion."""
     if obj.metadata.resourceVersion.lstrip("0").isdecimal():
         raise InternalError("resourceVersion should not be set on objects to be created")

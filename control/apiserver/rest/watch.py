@@ -29,7 +29,10 @@ INITIAL_END = {"k8s.io/initial-events-end": "true"}
 
 
 class Renderer:
-    """Turns the events of one watch into JSON text. Only the first event of a table has the columns."""
+    """Encodes the events of one watch as JSON.
+
+    In Table format, only the first event includes the column definitions.
+    """
 
     def __init__(self, kind: Kind, form: Form, include: str) -> None:
         self._kind = kind
@@ -38,7 +41,7 @@ class Renderer:
         self._columns = True
 
     async def render(self, event: Event) -> bytes:
-        """``{"type", "object"}`` of an event."""
+        """Encode a watch event as a JSON object with ``type`` and ``object`` fields."""
         if event.type == "BOOKMARK":
             return dumps({"type": "BOOKMARK", "object": self._bookmark(event)})
         is_last = event.type == "DELETED"
@@ -56,13 +59,14 @@ class Renderer:
         return {"kind": self._kind.kind, "apiVersion": self._kind.api_version, "metadata": metadata}
 
     def _object(self, obj: Any, is_last: bool) -> bytes:
-        """``is_last`` marks the previous content with the newest version. It must bypass the cache, because an object
-        that only left the selection still has that version, with different content."""
+        """Encode the object of a watch event. ``is_last`` is true for a DELETED event."""
         if self._form.transform == "Table":
             metadata = {"resourceVersion": obj.metadata.resourceVersion}
             return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=self._columns))
         if self._form.transform:
             return dumps(partial(obj))
+        # A DELETED event has the old content with the new resourceVersion, so it must bypass the cache. An object that
+        # merely stopped matching the selector has the same version, but different content.
         return dumps(to_json(obj)) if is_last else STORED.encode_object(obj)
 
 

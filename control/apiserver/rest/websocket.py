@@ -14,18 +14,19 @@ from knarr.streams.websocket.handshake import accept_headers
 
 HEARTBEAT_S = 30.0
 INPUT_MESSAGE_BYTES = 32 << 20
-"""The longest message of an exec or attach, as in Kubernetes: some clients send a whole file as one."""
+"""The maximum size of an exec or attach input message, as in Kubernetes. Some clients send a whole file at once."""
 
 
 def offered_protocols(request: web.Request) -> list[str]:
-    """The protocols that a client offers, without the one that carries its token."""
+    """Return the WebSocket subprotocols that the client offers, excluding the entry that carries a bearer token."""
     return bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))[0]
 
 
 def token_of(request: web.Request) -> str | None:
-    """The token of a request, from its header or its WebSocket protocols. None if missing, "" if malformed.
+    """Return the bearer token from the Authorization header or the WebSocket subprotocols.
 
-    As in Kubernetes, a header of another scheme or without a token counts as missing.
+    Return None if there is no token, and an empty string if it is malformed. As in Kubernetes, other authorization
+    schemes are ignored.
     """
     scheme, _, token = request.headers.get("Authorization", "").strip().partition(" ")
     if scheme.lower() == "bearer" and token:
@@ -34,7 +35,10 @@ def token_of(request: web.Request) -> str | None:
 
 
 async def accept(request: web.Request, protocols: Iterable[str]) -> web.WebSocketResponse:
-    """The WebSocket that ``request`` asks for. Raises BadRequest when it asks for none, or only for other protocols."""
+    """Accept a WebSocket upgrade.
+
+    Raises BadRequest if the request is not an upgrade or offers only unsupported protocols.
+    """
     socket = web.WebSocketResponse(protocols=protocols, heartbeat=HEARTBEAT_S, max_msg_size=4 << 20)
     _negotiate(request, protocols)
     await socket.prepare(request)
@@ -43,8 +47,10 @@ async def accept(request: web.Request, protocols: Iterable[str]) -> web.WebSocke
 
 @asynccontextmanager
 async def accept_lossless(request: web.Request, protocols: Iterable[str]) -> AsyncIterator[WebSocket]:
-    """Like :func:`accept`, but a client's messages stay readable after it disconnects; aiohttp drops them. The
-    handler returns ``tunnel.HijackedResponse`` after the block."""
+    """Accept a WebSocket whose received messages stay readable after the client disconnects, unlike aiohttp's.
+
+    The request handler must return a ``tunnel.HijackedResponse`` afterwards.
+    """
     protocol = _negotiate(request, protocols)
     reader, writer = hijack(request)
     headers = accept_headers(request.headers["Sec-WebSocket-Key"], protocol)
@@ -73,7 +79,7 @@ def _negotiate(request: web.Request, protocols: Iterable[str]) -> str | None:
 
 
 class ClientMessages:
-    """See :class:`knarr.streams.channels.Messages`."""
+    """Adapts an aiohttp WebSocket to the :class:`knarr.streams.channels.Messages` interface."""
 
     def __init__(self, socket: web.WebSocketResponse) -> None:
         self._socket = socket

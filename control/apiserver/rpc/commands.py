@@ -47,7 +47,7 @@ class CommandServicer(ClusterServicer):
 
     @unary_handler
     async def Documents(self, request: pb.DocumentsRequest, context: Call) -> pb.DocumentsResponse:
-        """Read objects as text."""
+        """Return the requested objects formatted as YAML, JSON or names."""
         warnings = _Warnings()
         limit = 0 if request.form == "name" else OBJECTS_MAX
         objects, is_single = await _read(self._registry, _client(self, context, warnings), request, limit)
@@ -56,7 +56,7 @@ class CommandServicer(ClusterServicer):
 
     @unary_handler
     async def Describe(self, request: pb.DescribeRequest, context: Call) -> pb.DescribeResponse:
-        """Describe objects, with events if there is only one."""
+        """Return the output of ``ctl describe``. Events are included only when a single object is described."""
         from knarr.control.commands.describe import describe_object
 
         warnings = _Warnings()
@@ -125,7 +125,7 @@ class _LoopbackStub:
         self._context = context
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
-        """A unary method, as gRPC's stubs have it. It raises ApiErrors."""
+        """Return a function that calls the unary RPC ``name`` in-process and raises ApiError on failure."""
         handle = getattr(type(self._service), name).within
         return lambda request, **options: handle(self._service, request, self._context)
 
@@ -158,8 +158,10 @@ def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_
 async def _read(
     registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = OBJECTS_MAX
 ) -> tuple[KindsAndObjects, bool]:
-    """The requested objects, by kind, and whether the request names just one. Raises the ApiError of the first that
-    cannot be read, and BadRequest if there are too many."""
+    """Fetch the requested objects. Return (kind, object) pairs, and whether a single object was requested by name.
+
+    Raises BadRequest if a list has more than ``limit`` objects, and ApiError if a read fails.
+    """
     by_kind: dict[Kind, list[Any]] = {}
     requests = 0
     for resource in request.wanted:
@@ -182,7 +184,7 @@ async def _read(
 
 
 def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: bool) -> str:
-    """The objects in one of the forms of DocumentsRequest. Raises BadRequest for any other."""
+    """Format objects as "yaml", "json", "name" or "data". Raises BadRequest for any other format."""
     if form == "name":
         return "".join(f"{format_name(kind, obj.metadata.name)}\n" for kind, obj in objects)
     items = [to_json(obj) if with_owners else without_managed_fields(obj) for _, obj in objects]
@@ -195,7 +197,10 @@ def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: boo
 
 
 def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
-    """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds that only ctl can handle."""
+    """Parse the request's manifests and default their namespaces.
+
+    Raises BadRequest for invalid or unsupported objects.
+    """
     from knarr.control.api.codec import DecodeError
     from knarr.control.api.serialization.documents import parse_manifests
 
@@ -219,7 +224,7 @@ def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[
 
 
 def _require_supported(kind: Kind | None) -> Kind:
-    """Return the kind. Raises BadRequest if ctl has to do more for it than API calls."""
+    """Return ``kind``. Raises BadRequest for unknown kinds, CRDs and Nodes, which ctl must handle on the client side."""
     if kind is None or kind.native in ("CustomResourceDefinition", "Node"):
         raise errors.BadRequest(f"ctl must do this itself for objects of kind {kind.kind if kind else 'unknown'}")
     return kind
@@ -248,7 +253,7 @@ async def _targets(registry: Registry, client: "Client", request: pb.RemoveReque
 
 
 async def _wait_for_deletion(registry: Registry, kind: Kind, metadata: ObjectMeta) -> None:
-    """Return when the object no longer exists, even if a new one has its name."""
+    """Wait until the object with the given UID no longer exists."""
     selection = select(kind, metadata.namespace, "", f"metadata.name={metadata.name}")
     while True:
         page = await registry.list(selection)

@@ -24,7 +24,7 @@ StreamHandler = Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[An
 
 
 class _Servicer(Protocol):
-    """What the decorators use of the object that has the handlers."""
+    """The attributes that a servicer needs in order to use the handler decorators."""
 
     _registry: Registry
 

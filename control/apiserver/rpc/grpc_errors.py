@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 DETAILS = "grpc-status-details-bin"
 DETAILS_BYTES_MAX = 4000
-"""gRPC peers accept about 8 KiB of trailers in all, after base64 encoding."""
+"""The size above which error details are shortened. gRPC peers accept about 8 KiB of base64-encoded trailers."""
 
 CODES: dict[type[errors.ApiError], grpc.StatusCode] = {
     errors.BadRequest: grpc.StatusCode.INVALID_ARGUMENT,

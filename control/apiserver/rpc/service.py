@@ -1,4 +1,4 @@
-"""The gRPC service ``knarr.cluster.v1.Cluster``: authenticate, authorize, call the registry. Protocol only."""
+"""The gRPC service ``knarr.cluster.v1.Cluster``, which authorizes requests and passes them to the registry."""
 
 import asyncio
 import json
@@ -57,7 +57,7 @@ KUBERNETES = f"v{KUBERNETES_MINOR}"
 WATCH_S_MIN, WATCH_S_MAX = 1800.0, 3600.0
 PODS = by_name("pods")
 READABLE = ("", "status", "approval", "ephemeralcontainers", "resize")
-"""Subresources that show the whole object; the object itself first."""
+"""The subresources for which Get returns the whole object. The empty string means the main resource."""
 
 PATCH_TYPES = {
     pb.PatchRequest.JSON: "json",
@@ -79,7 +79,7 @@ _Start = TypeVar("_Start", bound=Message)
 
 
 class Cluster(CommandServicer):
-    """Implements protos/knarr/cluster.proto, which is the contract."""
+    """Implements the service defined in protos/knarr/cluster.proto."""
 
     def __init__(self, registry: Registry, relay: NodeRelay, page: WebUI | None = None) -> None:
         self._registry = registry
@@ -320,19 +320,19 @@ class Cluster(CommandServicer):
 
     @unary_handler
     async def Tree(self, request: insight_pb.TreeRequest, context: grpc.aio.ServicerContext) -> insight_pb.TreeResponse:
-        """The objects that an object owns or leads to."""
+        """Return the tree of owned and related objects for ``ctl tree``."""
         return await insight.tree(self._registry, self._caller(context), request)
 
     @unary_handler
     async def Trace(
         self, request: insight_pb.TraceRequest, context: grpc.aio.ServicerContext
     ) -> insight_pb.TraceResponse:
-        """The spans of all services for a pod, as a timeline."""
+        """Return a pod's timeline for ``ctl trace``."""
         return await insight.trace(self._registry, self._caller(context), request)
 
     @unary_handler
     async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
-        """List the served kinds, and those of other API servers."""
+        """List the served kinds, including kinds served by extension API servers."""
         self._authenticate(context)
         resources = [_resource(kind) for kind in self._registry.feed.kinds.served()]
         if self._registry.extension_servers is not None:
@@ -360,7 +360,7 @@ class Cluster(CommandServicer):
     async def ReadElsewhere(
         self, request: pb.ReadElsewhereRequest, context: grpc.aio.ServicerContext
     ) -> pb.ReadElsewhereResponse:
-        """Read from a server behind an API service."""
+        """Forward a GET request to an extension API server."""
         user = self._caller(context)
         if self._registry.extension_servers is None:
             raise errors.NotFound("this apiserver cannot reach extension API servers: set --rest-listen")
@@ -385,7 +385,7 @@ class Cluster(CommandServicer):
     async def WorkloadImages(
         self, request: pb.WorkloadImagesRequest, context: grpc.aio.ServicerContext
     ) -> pb.WorkloadImagesResponse:
-        """List the images that workloads name."""
+        """List the images that the cluster's workloads use."""
         feed = self._registry.feed
         if not self._caller(context).node:
             self._authorize(context, "watch", PODS, "")
@@ -421,12 +421,15 @@ class Cluster(CommandServicer):
         return user
 
     async def _admit_stream(self, user: User, subresource: str, target: stream.ContainerRef, **options: JSON) -> None:
-        """Run admission webhooks for opening a stream. Raises the ApiError of one that denies it."""
+        """Run admission for an exec or attach request. Raises ApiError if it is denied."""
         options = {"container": target.container, **options}
         await self._registry.connect(PODS, target.namespace, target.pod, subresource, user, options)
 
     def _kind(self, type_: pb.TypeRef) -> Kind:
-        """The kind that a request names. Raises NotFound, since a custom kind may have been deleted a moment ago."""
+        """Look up the requested kind.
+
+        Raises NotFound if it is unknown, for example because its CRD was just deleted.
+        """
         try:
             return self._registry.feed.kinds.by_kind(type_.api_version, type_.kind)
         except UnknownKind as err:
@@ -483,7 +486,7 @@ class _WriteRequest(Protocol):
 
 
 def _as_writer(user: User, request: _WriteRequest, context: grpc.aio.ServicerContext) -> User:
-    """The user with the field manager of a request: its ``field_manager``, or else the name in its user agent."""
+    """Return ``user`` with the request's field manager, which defaults to the product name in the user agent."""
     if name := request.field_manager:
         # These are ctl's managers. kubectl has no gRPC, so the journal must not name it as the program.
         return user.using("" if name == "ctl" or name.startswith("kubectl") else name, name)
@@ -517,7 +520,7 @@ def _resource(kind: Kind) -> pb.Resource:
 
 
 async def _first(requests: AsyncIterator[_Start], member: str) -> _Start:
-    """The first message of a stream, which must be its start. Raises BadRequest."""
+    """Return a stream's first message. Raises BadRequest unless its ``member`` field is set."""
     async for request in requests:
         if request.WhichOneof("message") == member:
             return request

@@ -1,9 +1,7 @@
-"""Serves the status of this server's store member as etcd's RPC Maintenance.Status, for ``ctl status``.
+"""Expose the local store member's status through etcd's Maintenance.Status RPC, for ``ctl status``.
 
-Each API server has its own member, which only its host can reach. Through this RPC, every host can find out from the
-API servers which member leads, and how far the others have replicated.
-
-If the store is an external etcd cluster, the response has no member ID.
+A store member is reachable only from its own host. Other hosts use this RPC on the API server to find the leader and
+the replication progress. For an external etcd cluster, the response has no member ID.
 """
 
 import grpc
@@ -27,7 +25,7 @@ class StoreStatus(MaintenanceServicer):
         self._is_external = is_external
 
     async def Status(self, request: pb.StatusRequest, context: grpc.aio.ServicerContext) -> pb.StatusResponse:
-        """The member's status, even while the store has no leader."""
+        """Return the store member's status. This works even if the store has no leader."""
         try:
             require_not_revoked(user_of(context.auth_context()), self._registry.feed)
             status = await self._registry.store_status()

@@ -23,7 +23,7 @@ STEP = 50
 
 
 async def tables(registry: Registry, user: User, request: pb.TablesRequest) -> pb.TablesResponse:
-    """The tables of all requested objects. Raises the ApiError of the first that cannot be read."""
+    """Return one table per requested kind that has matching objects. Raises ApiError if a read fails."""
     by_kind: dict[Kind, list[Any]] = {}
     for resource in request.wanted:
         for kind in kinds_named(registry, resource.type):
@@ -51,9 +51,9 @@ def _columns(kind: Kind, request: pb.TablesRequest, has_others: bool = False) ->
 
 
 async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest) -> AsyncGenerator[pb.Table, None]:
-    """The objects of one kind as a table, and then each change. Never ends by itself.
+    """Yield a table of the current objects, and then a one-row table for each change, indefinitely.
 
-    Raises BadRequest for more than one kind or name, and the ApiError of what cannot be read.
+    Raises BadRequest if the request has more than one kind or name, and ApiError if a read fails.
     """
     kinds = [kind for resource in request.wanted for kind in kinds_named(registry, resource.type)]
     names = [name for resource in request.wanted for name in resource.names]
@@ -90,7 +90,7 @@ async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest
 
 
 def kinds_named(registry: Registry, name: str) -> list[Kind]:
-    """The kinds that a user names. Raises NotFound."""
+    """Resolve a resource name, or the category "all", to a list of kinds. Raises NotFound."""
     kinds = registry.feed.kinds
     try:
         return kinds.in_category(name) if name == "all" else [kinds.by_name(name)]

@@ -22,16 +22,16 @@ class ExtensionServers(Protocol):
     """The extension API servers behind API services."""
 
     def empty(self, namespace: str) -> AsyncIterator[tuple[str, list[dict[str, Any]]]]:
-        """Delete their objects in a namespace, and yield the remaining objects of each resource."""
+        """Delete a namespace's objects on the extension API servers, and yield (resource, remaining objects)."""
 
     async def read(self, path: str, user: User) -> bytes:
-        """Their response to a user's GET of an HTTP API path. Raises ApiErrors, including theirs."""
+        """GET a path from an extension API server on behalf of ``user``. Raises ApiError."""
 
     async def measured(self, kind: Kind) -> list[Any] | None:
-        """All objects of a measured kind, if one of them serves it now."""
+        """Fetch all NodeMetrics or PodMetrics, or return None if no extension API server provides them."""
 
     def extend(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Add what they serve to a discovery document."""
+        """Add the extension API servers' groups to a discovery document."""
 
 
 def load_ca_bundle(bundle: bytes) -> ssl.SSLContext:

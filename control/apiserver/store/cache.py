@@ -1,7 +1,7 @@
-"""The watch cache of one kind: its objects in key order, and a ring buffer of the last changes for all watchers.
+"""The watch cache of one kind, which holds the objects in key order and a ring buffer of recent changes.
 
-A watcher is a cursor into the ring; nothing is queued per watcher. A watcher that falls behind by more than the ring's
-size gets the error Expired and must list again. Apart from waking watchers, this is pure bookkeeping.
+All watchers share the ring buffer, and each watcher only keeps a cursor into it. A watcher whose unread changes have
+been dropped from the buffer gets Expired, and must list again.
 """
 
 import asyncio
@@ -25,26 +25,27 @@ from knarr.control.apiserver.store.storage import Stored
 from knarr.protos.k8s.core_v1_pb2 import Event, Pod
 
 RING = 2048
-"""The minimum number of changes of a kind that are kept for watchers to catch up; one per object if that is more. A
-watcher therefore has to relist only if that costs less than the changes that it has missed."""
+"""The default capacity of a watch cache's change buffer.
+
+The capacity grows to the number of objects, so a watcher overflows it only when relisting is cheaper than catching up.
+"""
 BATCH = 64
 RETAINED_MIN, RETENTION_S = 256, 75.0
-"""Changes beyond the newest RETAINED_MIN are kept only for this many seconds, as in Kubernetes' watch cache. A watcher
-resumes from its last bookmark, so the time must exceed the interval of bookmarks. It also bounds the memory: one
-rollout of a single pod is about 50 changes and 100 KiB."""
+"""The number of recent changes that are kept regardless of age, and the seconds for which other changes are kept.
+
+The time must exceed the bookmark interval, because watchers resume from their last bookmark. The limit bounds memory
+use, since rolling out a single pod produces about 50 changes and 100 KiB.
+"""
 SHRINK_AFTER_S = 5.0
-"""Running watchers have read a change by then, so only one that resumes needs it."""
+"""The age in seconds at which a buffered change is compacted in memory. Active watchers have read it by then."""
 
 Measure = Callable[[Any], Iterable[tuple[Any, int]]]
-"""Returns what an object adds to a tally: keys with amounts."""
+"""A function that returns the (key, amount) pairs that an object contributes to a running total."""
 
 
 @dataclass(slots=True)
 class Change:
-    """One change of one object, from the version ``old`` to ``new``. Consecutive changes share a version.
-
-    ``last`` is the former object with this change's resourceVersion: what a DELETED event shows.
-    """
+    """A change to one object. ``old`` is None for a creation, and ``new`` is None for a deletion."""
 
     key: str
     revision: int
@@ -69,22 +70,23 @@ class Change:
         return Change(self.key, self.revision, new, old)
 
     def packed(self, deleted: bool) -> AnyMessage:
-        """The object for the wire. Until :meth:`shrink`, it is serialized once for all watchers."""
+        """Return the object as a protobuf Any. For recent changes, the result is cached and shared by all watchers."""
         packed = {} if self._packed is None else self._packed
         if deleted not in packed:
             packed[deleted] = pack(self.last() if deleted else self.now)
         return packed[deleted]
 
     def shrink(self) -> None:
-        """Trade speed for memory. A current version stays parsed, except for events: they are many and rarely read."""
+        """Reduce the change's memory use by keeping the old object only in serialized form."""
         self._packed = None
         if self.old:
             self.old.shrink()
+        # Current objects stay parsed, except for events, which are numerous and rarely read.
         if self.new and isinstance(self.new.obj, Event):
             self.new.shrink()
 
     def last(self) -> Any:
-        """The former object at this revision."""
+        """Return the old object with this change's resourceVersion, as sent in a DELETED event."""
         obj = copy_of(self.before)
         obj.metadata.resourceVersion = str(self.revision)
         return obj
@@ -96,7 +98,7 @@ def pack(obj: MessageLike) -> AnyMessage:
 
 
 class TopicEvent(asyncio.Event):
-    """Wakes the watchers of one pod, or of the pods of one node, so that a kubelet need not check every other pod."""
+    """Wakes only the watchers that select a given object name or node name."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -112,10 +114,9 @@ def topics_of(change: Change) -> set[str]:
 
 
 class Cache:
-    """The state of one kind at ``revision`` and the changes since ``floor``.
+    """The objects of one kind at ``revision``, and all changes after the revision ``floor``, in order.
 
-    Invariant: every change with ``floor`` < its revision <= ``revision`` is in the ring, in order.
-    Objects are shared with all readers and never changed.
+    The objects are shared with all readers and must not be modified.
     """
 
     def __init__(self, size: int = RING) -> None:
@@ -126,11 +127,11 @@ class Cache:
         # Sequence numbers of the oldest change kept and of the next to come.
         self._first = self._next = 0
         self._shrunk = 0
-        """The next change to shrink."""
+        """The sequence number of the next change to compact in memory."""
         self._wake = asyncio.Event()
         self._topic_events: dict[str, TopicEvent] = {}
         self._announced = 0
-        """The next change that has not been announced to the watchers of topics."""
+        """The sequence number of the first change for which per-name and per-node watchers have not been woken."""
         self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
         self.floor = self.revision = 0
         self.closed: Callable[[], Exception] | None = None
@@ -157,7 +158,7 @@ class Cache:
         self._append(Change(item.key, item.revision, item, before))
 
     def exchange(self, key: str, obj: ApiObject, converted: ApiObject) -> None:
-        """Replace ``obj`` by ``converted``, its equivalent in another version, if it is still the object at ``key``."""
+        """Replace the cached ``obj`` with a copy converted to another API version, unless the object has changed since."""
         item = self._objects.get(key)
         if item is not None and item.obj is obj:
             self._objects[key] = replace(item, obj=converted)
@@ -193,7 +194,7 @@ class Cache:
             self._update_tallies(change.key, change.before, change.now)
 
     def _shrink_until(self, time_s: float) -> None:
-        """Shrink at most one batch, so that the first change after a burst is not delayed."""
+        """Reduce the memory use of changes older than ``time_s``. Each call handles at most one batch, to stay fast."""
         self._shrunk = max(self._shrunk, self._first)
         end = min(self._shrunk + BATCH, self._next)
         while self._shrunk < end and self._ring[self._shrunk].at <= time_s:
@@ -226,7 +227,10 @@ class Cache:
         event.set()
 
     async def wait_for_topic(self, topic: str, timeout_s: float) -> int:
-        """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number to resume from."""
+        """Wait for a change that matches ``topic``, such as ``spec.nodeName=a``.
+
+        Return the sequence number to resume from.
+        """
         event = self._topic_events.setdefault(topic, TopicEvent())
         event.waiting += 1
         try:
@@ -250,13 +254,13 @@ class Cache:
         return entry.obj if entry else None
 
     def stored(self, key: str) -> Stored | None:
-        """Like ``get``, with the object's revision."""
+        """Return the cache entry at ``key``, which includes the object's revision, or None."""
         return self._objects.get(key)
 
     def items(self, prefix: str, start: str = "") -> Iterator[Stored]:
-        """The objects whose key starts with ``prefix``, in key order, from key ``start`` on.
+        """Yield the objects whose keys have ``prefix``, in key order, beginning at key ``start``.
 
-        The cache may change in the meantime: the keys are read in batches, each of which begins after the last key.
+        It is safe to modify the cache during the iteration.
         """
         start = max(prefix, start)
         while keys := self._keys[(at := bisect.bisect_left(self._keys, start)) : at + BATCH]:
@@ -268,14 +272,14 @@ class Cache:
             start = keys[-1] + "\0"
 
     def count(self, prefix: str, start: str = "") -> int:
-        """How many objects ``items`` has."""
+        """Count the objects whose keys have ``prefix``, beginning at key ``start``."""
         end = bisect.bisect_left(self._keys, prefix + "\U0010ffff")
         return max(end - bisect.bisect_left(self._keys, max(prefix, start)), 0)
 
     def tally(self, measure: Measure, prefix: str = "") -> Counter[Any]:
-        """The sums of ``measure`` over all objects, or over those with the ``prefix`` of a namespace.
+        """Sum the (key, amount) pairs that ``measure`` returns for each object. ``prefix`` can select a namespace.
 
-        The first call computes the sums. Each later change updates them, so always pass the same function.
+        The totals are cached per function and updated incrementally, so always pass the same function object.
         """
         tally = self._tallies.get(prefix, {}).get(measure)
         if tally is None:
@@ -287,9 +291,9 @@ class Cache:
         return tally
 
     def items_at(self, prefix: str, start: str, revision: int, limit: int = 0) -> list[Stored] | None:
-        """The first ``limit`` (0: all) of ``items`` as they were at ``revision``.
+        """Return up to ``limit`` objects as they were at ``revision``. A limit of 0 means no limit.
 
-        None if the ring no longer has all changes since, or does not yet.
+        Return None if the revision is outside the cached history.
         """
         if not self.floor <= revision <= self.revision:
             return None
@@ -301,7 +305,7 @@ class Cache:
         return [*islice(items, limit or None)]
 
     def count_at(self, prefix: str, start: str, revision: int) -> int:
-        """How many objects ``items_at`` has."""
+        """Count the objects that existed at ``revision`` under ``prefix``, beginning at key ``start``."""
         undone = self._previous_states(prefix, start, revision).items()
         return self.count(prefix, start) + sum((obj is not None) - (key in self._objects) for key, obj in undone)
 
@@ -322,7 +326,7 @@ class Cache:
         return self._next
 
     async def changed(self, since: int | None = None) -> None:
-        """Wait for the next change, or until there have been more than ``since``."""
+        """Wait for the next change. If ``since`` is given, wait until the change counter differs from that value."""
         at = self._next if since is None else since
         while self._next == at:
             await self._wake.wait()
@@ -333,9 +337,9 @@ class Cache:
             await self._wake.wait()
 
     def cursor(self, since: int, topic: str = "") -> "Cursor":
-        """A reader of the changes after revision ``since``. Raises Expired when the ring no longer has all of them.
+        """Return a cursor over the changes after revision ``since``. Raises Expired if that revision is too old.
 
-        With a ``topic`` (see :func:`topics_of`) it may leave out changes of other objects.
+        If a ``topic`` such as ``spec.nodeName=a`` is given, the cursor may skip changes that do not match it.
         """
         if since < self.floor:
             raise expired(since, self.floor)
@@ -357,7 +361,7 @@ def _count(tally: Counter[Any], measure: Measure, obj: ApiObject | None, sign: i
 
 
 class Cursor:
-    """A watcher's position in the ring."""
+    """A watcher's position in a watch cache's buffer of changes."""
 
     def __init__(self, cache: Cache, at: int, since: int, topic: str) -> None:
         self._cache = cache
@@ -366,7 +370,11 @@ class Cursor:
         self._topic = topic
 
     def take(self) -> list[Change]:
-        """The changes since the last call, in order. Raises Expired after falling behind, or the error of ``close``."""
+        """Return the changes since the last call.
+
+        Raises Expired if the cursor has fallen too far behind. If the cache is closed, raises the error it was closed
+        with.
+        """
         cache = self._cache
         if cache.closed is not None:
             raise cache.closed()
@@ -381,11 +389,11 @@ class Cursor:
 
     @property
     def behind(self) -> bool:
-        """Whether ``take`` would return changes or raise."""
+        """Whether there are unread changes or the cache has been closed."""
         return self._at != self._cache._next or self._cache.closed is not None
 
     async def wait(self, timeout_s: float) -> None:
-        """Wait until there is something to take, or until ``timeout_s`` has passed."""
+        """Wait until there are unread changes or the timeout expires."""
         if self.behind:
             return
         if self._topic:
@@ -399,5 +407,5 @@ class Cursor:
 
 
 def expired(since: int, floor: int) -> Expired:
-    """The error for a watch from a revision older than the ring."""
+    """Build the error for a watch that starts before the oldest cached change."""
     return Expired(f"too old resource version: {since} ({floor}); list again and watch from the list's version")

@@ -1,8 +1,8 @@
-"""Compact the store: every five minutes, drop the history that is older than the retention period.
+"""Compact the store every five minutes, dropping history that is older than the retention period.
 
-If the history makes the store too large, its older half is dropped as well. The last five minutes are always kept.
-Several apiservers coordinate through one key: the one that finds the key unchanged since its own last round
-compacts; the others see that the key has changed. Source: apiserver, storage/etcd3/compact.go.
+If the store grows too large, the older half of the history is also dropped. The last five minutes are always kept. API
+servers coordinate through a shared key, and a server compacts only if no other server has written that key since its
+previous attempt. Source: apiserver, storage/etcd3/compact.go.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ INTERVAL_S = 300.0
 
 @dataclass(frozen=True)
 class Retention:
-    """How much history to keep: how old it may be, and how large the store's data may be with it."""
+    """The maximum age of the store's history, and the store size above which history is dropped early."""
 
     history_s: float = 3 * 3600.0
     bytes_max: int = 256 << 20
@@ -51,7 +51,10 @@ async def run_compaction(
 
 
 async def _compact_once(etcd: Client, version: int, revision: int) -> tuple[int, int]:
-    """Compact at the last round's ``revision`` if the key still has ``version``. Returns the new values of both."""
+    """Compact up to ``revision`` if the coordination key is still at ``version``.
+
+    Return the key's new version and the store's current revision, for use in the next call.
+    """
     response = await etcd.txn(
         [compare_version(KEY, "=", version)], [op_put(KEY, str(revision).encode())], [op_range(KEY)]
     )

@@ -1,9 +1,8 @@
-"""Continue tokens of paged lists: where the next page starts, and the revision at which all pages are read.
+"""Encode and decode the continue tokens of paginated lists.
 
-Revision ``LATEST`` is for a list whose own revision has been compacted: it continues with the current objects.
-
-The format is Kubernetes': base64url of ``{"v":"meta.k8s.io/v1","rv":REVISION,"start":"KEY"}``. The key is relative to
-the list's prefix, so that a token cannot reach outside of it.
+As in Kubernetes, a token is ``{"v":"meta.k8s.io/v1","rv":REVISION,"start":"KEY"}`` in base64url. The key is relative to
+the list's prefix, so a token cannot reach other objects. Revision -1 continues with the current objects, and is used
+when the original revision has been compacted.
 """
 
 import base64
