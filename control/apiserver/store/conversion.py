@@ -31,14 +31,14 @@ def has_webhook(kind: Kind) -> bool:
 
 
 class ConvertingStorage(Storage):
-    """The store, with all objects in the version that the caller names."""
+    """A Storage that calls conversion webhooks to convert custom objects to and from the storage version."""
 
     def __init__(self, etcd: Client, sealer: Encryptor, client: WebhookClient) -> None:
         super().__init__(etcd, sealer)
         self._webhook_client = client
 
     async def get(self, kind: Kind, key: str) -> Stored | None:
-        """The object at ``key`` now, linearizably."""
+        """Return the object at ``key``, or None, using a linearizable read."""
         return await self._convert_one(kind, await super().get(kind, key))
 
     async def get_at(self, kind: Kind, key: str, revision: int) -> Stored | None:
@@ -46,7 +46,7 @@ class ConvertingStorage(Storage):
         return await self._convert_one(kind, await super().get_at(kind, key, revision))
 
     async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:
-        """All versions of the object at ``key`` that the store still has, and the oldest revision that it has."""
+        """Return the retained versions of the object at ``key``, and the store's oldest revision."""
         versions, oldest = await super().history(kind, key)
         return [past._replace(stored=await self._convert_one(kind, past.stored)) for past in versions], oldest
 
@@ -57,7 +57,7 @@ class ConvertingStorage(Storage):
     async def replace(
         self, kind: Kind, key: str, obj: ApiObject, revision: int, lease: int = 0, basis: Basis = NOTHING
     ) -> int:
-        """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
+        """Overwrite ``key`` if it is still at ``revision``, and return the new revision. Raises Changed or Outdated."""
         try:
             return await super().replace(kind, key, await self._to_store(kind, obj), revision, lease, basis)
         except Changed as err:
@@ -92,7 +92,7 @@ class ConvertingStorage(Storage):
         ]
 
     async def convert(self, kind: Kind, objs: Sequence[Any]) -> list[Any]:
-        """The objects in the version of ``kind``."""
+        """Convert objects to the API version of ``kind``."""
         return await convert(self._webhook_client, kind, objs)
 
     async def _to_store(self, kind: Kind, obj: ApiObject) -> ApiObject:
@@ -106,7 +106,7 @@ class ConvertingStorage(Storage):
 
 
 async def convert(client: WebhookClient, kind: Kind, objs: Sequence[Any]) -> list[Any]:
-    """The objects in the version of ``kind``. Calls the webhook once for all that are in other versions."""
+    """Convert objects to the API version of ``kind``, with at most one webhook call."""
     others = [await compute(document, kind, obj) for obj in objs if not isinstance(obj, kind.message)]
     results = iter(await _call_webhook(client, kind, others, kind.api_version) if others else ())
     return [obj if isinstance(obj, kind.message) else await compute(_read, kind, next(results)) for obj in objs]
@@ -115,7 +115,7 @@ async def convert(client: WebhookClient, kind: Kind, objs: Sequence[Any]) -> lis
 async def _call_webhook(
     client: WebhookClient, kind: Kind, objects: list[dict[str, Any]], api_version: str
 ) -> list[dict[str, Any]]:
-    """The objects in another version. Raises InternalError."""
+    """Call the conversion webhook to convert objects to ``api_version``. Raises InternalError."""
     assert kind.custom is not None and kind.custom.conversion is not None
     webhook = kind.custom.conversion
     review = build_review(webhook.conversionReviewVersions, api_version, str(uuid.uuid4()), objects)

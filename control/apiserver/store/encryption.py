@@ -1,7 +1,7 @@
-"""Encryption at rest, in the format of Kubernetes' apiserver, which can also read the values.
+"""Encryption at rest, in a format that is compatible with kube-apiserver.
 
-A config file (kind EncryptionConfiguration) lists providers for each resource. The first one encrypts; all decrypt. A
-stored value begins with the provider and the name of its key: ``k8s:enc:aescbc:v1:key1:``.
+An EncryptionConfiguration lists the providers for each resource. The first provider encrypts new values, and any
+provider can decrypt. Each encrypted value starts with its provider and key name, such as ``k8s:enc:aescbc:v1:key1:``.
 """
 
 import os
@@ -43,7 +43,10 @@ PLAIN = Key(b"", lambda data, _: data, lambda data, _: data)
 
 
 class Encryptor:
-    """Encrypts and decrypts stored values. ``rules``: a resource, such as ``secrets`` or ``*.apps``, and its keys."""
+    """Encrypts and decrypts stored values.
+
+    Each rule pairs a resource, such as ``secrets`` or ``*.apps``, with its keys.
+    """
 
     def __init__(self, rules: Sequence[tuple[str, Sequence[Key]]] = ()) -> None:
         self._rules = rules
@@ -55,7 +58,10 @@ class Encryptor:
         return key.prefix + key.seal(data, name.encode())
 
     def open(self, kind: Kind, name: str, value: bytes) -> tuple[bytes, bool]:
-        """(data, whether it should be rewritten because another key now encrypts). Raises DecodeError."""
+        """Decrypt a value. Return the data and whether it should be rewritten with the current key.
+
+        Raises DecodeError.
+        """
         write_prefix = self._first(kind).prefix
         if not value.startswith(PREFIX):
             return value, bool(write_prefix)
@@ -76,7 +82,7 @@ class Encryptor:
 
 
 def read_encryptor(path: Path) -> Encryptor:
-    """The sealer that an EncryptionConfiguration describes. Raises ConfigError, OSError."""
+    """Create an Encryptor from an EncryptionConfiguration file. Raises ConfigError or OSError."""
     try:
         [config] = yaml_documents(path.read_text())
         if not isinstance(config, dict) or config.get("kind") != "EncryptionConfiguration":

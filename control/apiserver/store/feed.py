@@ -1,8 +1,7 @@
-"""One etcd watch on everything under /registry/, feeding the watch caches of all kinds.
+"""Keep the watch caches of all kinds up to date from a single etcd watch on /registry/.
 
-Because one stream carries every kind, the feed's revision is one number: when it has reached R, every cache shows all
-writes up to R. A consistent list therefore asks the store for its revision, waits until the feed has reached it, and
-is served from memory.
+Because there is only one watch, all caches are at the same revision. A consistent list can therefore get the store's
+current revision, wait until the caches reach it, and then be served from memory.
 """
 
 import asyncio
@@ -37,11 +36,10 @@ DEFINITIONS = by_name("customresourcedefinitions")
 
 
 class Feed:
-    """The caches of all kinds, which ``run`` keeps up to date, and the table of kinds.
+    """Holds the watch caches of all kinds, and keeps them in sync with the store.
 
-    ``revision``: every write up to it is in the caches. ``ready`` is set when they have the state that the
-    store had at the start. A custom kind is in the table of kinds, and has a cache here, from the revision of its
-    definition on.
+    The caches include every write up to ``revision``. The ``ready`` event is set after the initial load. Caches for
+    custom kinds are added and removed as their CRDs change.
     """
 
     def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
@@ -71,12 +69,12 @@ class Feed:
         return None if cache is None or kind in self._unread else cache.stored(key)
 
     def close(self) -> None:
-        """End every watch: the server is stopping."""
+        """End all watches because the server is stopping."""
         for cache in self._caches.values():
             cache.close(_stopping)
 
     def suspend(self) -> None:
-        """End every watch, and refuse new ones: the caches no longer follow the store."""
+        """End all watches and refuse new watches, because the store is unreachable."""
         for cache in self._caches.values():
             if cache.closed is None:
                 cache.close(_store_lost)
@@ -87,13 +85,13 @@ class Feed:
         return self._caches[DEFINITIONS].closed is _store_lost
 
     def resume(self) -> None:
-        """Undo :meth:`suspend`."""
+        """Accept watches again after :meth:`suspend`."""
         for cache in self._caches.values():
             if cache.closed is _store_lost:
                 cache.closed = None
 
     async def reach(self, revision: int, timeout_s: float) -> bool:
-        """Wait until the feed has reached ``revision``; False when ``timeout_s`` passed first."""
+        """Wait until the caches have reached ``revision``. Return False on timeout."""
         if self.revision >= revision:
             return True
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -122,7 +120,10 @@ class Feed:
                 await asyncio.sleep(RETRY_S)
 
     async def _list(self) -> None:
-        """Read everything. The first time, read the past state from which ``_follow`` fills the caches' histories."""
+        """Load all objects into the caches.
+
+        The first load uses a past revision, so that the watch replays recent history.
+        """
         latest = (await self._etcd.range(ROOT, count_only=True)).header.revision
         if not self.revision:
             last = await self._etcd.range(
@@ -155,7 +156,7 @@ class Feed:
         self._advance(revision)
 
     async def _range(self, prefix: bytes, revision: int) -> tuple[dict[Kind, list[Stored]], int]:
-        """All objects below ``prefix`` at ``revision`` (0: the latest), and the revision they were read at."""
+        """Return the objects under ``prefix`` by kind, and the revision that was read. Revision 0 means the latest."""
         by_kind: dict[Kind, list[Stored]] = defaultdict(list)
         start = prefix
         more = True
@@ -171,12 +172,12 @@ class Feed:
         return by_kind, revision
 
     def _kinds_at(self, key: str) -> Sequence[Kind]:
-        """The kinds stored at ``key``: all versions of a custom kind, none for a key that is not ours."""
+        """Return the kinds that a storage key belongs to. A custom resource has one kind per API version."""
         parts = key.split("/")
         return self._at.get("/".join(parts[:3]) + "/") or self._at.get("/".join(parts[:4]) + "/", ())
 
     def _define(self, definition: str, kinds: Sequence[Kind]) -> list[Kind]:
-        """Register ``kinds`` as those of a definition. Returns the kinds whose objects must be read from the store."""
+        """Register the kinds of a CRD. Return the kinds whose caches must be reloaded from the store."""
         before = {kind: kind for kind in self._defined.pop(definition, ())}
         kinds = [same if (same := before.get(kind)) and _is_same(same, kind) else kind for kind in kinds]
         for kind in before.keys() - set(kinds):
@@ -275,12 +276,12 @@ def _try_decode(kind: Kind, kv: kv_pb2.KeyValue, sealer: Encryptor) -> Stored | 
 
 
 def _is_same(one: Kind, other: Kind) -> bool:
-    """Whether all fields are equal, not only those that ``==`` compares, so that data derived from them stays valid."""
+    """Return whether two kinds are equal in all fields, including the fields that ``==`` ignores."""
     return all(getattr(one, field.name) == getattr(other, field.name) for field in dataclasses.fields(Kind))
 
 
 def _schema(kind: Kind) -> object:
-    """The schema that the form of a custom kind's cached objects depends on."""
+    """Return a custom kind's schema and conversion settings, which determine how its objects are decoded."""
     return kind.custom and (kind.custom.version.schema, kind.custom.conversion)
 
 

@@ -1,12 +1,10 @@
-"""The journal: who wrote which object and when, for every revision that the store keeps.
+"""The journal, which records the time and author of writes, because etcd records neither.
 
-The store has the order of its revisions, but neither their times nor their authors. The journal records each write in
-memory, and flushes the entries to the store every few seconds, as one key. A crash loses at most those seconds.
+Entries are buffered in memory and stored in a batch every few seconds, so a crash loses only the last few seconds. Each
+batch's key contains a checkpoint (a ``Mark``) that pairs a revision with a time. All API servers share the journal. A
+server sees its own writes immediately, and other servers' writes after they are flushed.
 
-Several API servers share one journal. Each sees its own writes immediately, and those of the others once flushed.
-
-The journal also keeps a monotonic clock (``up_s``), so "ten minutes ago" is correct even if the system clock is
-changed.
+Checkpoints also use a monotonic clock, so that "ten minutes ago" is correct even if the system clock was changed.
 """
 
 import asyncio
@@ -29,22 +27,22 @@ from knarr.raftstore.client import errors as etcd_errors
 log = logging.getLogger(__name__)
 
 PREFIX = b"/registry/.journal/"
-"""Below the watched prefix, like the key of the compaction."""
+"""The key prefix of the journal. It is under /registry/, so that journal writes advance the caches' revision."""
 
 FLUSH_S = 2.0
 """How long entries are buffered before they are stored, in seconds."""
 
 MARK_S = 60.0
-"""How often the time is stored if there are only unrecorded writes, such as those of leases, in seconds."""
+"""The number of seconds between time checkpoints when there are no journal entries to store."""
 
 FINAL_FLUSH_S = 1.0
 """Timeout for the last flush at shutdown, in seconds."""
 
 OVERLAP = 2000
-"""How many revisions are read again: another API server may have stored a mark between them since the last time."""
+"""The number of past revisions to scan again for journal batches that another API server stored late."""
 
 BATCH = 1000
-"""How many writes are stored with one key. The size of a value is limited."""
+"""The maximum number of journal entries per key, since etcd limits the size of values."""
 NAME_MAX = 128
 """How many characters of a user's or program's name are recorded."""
 
@@ -54,7 +52,7 @@ UNRECORDED_KINDS = ("Lease", "Event")
 
 
 class Mark(NamedTuple):
-    """The revision that the store had at a time. ``up_s`` is the age of the cluster in seconds."""
+    """A checkpoint that pairs a store revision with a Unix time and with the cluster's age in seconds (``up_s``)."""
 
     revision: int
     time_s: float
@@ -62,7 +60,11 @@ class Mark(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """One write. ``request_s`` is how long its request took until it was durable, ``commit_s`` the store's part."""
+    """The journal entry of one write.
+
+    ``request_s`` is the duration of the request until the write was stored. ``commit_s`` is the time spent in the
+    store.
+    """
 
     revision: int
     time_s: float
@@ -117,12 +119,13 @@ class Clock:
         self._started_at = self.monotonic()
 
     def resume(self, last: Mark) -> None:
-        """Continue after ``last``. Only the system clock can measure the downtime, and it may have been set back."""
+        """Resume from the last stored checkpoint, adding the downtime according to the system clock."""
+        # The system clock may have been set back.
         self._base = last.up_s + max(0.0, self.now() - last.time_s)
         self._started_at = self.monotonic()
 
     def up_s(self) -> float:
-        """The seconds until now."""
+        """Return the number of seconds since the cluster first started."""
         return self._base + self.monotonic() - self._started_at
 
 
@@ -152,7 +155,7 @@ class Journal:
         self._has_pending.set()
 
     async def run(self) -> None:
-        """Load the stored marks, then flush new entries until canceled."""
+        """Load the stored checkpoints, then flush new entries until canceled."""
         while True:
             try:
                 await self.load()
@@ -175,7 +178,7 @@ class Journal:
                     await self.flush()
 
     async def load(self) -> None:
-        """Read the marks of earlier processes."""
+        """Load the journal's time checkpoints from the store."""
         start = PREFIX
         more = True
         marks = list[Mark]()
@@ -190,7 +193,7 @@ class Journal:
         self._read_to = page.header.revision
 
     async def _catch_up(self) -> None:
-        """Read the marks that other API servers have stored since the last call, in order of revisions."""
+        """Load the checkpoints that other API servers have stored since the last call."""
         start = PREFIX + f"{max(self._read_to - OVERLAP, 0):016x}".encode()
         page = await self._etcd.range(start, prefix_end(PREFIX), keys_only=True)
         self._read_to = page.header.revision
@@ -200,7 +203,7 @@ class Journal:
             self._marks[first:] = sorted({*self._marks[first:], *marks})
 
     async def flush(self) -> None:
-        """Store the pending entries, or only the time if there are none. Keeps them if the store does not respond."""
+        """Store a time checkpoint together with any pending entries. If the store fails, the entries stay pending."""
         self._has_pending.clear()
         while True:
             part = self._pending[:BATCH]
@@ -233,7 +236,7 @@ class Journal:
         return sorted({entry for entry in entries if entry.revision > after}, reverse=True)[:limit]
 
     async def of(self, revisions: Sequence[int]) -> dict[int, Entry]:
-        """The entries of those revisions that have one."""
+        """Return the journal entries for the given revisions, omitting revisions that have no entry."""
         await self._catch_up()
         by_revision = {entry.revision: entry for entry in self._pending}
         read = set[int]()
@@ -249,12 +252,13 @@ class Journal:
         return {revision: by_revision[revision] for revision in revisions if revision in by_revision}
 
     def _batch_of(self, revision: int) -> int | None:
-        """The index of the mark whose key has the entry of a revision; None if it is not stored yet."""
+        """Return the index of the first checkpoint at or after ``revision``, or None if there is none yet."""
         at = bisect_left(self._marks, revision, key=_revision)
         return at if at < len(self._marks) else None
 
     def _batches_of(self, revision: int) -> Iterator[int]:
-        """The indexes of the marks that may have the entry of a revision: each API server flushes its own batches."""
+        """Yield the indexes of the stored batches that may contain the entry for ``revision``."""
+        # There can be several candidates, because each API server flushes its own batches.
         first = self._batch_of(revision)
         for at in range(len(self._marks) if first is None else first, len(self._marks)):
             if self._marks[at].time_s > self._marks[first or 0].time_s + 2 * FLUSH_S:
@@ -262,33 +266,37 @@ class Journal:
             yield at
 
     async def _load_entries(self, marks: Sequence[Mark]) -> list[Entry]:
-        """The entries that were stored with some consecutive marks."""
+        """Read the journal entries that are stored under a consecutive range of checkpoints."""
         if not marks:
             return []
         response = await self._etcd.range(_key_of(marks[0]), _key_of(marks[-1]) + b"\0")
         return [entry for kv in response.kvs for entry in _entries(kv.value)]
 
     def time_of(self, revision: int) -> Mark | None:
-        """The first mark at or after a revision: the revision is a little older. None if there is none yet."""
+        """Return the first checkpoint at or after ``revision``, which approximates its time, or None if there is none
+        yet.
+        """
         at = self._batch_of(revision)
         return None if at is None else self._marks[at]
 
     async def ago(self, seconds: float) -> int:
-        """The revision that the store had some seconds ago; 0 if that is before the first mark."""
+        """Return the store's revision from ``seconds`` ago, or 0 if the journal does not go back that far."""
         target = self._clock.up_s() - seconds
         at = bisect_right(self._marks, target, key=lambda mark: mark.up_s)
         return await self._refine(at, self._clock.now() - seconds)
 
     async def at(self, time_s: float) -> int:
-        """The revision that the store had when the system clock showed a time; 0 if that is before the first mark.
+        """Return the store's revision at a Unix time, or 0 if the journal does not go back that far.
 
-        If the clock was set back, it showed some times twice. The later occurrence is used.
+        If the time occurred twice because the clock was set back, the later occurrence is used.
         """
         at = next((at for at in range(len(self._marks), 0, -1) if self._marks[at - 1].time_s <= time_s), 0)
         return await self._refine(at, time_s)
 
     async def _refine(self, at: int, time_s: float) -> int:
-        """The last revision at ``time_s``, between the marks ``at`` - 1 and ``at``."""
+        """Return the latest revision at ``time_s``, searching between the checkpoints with indexes ``at - 1`` and
+        ``at``.
+        """
         if at == 0:
             return 0
         mark_revision = self._marks[at - 1].revision
@@ -298,7 +306,10 @@ class Journal:
     # -- retention -----------------------------------------------------------------------------------------------
 
     def horizon(self, retention_s: float, is_full: bool = False) -> int:
-        """The revision to compact up to: that of ``retention_s`` ago, or half-way if ``is_full``."""
+        """Return the revision from ``retention_s`` seconds ago, up to which the store may be compacted.
+
+        If ``is_full`` is true, the retention is limited to half of the recorded history.
+        """
         if not self._marks:
             return 0
         now = self._clock.up_s()
@@ -308,7 +319,7 @@ class Journal:
         return self._marks[at - 1].revision if at else 0
 
     async def forget(self, revision: int) -> None:
-        """Drop the entries of compacted history, except for the last mark, which has the time of its end."""
+        """Delete the journal batches from before ``revision``, always keeping at least one checkpoint."""
         at = min(bisect_left(self._marks, revision, key=_revision), len(self._marks) - 1)
         if at > 0:
             await self._etcd.delete_range(PREFIX, _key_of(self._marks[at]))
@@ -316,7 +327,7 @@ class Journal:
 
     @property
     def oldest(self) -> Mark | None:
-        """The first moment that is known."""
+        """The oldest checkpoint, or None if the journal is empty."""
         return self._marks[0] if self._marks else None
 
 
@@ -324,12 +335,12 @@ _revision = attrgetter("revision")
 
 
 def _key_of(mark: Mark) -> bytes:
-    """Revision and times are in the key, so that a start reads no values."""
+    """Encode a checkpoint as a storage key. This allows loading all checkpoints without reading any values."""
     return PREFIX + f"{mark.revision:016x}.{mark.time_s:.3f}.{mark.up_s:.3f}".encode()
 
 
 def _mark_of(key: bytes) -> Mark | None:
-    """The mark in a key; None if the key is not a mark."""
+    """Parse the checkpoint in a journal key, or return None if the key is malformed."""
     parts = key.removeprefix(PREFIX).decode(errors="replace").split(".")
     try:
         revision, *numbers = parts

@@ -14,7 +14,7 @@ PODS = by_name("pods")
 
 
 class NodeGraph:
-    """Follows the changes of the pod watch cache, so that a lookup reads only the pods of one node."""
+    """An index from each node to the objects that its pods reference, updated from the pod watch cache."""
 
     def __init__(self, pods: Cache) -> None:
         self._pods = pods
@@ -24,8 +24,10 @@ class NodeGraph:
         """For each node, the keys of its pods and their references, which are None until first requested."""
 
     def references(self, node: str) -> dict[str, set[Reference]]:
-        """The objects that the pods of a node reference, by namespace. Mirror pods grant no access, because the node
-        writes them."""
+        """Return the objects that a node's pods reference, by namespace.
+
+        Mirror pods are ignored, because a node could otherwise create one to gain access to any object.
+        """
         with self._lock:
             self._follow()
             pods = self._nodes.get(node, {})

@@ -22,9 +22,9 @@ class Outdated(Exception):
 
 @dataclass(frozen=True)
 class Companion:
-    """Another object that the transaction writes, or deletes if ``obj`` is None. Its key must be at ``revision``.
+    """An additional object to write in the same transaction, or to delete if ``obj`` is None.
 
-    The store deletes it when its ``lease`` expires.
+    The transaction fails unless ``key`` is still at ``revision``. ``lease`` is an optional etcd lease ID.
     """
 
     kind: Kind
@@ -36,15 +36,17 @@ class Companion:
 
 @dataclass(frozen=True)
 class Basis:
-    """The conditions of a write's transaction, and its operations beside writing the object.
+    """The preconditions and additional operations of the transaction that stores an object.
+
+    A "table" is an empty marker key that guards shared state, such as the set of allocated node ports. Every write that
+    changes the state also rewrites the marker.
 
     Attributes:
-        tables: names and revisions. A table represents what its writers share, such as the node ports of all services.
-            It must not have been written after the revision.
-        written: tables that this write changes.
-        unchanged: keys, and the revisions at which they must still be.
-        companions: objects that are written or deleted together with this one.
-        ended: tables that are no longer needed.
+        tables: the tables that must not have been written after the given revisions.
+        written: the tables to mark as changed.
+        unchanged: the keys that must still be at the given revisions.
+        companions: other objects to write or delete.
+        ended: the tables to delete.
     """
 
     tables: Mapping[str, int] = field(default_factory=dict)
@@ -54,7 +56,7 @@ class Basis:
     ended: tuple[str, ...] = ()
 
     def __or__(self, other: "Basis") -> "Basis":
-        """Combine both."""
+        """Merge the preconditions and operations of two instances."""
         return Basis(
             {**self.tables, **other.tables},
             self.written + other.written,

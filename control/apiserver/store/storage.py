@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 ROOT = b"/registry/"
 COMPACTION_KEY = b"/registry/.compact"
-"""Below the watched prefix, so that each write advances the revision of the watch caches."""
+"""The key that coordinates compaction. It is under /registry/, so that writing it advances the caches' revision."""
 TABLES = "/registry/.tables/"
-"""Where the last writes of tables are recorded (see ``preconditions.py``). The keys have no value; only revisions
-matter."""
+"""The prefix of the empty marker keys whose revisions reveal concurrent changes to shared state, such as quota usage.
+"""
 NO_ENCRYPTION = Encryptor()
 PAGE = 500
 """Keys per read of a long range."""
@@ -58,25 +58,28 @@ class Changed(Exception):
 
 @dataclass(slots=True)
 class Stored:
-    """One object as read: ``obj.metadata.resourceVersion`` is ``revision``."""
+    """An object read from the store, with its key and revision."""
 
     key: str
     obj: Any
     revision: int
     is_stale: bool = False
-    """Whether another key than the configured one encrypts it."""
+    """Whether the object should be rewritten because the encryption key or storage version has changed."""
     created: int = 0
-    """The revision of its creation."""
+    """The revision at which the object was created."""
     _serialized: tuple[Any, bytes] | None = field(default=None, init=False, repr=False, compare=False)
 
     def shrink(self) -> None:
-        """Keep the object serialized, in a quarter of the memory. From now on, each access to ``obj`` parses it."""
+        """Replace the object with its serialized form, which takes a quarter of the memory.
+
+        Later accesses parse it again.
+        """
         if self._serialized is None:
             self._serialized = type(self.obj), self.obj.SerializeToString()
             del self.obj
 
     def __getattr__(self, name: str) -> Any:
-        """Provide ``obj`` after :meth:`shrink`. A property would slow down the access to all other objects too."""
+        """Parse ``obj`` on demand if it is kept in serialized form. A property would also slow down normal access."""
         if name != "obj" or self._serialized is None:
             raise AttributeError(name)
         cls, data = self._serialized
@@ -99,7 +102,7 @@ def key_of(kind: Kind, namespace: str, name: str) -> str:
 
 
 def prefix_of(kind: Kind, namespace: str = "") -> str:
-    """The key prefix of a kind, or of its part in one namespace."""
+    """Return the storage key prefix of a kind, optionally limited to one namespace."""
     return kind.registry_prefix + (f"{namespace}/" if namespace and kind.namespaced else "")
 
 
@@ -115,9 +118,9 @@ def decode(kind: Kind, kv: KeyValue, sealer: Encryptor = NO_ENCRYPTION) -> Store
 
 
 def _from_json(kind: Kind, value: bytes) -> Any:
-    """Decode a stored JSON object. All versions of a custom kind are stored alike; each applies its own schema.
+    """Decode a stored JSON object, applying the schema of the requested version.
 
-    If a webhook converts between the versions, the object is returned in the version in which it is stored.
+    If the kind has a conversion webhook, the object is returned unconverted in its stored version.
     """
     data = parse_json(value)
     if kind.custom and isinstance(data, dict):
@@ -126,7 +129,7 @@ def _from_json(kind: Kind, value: bytes) -> Any:
             return from_json(data, stored_as, unknown=[])
         data["apiVersion"] = kind.api_version
     obj = from_json(data, kind.message, unknown=[], kind=kind)
-    with suppress(TooLarge):  # a later schema has such defaults: the object must stay readable
+    with suppress(TooLarge):  # the object must stay readable even if a newer schema's defaults make it too large
         normalize(kind, obj)
     return obj
 
@@ -176,7 +179,7 @@ class Storage:
         self.journal = Journal(etcd)
 
     async def get(self, kind: Kind, key: str) -> Stored | None:
-        """The object at ``key`` now, linearizably."""
+        """Return the object at ``key``, or None, using a linearizable read."""
         try:
             response = await self._etcd.range(key.encode())
         except etcd_errors.EtcdError as err:
@@ -184,21 +187,21 @@ class Storage:
         return await self._first(kind, response.kvs)
 
     async def revision(self) -> int:
-        """The store's revision now, linearizably: every acknowledged write is at or below it."""
+        """Return the store's current revision, which includes every acknowledged write."""
         try:
             return (await self._etcd.range(ROOT, count_only=True)).header.revision
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
 
     async def status(self) -> StatusResponse:
-        """The status of the member that responds. It needs no leader."""
+        """Return the status of the connected store member. This works even if the store has no leader."""
         try:
             return await self._etcd.status()
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
 
     async def disk_trouble(self) -> str:
-        """The store's message while it waits for disk space; otherwise empty."""
+        """Return the store's "disk full" message, or an empty string if there is none."""
         return await self._etcd.disk_trouble(STATUS_S)
 
     async def create(self, kind: Kind, key: str, obj: "ApiObject", lease: int = 0, basis: Basis = NOTHING) -> int:
@@ -218,7 +221,7 @@ class Storage:
     async def replace(
         self, kind: Kind, key: str, obj: "ApiObject", revision: int, lease: int = 0, basis: Basis = NOTHING
     ) -> int:
-        """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
+        """Overwrite ``key`` if it is still at ``revision``, and return the new revision. Raises Changed or Outdated."""
         name = key.encode()
         value = self._sealer.seal(kind, key, await compute(encode, kind, obj))
         started_at = monotonic()
@@ -239,9 +242,9 @@ class Storage:
         return written
 
     async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:
-        """All versions of the object at ``key`` that the store still has, and the oldest revision that it has.
+        """Return the retained versions of the object at ``key``, and the store's oldest revision.
 
-        Undecodable versions are omitted, so that the others remain available, for example to repair the object.
+        Versions that cannot be decoded are skipped, so that the remaining versions can be used to repair the object.
         """
         oldest = await self.oldest()
         try:

@@ -46,10 +46,7 @@ class WebhookClient:
     async def send(
         self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig", timeout: int, document: dict[str, JSON]
     ) -> dict[str, Any]:
-        """Send an object to the webhook of a client configuration, and return the object in its response.
-
-        Raises OSError, ValueError, ApiError.
-        """
+        """POST a JSON document to a webhook, and return the parsed response. Raises OSError, ValueError or ApiError."""
         import aiohttp
 
         url, name = self._address(client)
@@ -83,7 +80,7 @@ class WebhookClient:
         return data
 
     def _address(self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig") -> tuple[str, str]:
-        """(URL, host for its certificate) of a webhook. The host is empty if the URL has it. Raises Unavailable."""
+        """Return a webhook's URL, and the Service's DNS name and port if it uses a Service. Raises ApiError."""
         if not client.HasField("service"):
             url = urlsplit(client.url)
             return f"{url.scheme}://{url.netloc}{_clean(url.path)}", ""
@@ -95,7 +92,10 @@ class WebhookClient:
 
 
 def _clean(path: str) -> str:
-    """A URL path without empty and dot segments, as Go's client sends it. envtest's paths begin with two slashes."""
+    """Normalize a URL path as Go's client does.
+
+    This is needed because envtest's webhook paths start with two slashes.
+    """
     return posixpath.normpath("/" + path.lstrip("/"))
 
 

@@ -1,12 +1,10 @@
-"""What the web UI shows of the API server's host: its Docker objects, and how the browser reaches the cluster.
+"""The web UI's endpoints for information about the API server's host, under /ui/host/.
 
-| GET /ui/host/... | response | for whom |
-| --- | --- | --- |
-| ``network`` | the forwarded ports of a rootless cluster, and /etc/hosts | any session (both are public) |
-| ``containers`` | some fields of each container | sessions with engine access (``knarr.containers.engine_access``) |
-| ``containers/ID/log`` | the last lines of its log, as text; with ``?since=SECONDS``, they have timestamps | the same |
-| ``images``, ``volumes`` | their names and ages, and the containers that use them | the same |
+- ``network`` returns a rootless cluster's forwarded ports and the names in /etc/hosts, to any session.
+- ``containers``, ``images`` and ``volumes`` return summaries of Docker objects.
+- ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
 
+The Docker endpoints require a session whose user may open the engine's socket (see ``knarr.containers.engine_access``).
 No other request reaches the engine, so the UI cannot change a container or read its environment.
 """
 
@@ -32,7 +30,7 @@ log = logging.getLogger(__name__)
 
 HOSTS = Path("/etc/hosts")
 HOSTNAMES_MAX = 1000
-"""Ad blockers add hundreds of thousands of names."""
+"""The maximum number of names to read from /etc/hosts, where ad blockers can add hundreds of thousands."""
 ENGINE_URL = "http://engine/v1.45"
 ENGINE_TIMEOUT_S = 30.0
 LOG_LINES, NEW_LOG_LINES = 500, 5000
@@ -41,7 +39,11 @@ MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
 
 class Host:
-    """``engine_socket``: the Docker engine, if there is one. ``port_report``: the port forwarder's, without root."""
+    """Serves information about the host to the web UI.
+
+    ``engine_socket`` is the Docker engine's socket. ``port_report`` is the file that lists a rootless cluster's
+    forwarded ports.
+    """
 
     def __init__(self, engine_socket: Path | None = None, port_report: Path | None = None) -> None:
         self._socket = engine_socket
@@ -50,7 +52,10 @@ class Host:
         self._key_permissions = (0, 0, 0)
 
     def publish_key(self) -> None:
-        """Write the key for those who may open the engine's socket now. Replace it if these users have changed."""
+        """Write a secret key file that only users with access to the Docker socket can read.
+
+        The key is regenerated if the socket's permissions have changed.
+        """
         if self._socket is None:
             return
         try:
@@ -67,7 +72,7 @@ class Host:
             log.info("the web UI will show no containers", extra={"cause": str(err)})
 
     def accepts(self, secret: str, proof: str) -> bool:
-        """Whether the proof shows that the recipient of a sign-in secret has read the key."""
+        """Return whether ``proof`` was derived from the sign-in secret and the key file, which proves access to Docker."""
         expected = proof_of(self._key, secret).encode()
         return bool(self._key) and hmac.compare_digest(expected, proof.encode(errors="replace"))
 
@@ -130,7 +135,7 @@ class Host:
 
 
 def _log_query(since: str | None) -> str:
-    """The engine's parameters for a log. Raises BadRequest."""
+    """Build the query string for a Docker logs request. Raises BadRequest."""
     if since is None:
         return f"stdout=1&stderr=1&tail={LOG_LINES}"
     if not re.fullmatch("[0-9]{1,12}", since):
@@ -139,7 +144,7 @@ def _log_query(since: str | None) -> str:
 
 
 def _key_permissions(socket: Path) -> tuple[int, int, int]:
-    """Owner, group and mode of a file that those can read who can write to the socket. Raises OSError."""
+    """Return the owner, group and mode that make a file readable by the users who can write to the socket."""
     status = socket.stat()
     mode = (status.st_mode & 0o222) << 1
     if "system.posix_acl_access" in os.listxattr(socket):  # the group's bits are the ACL's mask then
@@ -148,7 +153,7 @@ def _key_permissions(socket: Path) -> tuple[int, int, int]:
 
 
 def summarize(container: dict[str, Any]) -> dict[str, Any]:
-    """The fields that the UI shows of an entry in Docker's list of containers. Pure."""
+    """Extract the fields that the UI shows from an entry in Docker's container list."""
     labels = container["Labels"] or {}
     return {
         "id": container["Id"],
@@ -172,7 +177,7 @@ def summarize(container: dict[str, Any]) -> dict[str, Any]:
 
 
 def summarize_image(image: dict[str, Any], containers: list[dict[str, Any]]) -> dict[str, Any]:
-    """The fields that the UI shows of an entry in Docker's list of images. Pure."""
+    """Extract the fields that the UI shows from an entry in Docker's image list."""
     return {
         "id": image["Id"],
         "names": image["RepoTags"] or [],
@@ -183,7 +188,7 @@ def summarize_image(image: dict[str, Any], containers: list[dict[str, Any]]) -> 
 
 
 def summarize_volume(volume: dict[str, Any], containers: list[dict[str, Any]]) -> dict[str, Any]:
-    """The fields that the UI shows of a volume. Its options are omitted, because they may have a password. Pure."""
+    """Extract the volume fields that the UI shows. The options are omitted, because they may contain a password."""
     users = [item for item in containers if any(mount.get("Name") == volume["Name"] for mount in item["Mounts"] or ())]
     return {
         "name": volume["Name"],
@@ -194,7 +199,7 @@ def summarize_volume(volume: dict[str, Any], containers: list[dict[str, Any]]) -
 
 
 def demultiplex(stream: bytes) -> bytes:
-    """The payloads of Docker's frames. Each has a header of 8 bytes that ends with its length. Pure."""
+    """Strip the 8-byte frame headers from a multiplexed Docker log stream."""
     payloads = []
     start = 0
     while start < len(stream):

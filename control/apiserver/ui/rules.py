@@ -1,4 +1,7 @@
-"""Generates the web UI's module ``rules.js``, through which ``status.js`` gets the server's rules about pods. Pure."""
+"""Generate ``rules.js``, which gives the web UI the server's constants for detecting failing pods.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 
@@ -10,7 +13,7 @@ NAME = "rules.js"
 
 
 def render_module() -> str:
-    """The text of the module. ``START_FAILURES`` has the results of ``start_failure`` that are not just the reason."""
+    """Return the JavaScript source of ``rules.js``."""
     start_failures = {
         reason: {
             "withoutMessage": start_failure(core.ContainerStateWaiting(reason=reason)),

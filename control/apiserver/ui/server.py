@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 Authenticate = Callable[[str | None], User]
-"""Finds the user of a token, which may be missing. Raises Unauthorized."""
+"""A function that returns the user for a token, and raises Unauthorized if the token is missing or invalid."""
 
 log = logging.getLogger(__name__)
 
@@ -78,14 +78,14 @@ HEADERS = {
 
 
 class HttpApi(Protocol):
-    """See ``knarr.control.apiserver.rest.gateway: Gateway``."""
+    """The interface of the HTTP API that the web UI serves. It is implemented by ``rest.gateway.Gateway``."""
 
     def application(self, before: "Middleware | None" = None) -> "web.Application":
-        """The application, which runs the middleware ``before`` first."""
+        """Create the aiohttp application. The optional middleware ``before`` runs ahead of the API's handler."""
 
 
 class WebUI:
-    """The listener of the web UI. It starts with the first invitation, so an unused UI costs nothing."""
+    """The web UI's HTTP server. It starts on first use, so an unused UI costs nothing."""
 
     def __init__(
         self,
@@ -95,8 +95,11 @@ class WebUI:
         server: str,
         host: Host | None = None,
     ) -> None:
-        """``listen`` is ``host:port``; port 0 picks a free one. ``gateway`` creates the HTTP API for signed-in users.
-        ``store`` keeps the port and the sessions, under the name of this API ``server``; None keeps nothing."""
+        """Configure the server to listen on ``host:port``, where port 0 picks a free port.
+
+        ``gateway`` creates the HTTP API for signed-in users. If ``store`` is given, the port and sessions are saved in
+        it under the name ``server``.
+        """
         self._store = store
         self._key = STORED + server.encode()
         address, _, port = listen.rpartition(":")
@@ -177,7 +180,7 @@ class WebUI:
         return session
 
     async def _before(self, request: "web.Request", handler: "Handler") -> "web.StreamResponse":
-        """Handle requests for the UI itself, and pass on those for the API."""
+        """Handle requests for the UI's files and sessions, and pass API requests on to ``handler``."""
         from aiohttp import web
 
         if request.url.host not in NAMES:
