@@ -1,7 +1,7 @@
-"""Find the unsupported settings of an object, and describe the gaps of fields.
+"""Find the settings in an object that knarr does not support.
 
-The search visits only the fields below which something can be reported. So a pod's environment, probes and labels cost
-nothing, and neither does a kind without gaps.
+For speed, the search skips every field whose type cannot contain an unsupported setting, such as a pod's environment
+variables and labels.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 UNLISTED = Gap("", NO_EFFECT)
-"""The gap of a field that is in no table."""
+"""The result for a field that is missing from the support tables. Such a field is reported as having no effect."""
 
 
 @dataclass(frozen=True)
 class Finding:
-    """An unsupported setting. ``path`` is its place in the object, ``field`` its name in the tables."""
+    """An unsupported setting at ``path`` in an object. ``field`` is a name such as ``core.PodSpec.schedulingGroup``."""
 
     path: str
     field: str
@@ -42,7 +42,7 @@ class Finding:
 
 
 class _Step(NamedTuple):
-    """How to check a field. ``descends``: whether its messages can contain findings."""
+    """The checks to run on one field. ``descends`` is true if nested messages must be searched too."""
 
     name: str
     field: Field
@@ -51,7 +51,7 @@ class _Step(NamedTuple):
 
 
 def table_name(full_name: str) -> str:
-    """The name of a message in the tables: ``core.Pod``, or ``autoscalingv2.MetricSpec`` if its version is not v1."""
+    """Shorten a protobuf message name for the support tables, such as ``core.Pod`` or ``autoscalingv2.MetricSpec``."""
     group, version, name = full_name.split(".")[-3:]
     return f"{group}{'' if version == 'v1' else version}.{name}"
 
@@ -78,9 +78,10 @@ def _gaps() -> dict[str, tuple[Gap, ...]]:
 def classify_fields(
     descriptor: MessageDescriptor,
 ) -> Iterator[tuple[str, Field, tuple[Gap, ...], MessageDescriptor | None]]:
-    """For each field of a message: its table name, the field, its gaps, and its message if the tables cover that too.
+    """Yield (name, field, unsupported features, nested type) for each field of a message, except its status.
 
-    Nothing below a passive or unsupported field needs an entry, and neither does a status: components write it.
+    The nested type is None if the field's contents need no classification, for example because the whole field is
+    unsupported.
     """
     for field in fields_of(descriptor).ordered:
         name = f"{table_name(descriptor.full_name)}.{field.name}"
@@ -97,7 +98,7 @@ def classify_fields(
 
 @cache
 def _can_report(descriptor: MessageDescriptor) -> bool:
-    """Whether the message, or one in it, has a gap. Messages may contain themselves."""
+    """Return whether a message type can contain an unsupported setting at any depth."""
     seen = {descriptor}
     pending = [descriptor]
     while pending:
@@ -148,7 +149,7 @@ def _search(message: MessageLike, prefix: str, findings: list[Finding]) -> None:
 
 
 def _check_field(message: MessageLike, value: Any, step: _Step, path: str) -> list[Finding]:
-    """The first gap that applies to the field, or to each of its annotations."""
+    """Return the findings for one field. Only the first match is kept for the field, and for each annotation."""
     by_path: dict[str, Finding] = {}
     for gap in step.gaps:
         if gap.annotation:
@@ -164,14 +165,17 @@ def _check_field(message: MessageLike, value: Any, step: _Step, path: str) -> li
 
 
 def _has_content(value: object) -> bool:
-    """Whether a value is more than zero or an empty message. Charts often contain ``seLinuxOptions: {}``."""
+    """Return whether a value has any non-zero content.
+
+    Helm charts often set empty values like ``seLinuxOptions: {}``.
+    """
     if hasattr(value, "ListFields"):
         return any(_has_content(inner) for _, inner in value.ListFields())
     return bool(value)
 
 
 def describe_support(message: str, field: str) -> str:
-    """The sentences about gaps and limits that follow the description of a field. ``message`` is a full name."""
+    """Return notes on knarr's limitations to append to a field's documentation. ``message`` is a full protobuf name."""
     name = f"{table_name(message)}.{field}"
     sentences = [f" In knarr, {LIMITS[name]}."] if name in LIMITS else []
     for gap in _gaps().get(name, ()):

@@ -1,4 +1,4 @@
-"""The fields that need no warning. Each line of a table is ``group.Message: field field ...``."""
+"""Tables of the API fields that knarr supports. Each line has the form ``group.Message: field field ...``."""
 
 from collections.abc import Iterator
 
@@ -406,7 +406,10 @@ resource.Device: allNodes
 resource.DeviceAttribute: int bool string ints bools strings
 resource.ResourceSliceSpec: allNodes
 """
-"""The scheduler acts on these without naming them: it reads any attribute, and ``allNodes`` is the remaining case."""
+"""Fields that the scheduler supports although its code never mentions them by name.
+
+Device attributes are read generically, and ``allNodes`` applies when no other node selection is set.
+"""
 
 IMPLEMENTED = {
     "control/kubelet": KUBELET,
@@ -422,7 +425,7 @@ IMPLEMENTED = {
     "control/api/admission/warnings.py": "apiextensions.CustomResourceDefinitionVersion: deprecated",
     "": IMPLICIT,
 }
-"""The fields that take effect, by the source code that acts on them. A test checks that this code reads each one.
+"""Maps a source path to the API fields that its code implements. A test checks that the code reads each field.
 
 List a field only if setting it changes what the cluster does. Validating, defaulting or printing it is not enough.
 """
@@ -464,8 +467,11 @@ storage.VolumeAttachmentSource: inlineVolumeSpec
 storage.VolumeAttachmentSpec: attacher
 storage.VolumeAttributesClass: driverName parameters
 """
-"""Fields that are records for readers, input for other programs such as CSI sidecars, or without effect in a default
-Kubernetes cluster on Linux."""
+"""Fields that need no implementation.
+
+They are informational, are meant for other programs such as CSI sidecars, or have no effect in a default Kubernetes
+cluster on Linux.
+"""
 
 
 def parse_table(table: str) -> Iterator[str]:

@@ -12,13 +12,14 @@ DNS_PORT = 53
 
 
 def uses_cluster_dns(pod: core.Pod) -> bool:
-    """Whether the pod queries the cluster's DNS from an address to which network policies apply."""
+    """Return whether the pod uses the cluster DNS and is subject to NetworkPolicies."""
     return not pod.spec.hostNetwork and pod.spec.dnsPolicy.startswith("ClusterFirst")
 
 
 def user_without_volume_access(pod: core.Pod) -> int:
-    """A user of the pod who cannot write to a volume of root; 0 if none. An init container may change the owner."""
+    """Return a UID in the pod that could not write to a root-owned volume, or 0 if there is no such user."""
     context = pod.spec.securityContext
+    # An init container might change the volume's owner.
     if context.HasField("fsGroup") or pod.spec.initContainers:
         return 0
     return max((spec.securityContext.runAsUser or context.runAsUser for spec in pod.spec.containers), default=0)
@@ -34,7 +35,7 @@ def admits_other_namespaces(policies: Iterable[networking.NetworkPolicy]) -> boo
 
 
 def allows_dns(policies: Iterable[networking.NetworkPolicy], system: core.Namespace | None) -> bool:
-    """Whether an egress rule allows queries to DNS pods in ``system``, which is the namespace kube-system."""
+    """Return whether any egress rule allows DNS queries to kube-dns. ``system`` is the kube-system Namespace."""
     labels = DNS_NAMESPACE | dict(system.metadata.labels if system is not None else {})
     return any(
         _allows_dns(rule, policy.metadata.namespace, labels) for policy in policies for rule in policy.spec.egress

@@ -1,7 +1,7 @@
-"""The fields, values and annotations that Kubernetes implements and knarr does not, and what happens instead.
+"""The Kubernetes fields, values and annotations that knarr does not implement, and what happens instead.
 
-A gap that would leave access open or data unprotected must fail closed: either it is ``is_refused``, or the component
-that would implement it does not start the pod.
+If ignoring a setting would leave access open or data unprotected, knarr must fail closed. Either the API server rejects
+the object, or the pod is not started.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Gap:
-    """A missing feature.
+    """A Kubernetes feature that knarr does not implement.
 
     Attributes:
-        fields: the fields that request it, as ``group.Message.field``, separated by spaces.
+        fields: the fields that request the feature, as space-separated ``group.Message.field`` names.
         effect: what happens instead.
-        case: names the values that are unsupported, if others are supported.
-        applies: ``(message)`` returns whether the message that has the field is that case.
-        annotation: the annotation that requests the feature. The field is then the ``metadata`` of a kind.
-        is_refused: whether the API server refuses the write.
+        case: a description of the unsupported values, if only some values are unsupported.
+        applies: a function that takes the enclosing message and returns whether its value is unsupported.
+        annotation: the annotation that requests the feature. In this case, ``fields`` refers to a kind's ``metadata``.
+        is_refused: whether the API server rejects the object.
     """
 
     fields: str
@@ -79,7 +79,7 @@ def _is_built_in(storage_class: StorageClass) -> bool:
 
 
 def _has_foreign_usage(spec: CertificateSigningRequestSpec) -> bool:
-    """Whether a request to a built-in signer has a usage that its certificate will lack."""
+    """Return whether a certificate request asks for a key usage that its built-in signer does not issue."""
     usage = SIGNER_USAGES.get(spec.signerName)
     return usage is not None and not set(spec.usages) <= {usage, "digital signature", "key encipherment"}
 
@@ -248,7 +248,7 @@ CLUSTER = (
 )
 
 GAPS = (*PODS, *STORAGE, *NETWORK, *DEVICES, *CLUSTER)
-"""If several gaps of a field apply, the first is reported."""
+"""All unsupported features. If several entries match the same field, only the first is reported."""
 
 LIMITS = {
     "core.Container.resources": (
@@ -282,4 +282,7 @@ LIMITS = {
     "node.RuntimeClass.handler": "the built-in runtime has knarr and runc; with another handler the pod does not start",
     "apiregistration.APIServiceSpec.groupPriorityMinimum": "aggregated groups are listed after all others",
 }
-"""Supported fields that differ from Kubernetes in a way that the object alone does not show. They cause no warning."""
+"""Notes on supported fields that behave differently from Kubernetes in some situations.
+
+They cause no warning, because the situation cannot be detected from the object alone.
+"""

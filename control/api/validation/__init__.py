@@ -1,7 +1,7 @@
-"""Validate objects and report every invalid field. Pure; the defaults must be set already.
+"""Validate objects and report every invalid field. Defaults must be applied first.
 
-``validate(obj)`` checks a single object; ``validate_update(new, old)`` also checks that immutable fields do not change.
-The rules are in one file per group of kinds. objectmeta.py checks the metadata of all kinds.
+``validate`` checks a single object, and ``validate_update`` also checks that immutable fields do not change. Each group
+of kinds has its own module, and objectmeta.py checks the metadata of all kinds.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 DUPLICATE = "FieldValueDuplicate"
 BLOCKING = tuple(f"FieldValue{name}" for name in ("NotSupported", "Required", "TooLong", "TooMany", "TypeInvalid"))
-"""Errors after which CEL rules do not run: their types and cost estimates rely on the schema."""
+"""The schema errors that prevent CEL rules from running, because the rules assume valid types and sizes."""
 ONLY_CHECKED_ON_CREATE = {
     "ControllerRevision": ("data",),
     "CustomResourceDefinition": ("metadata.name",),
@@ -38,7 +38,7 @@ ONLY_CHECKED_ON_CREATE = {
     "ServiceCIDR": ("spec",),
     "StatefulSet": ("spec.volumeClaimTemplates", "spec.serviceName"),
 }
-"""Immutable fields. The only error for an update of one is that it has changed."""
+"""Immutable fields, by kind, whose content is validated only on creation. An update only checks for changes."""
 RULES_SKIPPED = (
     "some validation rules were not checked because the object was invalid; "
     "correct the existing errors to complete validation"
@@ -46,7 +46,7 @@ RULES_SKIPPED = (
 
 
 def validate(obj: ApiObject, kind: Kind | None = None) -> list[Cause]:
-    """Return all errors of ``obj``; empty if it is valid. Its kind is looked up if it is not given."""
+    """Return all validation errors of ``obj``. If ``kind`` is omitted, it is looked up from the object's type."""
     kind = kind or by_message(obj)
     errors = FieldErrors()
     validate_meta(obj.metadata, kind, errors)
@@ -57,16 +57,16 @@ def validate(obj: ApiObject, kind: Kind | None = None) -> list[Cause]:
 
 
 def validate_new(obj: ApiObject, kind: Kind) -> list[Cause]:
-    """Return all errors of creating ``obj``; includes ``validate(obj)``."""
+    """Return all validation errors of a new object, including violations of the rules that apply only on creation."""
     errors = FieldErrors()
     load(kind.create_validation)(obj, errors)
     return validate(obj, kind) + errors.causes
 
 
 def validate_update(new: ApiObject, old: ApiObject, kind: Kind | None = None) -> list[Cause]:
-    """Return all errors of replacing ``old`` with ``new``; includes ``validate(new)``.
+    """Return all validation errors for replacing ``old`` with ``new``.
 
-    Errors that ``old`` also has are allowed, because ``old`` may have been stored before the rule existed.
+    Errors that ``old`` also has are ignored, because ``old`` may have been stored before the rule existed.
     """
     kind = kind or by_message(new)
     if kind.custom:
@@ -84,7 +84,7 @@ def validate_update(new: ApiObject, old: ApiObject, kind: Kind | None = None) ->
 
 
 def _without_version(cause: Cause) -> tuple[str, str]:
-    """An error without the position of a CRD's schema, which changes when a version is added."""
+    """Return a key for comparing errors that ignores the CRD version's index, which shifts when a version is added."""
     return cause.field.rpartition(".openAPIV3Schema")[2], cause.message
 
 
@@ -101,7 +101,7 @@ def _validate_custom_update(
 def validate_part(
     new: Any, old: Any, kind: Kind, subresource: str, warn: Callable[[str], None] = lambda text: None
 ) -> list[Cause]:
-    """Return all errors of writing ``new`` through a subresource; "" is the object itself.
+    """Return all validation errors for an update through ``subresource``, which is "" for the main resource.
 
     ``warn`` is called for each rule that an unchanged value of a custom object violates.
     """
@@ -175,7 +175,7 @@ def _schema_errors(data: JSON, schema: dict[str, Any], only_status: bool = False
 
 
 def _check_scale(custom: Custom, new: JSON, old: JSON, errors: FieldErrors) -> None:
-    """The replica counts must fit into a Scale."""
+    """Check that changed replica counts are non-negative 32-bit integers, as the scale subresource requires."""
     scale = custom.version.subresources.scale
     for path in (scale.specReplicasPath, scale.statusReplicasPath):
         count, before = (reduce(old_member, path.split(".")[1:], data) for data in (new, old))

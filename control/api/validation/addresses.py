@@ -24,12 +24,12 @@ def validate_address(address: IPAddress, errors: FieldErrors) -> None:
 
 
 def validate_address_update(new: IPAddress, old: IPAddress, errors: FieldErrors) -> None:
-    """``spec.parentRef`` is immutable."""
+    """Check that an update does not change ``spec.parentRef``."""
     errors.immutable_field("parentRef", new.spec, old.spec)
 
 
 def validate_range(range_: ServiceCIDR, errors: FieldErrors) -> None:
-    """Check the networks: one, or one of each IP family."""
+    """Check that a ServiceCIDR has one or two valid CIDRs, with at most one per IP family."""
     cidrs = range_.spec.cidrs
     if not cidrs:
         errors.required("spec.cidrs", "at least one CIDR required")
@@ -50,5 +50,5 @@ def _not_canonical(text: str) -> list[str]:
 
 
 def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, errors: FieldErrors) -> None:
-    """``spec.cidrs`` is immutable, because services use addresses from the range."""
+    """Forbid changes to ``spec.cidrs``, because Services use addresses from these ranges."""
     errors.immutable("spec.cidrs", [*new.spec.cidrs] or NULL, [*old.spec.cidrs])

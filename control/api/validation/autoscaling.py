@@ -111,7 +111,7 @@ def _validate_target(target: autoscaling.MetricTarget, path: str, errors: FieldE
 
 
 def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, errors: FieldErrors) -> None:
-    """Which values a target must have, and which exclude each other, depends on the kind of metric."""
+    """Check that a metric's target sets the value fields that suit the metric's type."""
     value, average, utilization = map(target.HasField, ("value", "averageValue", "averageUtilization"))
     if name == "pods" and not average:
         errors.required(f"{path}.averageValue", "must specify a positive target averageValue")

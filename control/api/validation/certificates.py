@@ -70,7 +70,7 @@ def _validate_conditions(request: CertificateSigningRequest, errors: FieldErrors
 def validate_request_update(
     new: CertificateSigningRequest, old: CertificateSigningRequest, errors: FieldErrors
 ) -> None:
-    """Decisions and the certificate are final."""
+    """Forbid removing an Approved, Denied or Failed condition, or changing an issued certificate."""
     remaining = {condition.type for condition in new.status.conditions}
     for condition in old.status.conditions:
         if condition.type in (APPROVED, DENIED, FAILED) and condition.type not in remaining:
@@ -80,7 +80,7 @@ def validate_request_update(
 
 
 def _request_error(pem: bytes) -> str:
-    """The error in a PEM-encoded PKCS #10 request; "" if it is valid."""
+    """Return an error message if a PEM-encoded certificate request is invalid, and otherwise ""."""
     if not pem.lstrip().startswith(b"-----BEGIN CERTIFICATE REQUEST-----"):
         return "PEM block type must be CERTIFICATE REQUEST"
     try:

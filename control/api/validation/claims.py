@@ -16,11 +16,11 @@ IMMUTABLE_SPEC = (
     "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"
 )
 IN_TEMPLATES = ("annotations", "labels")
-"""The metadata that a claim template may set. The rest is derived from the pod's name."""
+"""The only metadata fields that an ephemeral volume's claim template may set."""
 
 
 def validate_claim(claim: core.PersistentVolumeClaim, errors: FieldErrors) -> None:
-    """Check everything below ``spec``."""
+    """Validate the spec of a PersistentVolumeClaim."""
     validate_claim_spec(claim.spec, "spec", errors)
 
 
@@ -51,7 +51,7 @@ def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, errors:
 
 
 def validate_modes(modes: Sequence[str], path: str, errors: FieldErrors) -> None:
-    """Check each access mode. ReadWriteOncePod excludes the others."""
+    """Check that all access modes are known, and that ReadWriteOncePod is not combined with another mode."""
     for mode in modes:
         if mode not in ACCESS_MODES:
             errors.not_supported(path, mode, ACCESS_MODES)
@@ -62,7 +62,7 @@ def validate_modes(modes: Sequence[str], path: str, errors: FieldErrors) -> None
 def validate_class(
     spec: core.PersistentVolumeClaimSpec | core.PersistentVolumeSpec, field: str, path: str, errors: FieldErrors
 ) -> None:
-    """Check the name of a class, if there is one."""
+    """Validate the StorageClass or VolumeAttributesClass name in ``field``, if it is set."""
     name = getattr(spec, field)
     if name:
         errors.invalid_for_each(f"{path}.{field}", name, names.dns_subdomain(name))
@@ -99,7 +99,10 @@ def _validate_source(
 def validate_claim_update(
     new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: FieldErrors
 ) -> None:
-    """A bound claim may change its attributes class and size. The volume and storage class can be set if unset."""
+    """Check that a PVC update changes only mutable fields.
+
+    A bound claim may change its size and VolumeAttributesClass. The volume name and StorageClass may be set only once.
+    """
     allowed: core.PersistentVolumeClaimSpec = meta.copy_of(old.spec)
     mutable = ["volumeName"] if not old.spec.volumeName else []
     mutable += ["storageClassName"] if not old.spec.HasField("storageClassName") else []

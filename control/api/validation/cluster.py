@@ -14,7 +14,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def validate_node(node: core.Node, errors: FieldErrors) -> None:
-    """Check the taints, which must be unique by key and effect, the resources and the address ranges."""
+    """Validate a Node's taints, resources, addresses, declared features and pod CIDRs."""
     seen = set()
     for index, taint in enumerate(node.spec.taints):
         path = f"metadata.taints[{index}]"
@@ -47,7 +47,7 @@ def validate_node(node: core.Node, errors: FieldErrors) -> None:
 
 
 def validate_node_update(new: core.Node, old: core.Node, errors: FieldErrors) -> None:
-    """Provider ID and pod address ranges cannot change once they are set. Pods have addresses from these ranges."""
+    """Forbid changes to a Node's external ID, and to its provider ID and pod CIDRs once they are set."""
     message = 'node updates may not change {} except from "" to valid'
     before = [*old.spec.podCIDRs] or [old.spec.podCIDR]
     if any(before) and ([*new.spec.podCIDRs] or [new.spec.podCIDR]) != before:
@@ -59,13 +59,13 @@ def validate_node_update(new: core.Node, old: core.Node, errors: FieldErrors) ->
 
 
 def validate_namespace(namespace: core.Namespace, errors: FieldErrors) -> None:
-    """Finalizers must be qualified names."""
+    """Validate the names in a Namespace's ``spec.finalizers``."""
     for finalizer in namespace.spec.finalizers:
         _validate_finalizer(finalizer, "spec.finalizers", errors)
 
 
 def validate_finalize_update(namespace: core.Namespace, errors: FieldErrors) -> None:
-    """Check the finalizers that remain."""
+    """Validate a Namespace's finalizers after an update through the ``finalize`` subresource."""
     for index, finalizer in enumerate(namespace.spec.finalizers):
         _validate_finalizer(finalizer, f"spec.finalizers[{index}]", errors)
 
@@ -76,14 +76,14 @@ def _validate_finalizer(finalizer: str, path: str, errors: FieldErrors) -> None:
 
 
 def validate_lease(lease: coordination.Lease, errors: FieldErrors) -> None:
-    """The duration must be positive, the number of transitions not negative."""
+    """Check that a Lease's duration is positive and its transition count is not negative."""
     if lease.spec.HasField("leaseDurationSeconds") and lease.spec.leaseDurationSeconds <= 0:
         errors.invalid("spec.leaseDurationSeconds", lease.spec.leaseDurationSeconds, "must be greater than 0")
     errors.at_least("spec.leaseTransitions", lease.spec.leaseTransitions, 0)
 
 
 def validate_event(event: core.Event, errors: FieldErrors) -> None:
-    """An event must be in the namespace of its object; if that is cluster-scoped, in ``default`` or ``kube-system``."""
+    """Validate an Event's reporter fields, and check that its namespace suits the involved object."""
     involved = event.involvedObject
     if event.eventTime.seconds:
         if not event.firstTimestamp.seconds:  # the proxy's events have both, and no reporter

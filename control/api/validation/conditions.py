@@ -68,7 +68,7 @@ def _validate_condition(condition: Condition, path: str, errors: FieldErrors) ->
 def validate_named_conditions(
     new: FlowSchema | PriorityLevelConfiguration, old: FlowSchema | PriorityLevelConfiguration, errors: FieldErrors
 ) -> None:
-    """Check that conditions have a unique, non-empty type. For flow schemas and priority levels."""
+    """Check that each condition of a FlowSchema or PriorityLevelConfiguration has a unique, non-empty type."""
     seen: set[str] = set()
     conditions: Sequence[FlowSchemaCondition | PriorityLevelConfigurationCondition] = new.status.conditions
     for index, condition in enumerate(conditions):
@@ -81,7 +81,7 @@ def validate_named_conditions(
 
 
 def validate_condition_statuses(new: APIService, old: APIService, errors: FieldErrors) -> None:
-    """Check that the status of each condition is True, False or Unknown. For API services."""
+    """Check that the status of each APIService condition is True, False or Unknown."""
     for index, condition in enumerate(new.status.conditions):
         if condition.status not in STATUSES:
             errors.not_supported(f"status.conditions[{index}].status", condition.status, STATUSES)
