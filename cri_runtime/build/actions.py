@@ -17,7 +17,7 @@ from knarr.cri_runtime.build.cache import BuildCache, Record
 from knarr.cri_runtime.build.cache_miss import BELOW, FILE, TEXT, explain_miss
 from knarr.cri_runtime.build.diff import layer_of
 from knarr.cri_runtime.build.download import is_url
-from knarr.cri_runtime.build.errors import BuildError, StepFailed
+from knarr.cri_runtime.build.errors import BuildError, StepFailed, docker_warning
 from knarr.cri_runtime.build.files import Files
 from knarr.cri_runtime.build.fingerprint import fingerprint, fingerprint_of
 from knarr.cri_runtime.build.git import parse_repository
@@ -106,13 +106,13 @@ class ActionExecutor:
     async def _make_directory(self, step: Step, action: MakeDirectory, diff_ids: Sequence[Digest]) -> Record:
         with ExitStack() as opened:
             stage = self._open(opened, chain_ids(diff_ids))
-            items = self._files.directory(action, stage)
+            items = self._files.directory(action, stage, partial(step.report_status, "warning"))
             return Record(self._now) if items is None else await self._layer_of(step, items, diff_ids)
 
     async def _copy(self, step: Step, action: CopyFiles, diff_ids: Sequence[Digest]) -> Record:
         with ExitStack() as opened:
             stage = self._open(opened, chain_ids(diff_ids))
-            items = await self._files.plan_copy(opened, action, stage)
+            items = await self._files.plan_copy(opened, action, stage, partial(step.report_status, "warning"))
             is_local = not (action.from_ or any(is_url(text) or parse_repository(text) for text in action.sources))
             key = self._key(_LAYER, chain_ids(diff_ids), repr(action)) if is_local else ""
             return await self._layer_of(step, items, diff_ids, action.linked, key)
@@ -223,7 +223,7 @@ class ActionExecutor:
                 bound = MountSource(mount.target, directory, readonly=mount.readonly)
                 mark = f"cache {mount.id}"
             else:
-                bound = MountSource(mount.target, tmpfs_bytes=mount.size_bytes)
+                bound = MountSource(mount.target, readonly=mount.readonly, tmpfs_bytes=mount.size_bytes)
                 mark = f"tmpfs {mount.size_bytes}"
             bounds.append(bound)
             marks.append(mark)
@@ -318,7 +318,9 @@ class ActionExecutor:
                     failure = StepFailed(action.line, _exit_text(action, result.exit_code, last))
                     await self._offer_debug_shell(step, result, failure)
                     raise failure
-                targets = [mount.target for mount in mounts]
+                for path in result.changed_network_files:
+                    step.report_status("warning", docker_warning(action.line, f"{path} is read-only there"))
+                targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # /etc may exist only for its mounts
                 layer = await in_thread(layer_of, self._store.blobs, result.upper, lower, targets, self._epoch)
         except RunError as err:
             raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err

@@ -116,5 +116,5 @@ def attributes(
         if not rule.from_scratch:
             mode = change_mode(flags.mode, mode, is_dir)
         elif (octal := octal_mode(flags.mode)) is not None:
-            mode = octal & 0o777
+            mode = octal & _SCRATCH_MODE  # dockerd creates the directory with a umask of 022
     return Attributes(uid, gid, mode, flags.now_ns if rule.now else source.mtime_ns)

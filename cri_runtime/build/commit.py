@@ -15,7 +15,7 @@ from knarr.cri_runtime.build.archives import decompress, is_header
 from knarr.cri_runtime.build.diff import layer_of
 from knarr.cri_runtime.build.errors import DockerfileError
 from knarr.cri_runtime.build.instructions import read_triggers
-from knarr.cri_runtime.build.state import DEFAULT_PATH, StageState, apply
+from knarr.cri_runtime.build.state import DEFAULT_PATH, MakeDirectory, StageState, apply
 from knarr.cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader, LayerWriter, WrittenLayer
 from knarr.cri_runtime.images.oci.manifest import (
@@ -95,10 +95,12 @@ def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
             raise ImageInputError(f"{word} is not a valid change command: use {', '.join(CHANGES)}")
         try:
             for instruction in read_triggers([line], 0, state.escape):
-                state, _ = apply(state, instruction)
+                state, action = apply(state, instruction)
+                if isinstance(action, MakeDirectory):  # unlike a build, a commit normalizes the path of WORKDIR
+                    state = state.change(working_dir=action.path)
         except DockerfileError as err:
-            raise ImageInputError(f"--change {line!r}: {str(err).removeprefix(f'Dockerfile:{err.line}: ')}") from err
-    return state.config
+            raise ImageInputError(f"--change {line!r}: {err.message}") from err
+    return replace(state.config, args_escaped=config.args_escaped)
 
 
 def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:

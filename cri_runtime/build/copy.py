@@ -3,24 +3,28 @@
 COPY of a directory copies its contents, not the directory itself. A symbolic link that is a source is followed; links
 in a copied directory stay links. :mod:`.attributes` decides owners, modes and times.
 
+The sources are copied one after the other. If the target does not exist and has no final slash, the first source
+decides whether it becomes a file or a directory.
+
 Source: the Dockerfile reference, "COPY" and "ADD"; where it is silent, what BuildKit does.
 """
 
 import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 from knarr.cri_runtime.build.archives import IMPLIED_NS
 from knarr.cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole, attributes
-from knarr.cri_runtime.build.errors import StepFailed
+from knarr.cri_runtime.build.context.ignore import Ignore, IgnoreError
+from knarr.cri_runtime.build.errors import StepFailed, docker_warning
 from knarr.cri_runtime.build.items import Item, Items, Stream
-from knarr.cri_runtime.build.matching import has_glob, is_excluded, matches_name
+from knarr.cri_runtime.build.matching import has_glob, is_malformed, matches_name
 from knarr.cri_runtime.build.parser import Heredoc
 from knarr.cri_runtime.build.state import CopyFiles
 from knarr.cri_runtime.build.walk import walk
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, split
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, resolve, split
 
 
 @dataclass(frozen=True)
@@ -36,6 +40,8 @@ class Source:
     """The mode of all files; None: their own."""
     mtime_ns: int | None = None
     """The modification time of everything; None: its own."""
+    is_repository: bool = False
+    """Whether this is a git repository, whose directory is copied like any other if it becomes the target."""
 
     def attributes(self, entry: StackEntry) -> Attributes:
         """The attributes of a file in this source, before flags such as ``--chown`` apply."""
@@ -45,45 +51,111 @@ class Source:
         return Attributes(uid, gid, mode, st.st_mtime_ns if self.mtime_ns is None else self.mtime_ns)
 
 
-def plan_copy(
-    action: CopyFiles, source: Source, stage: Stack, flags: CopyFlags, without: Collection[Rel] = ()
-) -> Items:
-    """The items of one COPY. ``without``: paths of archives, which are unpacked instead of copied.
-
-    Blocks. Raises StepFailed naming line and file, UnsafeLayer.
-    """
-    return _Planner(action, source, stage, flags).items(without)
-
-
-def named_files(action: CopyFiles, source: Source, stage: Stack) -> dict[Rel, Item]:
-    """The files (not directories) that are sources of an ADD, by path. Blocks. Raises as :func:`plan_copy`."""
-    return _Planner(action, source, stage, CopyFlags(None, None, 0)).named_files()
-
-
-def plan_archive(contents: Stack, stage: Stack, target: Rel, flags: CopyFlags) -> Items:
-    """The items of an archive. ``contents`` is the unpacked archive, with its files at their paths in the image."""
-
-    def stream() -> Iterator[Item]:
-        for place, entry, fd in walk(contents, ()):
-            if not entry.is_dir or entry.st.st_mtime_ns != IMPLIED_NS:
-                attrs = attributes(EntryRole.ARCHIVED, flags, _OWN.attributes(entry), None, entry.is_dir)
-                yield Item(place, *attrs, (contents, place, entry), None, fd)
-                continue
-            existing = stage.lookup(place)
-            if existing is None or not existing.is_dir:
-                part = EntryRole.NEW_PARENT if len(place) <= len(target) else EntryRole.IMPLIED
-                yield Item(place, *attributes(part, flags, _NO_ATTRIBUTES, None, is_dir=True))
-
-    return Items([stream], stage, lambda parents: Item(parents, *_parent_attributes(flags)))
-
-
+Unpack = Callable[[Item, Rel], Stack | None]
+"""Unpacks a file to a directory of the image, and returns the new files. It returns None if the file is no archive."""
 _NO_ATTRIBUTES = Attributes(0, 0, 0, 0)
 _OWN = Source(Stack(()), "", keeps_owner=True)
 
 
-def _parent_attributes(flags: CopyFlags) -> Attributes:
-    """The attributes of a parent directory that must be created."""
-    return attributes(EntryRole.NEW_PARENT, flags, _NO_ATTRIBUTES, None, is_dir=True)
+class CopyPlan:
+    """Collects the sources of one COPY or ADD. The methods block, and raise StepFailed or UnsafeLayer."""
+
+    def __init__(self, action: CopyFiles, stage: Stack, flags: CopyFlags) -> None:
+        self.action = action
+        self.stage = stage
+        self.flags = flags
+        self.warnings: list[str] = []
+        self.target = stage.resolve(split(action.target), follow_last=True)
+        existing = stage.lookup(self.target)
+        self._is_directory = action.target.endswith("/") or (existing is not None and existing.is_dir)
+        self._streams: list[Stream] = []
+
+    def add(self, text: str, source: Source, unpack: Unpack | None = None) -> None:
+        """Add the files that one source argument matches."""
+        if not source.stack.trees and not split(text):  # the root of a stage without files
+            self._is_directory = True
+            self._streams.append(self._empty_target)
+            return
+        reader = _SourceReader(self, source)
+        for match in reader.find(text):
+            is_file = stat.S_ISREG(match.entry.st.st_mode)
+            if unpack and is_file and (contents := unpack(reader.item_of(match), self.target)):
+                self._is_directory = True
+                self._streams.append(partial(self._archive, contents))
+                continue
+            self._is_directory |= match.entry.is_dir or self.action.parents
+            self._streams.append(partial(reader.stream, len(self._streams), match, self._file_target(match.name)))
+
+    def add_document(self, document: Heredoc) -> None:
+        """Add a here-document as a file."""
+        target = self._file_target(document.name.rpartition("/")[2])
+        existing = self.stage.lookup(target)
+        if existing is not None and existing.is_dir:
+            raise _conflict(self.action.line, target, existing)
+        own = Attributes(0, 0, 0o644, self.flags.now_ns)
+        attrs = attributes(EntryRole.COPIED, self.flags, own, None, is_dir=False)
+        self._streams.append(lambda: iter([Item(target, *attrs, None, document.content.encode())]))
+
+    def items(self) -> Items:
+        """Return everything that is copied."""
+        streams = self._streams
+        if self.action.parents and not streams:  # the target is created even if no file matches
+            streams = [self._empty_target]
+        return Items(streams, self.stage, partial(_new_directory, self.stage, self.flags))
+
+    def _empty_target(self) -> Iterator[Item]:
+        yield from plan_directory(self.action.target, self.stage, self.flags)
+
+    def _file_target(self, name: str) -> Rel:
+        if self._is_directory:
+            return (*self.target, name)
+        if len(self._streams) == 1:
+            target = self.action.target
+            self.warnings.append(
+                f"Dockerfile:{self.action.line}: several files are copied to the file {target}, so only the last one "
+                f"remains; write {target}/ to copy them into a directory"
+            )
+        return self.target
+
+    def _archive(self, contents: Stack) -> Iterator[Item]:
+        """Yield the items of an unpacked archive, whose files are at their paths in the image."""
+        flags = self.flags._replace(mode=None)
+        inherited_groups: dict[Rel, int] = {}
+        for place, entry, fd in walk(contents, ()):
+            if not entry.is_dir or entry.st.st_mtime_ns != IMPLIED_NS:
+                attrs = attributes(EntryRole.ARCHIVED, flags, _OWN.attributes(entry), None, entry.is_dir)
+                yield Item(place, *attrs, (contents, place, entry), None, fd)
+            elif (existing := self.stage.lookup(place)) and existing.is_dir:
+                attrs = _OWN.attributes(existing)
+            elif len(place) <= len(self.target):
+                yield (item := _new_directory(self.stage, flags, place))
+                attrs = Attributes(item.uid, item.gid, item.mode, item.mtime_ns)
+            else:
+                attrs = attributes(EntryRole.IMPLIED, flags, _NO_ATTRIBUTES, None, is_dir=True)
+                yield Item(place, *attrs._replace(gid=inherited_groups.get(place[:-1], 0)))
+            if attrs.mode & stat.S_ISGID:
+                inherited_groups[place] = attrs.gid
+
+
+def _new_directory(
+    stage: Stack,
+    flags: CopyFlags,
+    path: Rel,
+    role: EntryRole = EntryRole.NEW_PARENT,
+    source: Attributes = _NO_ATTRIBUTES,
+) -> Item:
+    """Create the item for a new directory. As with mkdir(2), it inherits a set-group-ID bit and its group."""
+    attrs = attributes(role, flags, source, None, is_dir=True)
+    ancestors = (stage.lookup(path[:depth]) for depth in range(len(path) - 1, 0, -1))
+    parent = next(filter(None, ancestors), None)
+    if parent is not None and parent.st.st_mode & stat.S_ISGID:
+        attrs = attrs._replace(mode=attrs.mode | stat.S_ISGID, gid=attrs.gid if flags.owner else parent.st.st_gid)
+    return Item(path, *attrs)
+
+
+def _conflict(line: int, target: Rel, existing: StackEntry) -> StepFailed:
+    what = "a directory" if existing.is_dir else "not a directory"
+    return StepFailed(line, f'"/{"/".join(target)}" is {what} in the image')
 
 
 @dataclass(frozen=True)
@@ -105,83 +177,73 @@ def _pivot(text: str) -> int:
     return len(split(before)) if separator else 0
 
 
-class _Planner:
-    def __init__(self, action: CopyFiles, source: Source, stage: Stack, flags: CopyFlags) -> None:
-        self._action = action
+class _SourceReader:
+    """Finds the files of one source, and creates their items."""
+
+    def __init__(self, plan: CopyPlan, source: Source) -> None:
+        self._action = plan.action
+        self._stage = plan.stage
+        self._flags = plan.flags
+        self._base = plan.target
+        self._warnings = plan.warnings
         self._source = source
-        self._stage = stage
-        self._flags = flags
-        self._is_plain = flags.owner is None and flags.mode is None
-        self._base = stage.resolve(split(action.target), follow_last=True)
-        self._matched = [match for text in action.sources for match in self._matches(text)]
-        if not action.parents:
-            self._check_target()
+        self._is_plain = plan.flags.owner is None and plan.flags.mode is None
+        try:
+            self._excluded = Ignore.from_flags(plan.action.exclude)
+        except IgnoreError as err:
+            raise StepFailed(plan.action.line, f"--exclude: {str(err).partition(': ')[2]}") from err
 
-    def items(self, without: Collection[Rel]) -> Items:
-        """Everything that is copied, with a stream for each match."""
-        matches = [match for match in self._matched if match.place not in without]
-        streams: list[Stream] = [partial(self._stream, number, match) for number, match in enumerate(matches)]
-        streams += [partial(self._document, document) for document in self._action.documents]
-        if self._action.parents and not streams:  # the target is created even if no file matches
-            streams = [self._target]
-        return Items(streams, self._stage, lambda target: Item(target, *_parent_attributes(self._flags)))
+    def item_of(self, match: _Match) -> Item:
+        """Return an item through which a matched file can be read."""
+        return self._item(EntryRole.COPIED, self._base, match.place, match.entry)
 
-    def named_files(self) -> dict[Rel, Item]:
-        """See the function :func:`named_files`."""
-        files = [match for match in self._matched if not match.entry.is_dir]
-        return {match.place: self._item(EntryRole.COPIED, self._base, match.place, match.entry) for match in files}
-
-    def _stream(self, number: int, match: "_Match") -> Iterator[Item]:
-        """The items of a match. ``number`` is their group: files of different matches are not hard-linked."""
-        for item in self._items_of(match):
-            yield replace(item, group=number) if number and item.inode else item
-
-    def _items_of(self, match: "_Match") -> Iterator[Item]:
+    def stream(self, group: int, match: _Match, file_target: Rel) -> Iterator[Item]:
+        """Yield the items of a match. Each match has its own ``group``, so its files are not linked to another's."""
         if self._action.parents:
-            return self._with_parents(match)
-        if match.entry.is_dir:
-            return self._directory(match, self._base, EntryRole.TARGET)
-        return self._place(EntryRole.COPIED, self._file_target(match.name), match.place, match.entry)
+            items = self._with_parents(match)
+        elif match.entry.is_dir:
+            is_created = not self._action.target.endswith("/") and self._stage.lookup(self._base) is None
+            role = EntryRole.COPIED if self._source.is_repository and is_created else EntryRole.TARGET
+            items = self._directory(match, self._base, role)
+        else:
+            items = self._place(EntryRole.COPIED, file_target, match.place, match.entry)
+        for item in items:
+            yield replace(item, group=group) if group and item.inode else item
 
-    def _target(self) -> Iterator[Item]:
-        if self._base and self._stage.lookup(self._base) is None:
-            yield Item(self._base, *_parent_attributes(self._flags))
-
-    def _document(self, document: Heredoc) -> Iterator[Item]:
-        target = self._file_target(document.name)
-        existing = self._stage.lookup(target)
-        if existing is not None and existing.is_dir:
-            raise self._conflict(target, existing)
-        own = Attributes(0, 0, 0o644, self._flags.now_ns)
-        attrs = attributes(EntryRole.COPIED, self._flags, own, None, is_dir=False)
-        yield Item(target, *attrs, None, document.content.encode())
-
-    def _fail(self, message: str) -> StepFailed:
-        return StepFailed(self._action.line, message)
-
-    def _matches(self, text: str) -> "list[_Match]":
-        """Find the files that a source argument refers to."""
+    def find(self, text: str) -> Iterator[_Match]:
+        """Find the files that a source argument refers to. A wildcard may match nothing, as in ``yarn.lock*``."""
         stack = self._source.stack
-        pattern = [name for name in split(text) if name != ".."]
-        places = list(self._glob((), pattern)) if has_glob(text) else [stack.resolve(split(text), follow_last=True)]
-        matches = []
-        for place in places:
-            real = stack.resolve(place, follow_last=True)
-            entry = stack.lookup(real)
+        pattern = resolve(split(text), lambda _: None)  # ".." is removed before any link is followed
+        is_glob = any(map(has_glob, pattern))
+        if self._action.exclude and not pattern:
+            self._check_links_in_root()
+        for named in self._expand_glob(pattern) if is_glob else [pattern]:
+            place = stack.resolve(named, follow_last=True)
+            entry = stack.lookup(place)
             if entry is not None:
-                name = place[-1] if has_glob(text) and place else (split(text) or ("",))[-1]
-                matches.append(_Match(name, place if has_glob(text) else tuple(pattern), real, entry, _pivot(text)))
-        if not matches and not has_glob(text):  # a glob may match nothing: "yarn.lock*" is used for optional files
-            raise self._fail(f'"{text}" is not in {self._source.title}{self._hint(text)}')
-        return [match for match in matches if not self._is_excluded(match)]
+                match = _Match("".join(named[-1:]), named, place, entry, _pivot(text))
+                if not (self._action.parents and self._is_excluded(self._excludable(match))):
+                    yield match
+            elif is_glob:
+                self._warn(f'"{text}" matches the broken link "{"/".join(named)}"')
+            else:
+                raise StepFailed(self._action.line, f'"{text}" is not in {self._source.title}{self._hint(text)}')
 
-    def _is_excluded(self, match: "_Match") -> bool:
-        path = self._excludable(match)
-        if not path and not match.entry.is_dir:
-            path = (match.name,)
-        return is_excluded(path, self._action.exclude)
+    def _check_links_in_root(self) -> None:
+        """With --exclude, BuildKit follows the links in the root directory when it computes its cache key."""
+        stack = self._source.stack
+        for name in stack.listdir(()):
+            if not self._is_excluded((name,)) and stack.lookup(stack.resolve((name,), follow_last=True)) is None:
+                self._warn(f'--exclude does not exclude the broken link "{name}"')
 
-    def _excludable(self, match: "_Match") -> Rel:
+    def _warn(self, reason: str) -> None:
+        if not self._action.parents:  # with that flag, BuildKit uses the source only as a filter
+            self._warnings.append(docker_warning(self._action.line, reason))
+
+    def _is_excluded(self, path: Rel) -> bool:
+        return bool(path) and self._excluded.excludes("/".join(path))
+
+    def _excludable(self, match: _Match) -> Rel:
         """The path of a match as --exclude sees it.
 
         Patterns are relative to the copied directory, but with --parents they include the path that it keeps.
@@ -193,47 +255,36 @@ class _Planner:
             return ": paths outside the context cannot be copied"
         return " (or .dockerignore excludes it)" if self._source.title == "the build context" else ""
 
+    def _expand_glob(self, pattern: Rel) -> Iterator[Rel]:
+        stack = self._source.stack
+        first_glob = next(at for at, name in enumerate(pattern) if has_glob(name))
+        directory = pattern[:first_glob]
+        place = stack.resolve(directory, follow_last=True)
+        if any(map(is_malformed, pattern)):
+            self._warn(f'"{"/".join(pattern)}" is not a valid pattern')
+        elif place and stack.lookup(place) is None:
+            self._warn(f'the directory of "{"/".join(pattern)}" is not in {self._source.title}')
+        for found in self._glob(place, pattern[first_glob:]):
+            yield (*directory, *found[len(place) :])
+
     def _glob(self, at: Rel, pattern: Sequence[str]) -> Iterator[Rel]:
+        """Find the matches below ``at``, without following links. ``**`` spans directories only with --parents."""
         if not pattern:
             yield at
             return
-        if pattern[0] == "**":
-            yield from self._glob(at, pattern[1:])
-        here = self._source.stack.resolve(at, follow_last=True)
-        entry = self._source.stack.lookup(here)
+        entry = self._source.stack.lookup(at)
         if entry is None or not entry.is_dir:
             return
-        for name in self._source.stack.listdir(here):
-            if pattern[0] == "**":
-                inner = self._source.stack.lookup((*here, name))
-                if inner is not None and inner.is_dir:  # do not follow links: they may form a loop
-                    yield from self._glob((*at, name), pattern)
+        is_recursive = pattern[0] == "**" and self._action.parents
+        if is_recursive:
+            yield from self._glob(at, pattern[1:])
+        for name in self._source.stack.listdir(at):
+            if is_recursive:
+                yield from self._glob((*at, name), pattern)
             elif matches_name(pattern[0], name):
                 yield from self._glob((*at, name), pattern[1:])
 
-    def _check_target(self) -> None:
-        """Raise StepFailed if several files would be copied to one path.
-
-        Multiple sources need a target that ends in ``/``. For the files of one glob, an existing directory is enough.
-        """
-        named = len(self._action.sources) + len(self._action.documents)
-        files = sum(not match.entry.is_dir for match in self._matched)
-        if self._is_directory_target() or (named < 2 and (files < 2 or self._target_is_existing_dir())):
-            return
-        raise self._fail(f"multiple files are copied to {self._action.target}: a destination directory must end in /")
-
-    def _is_directory_target(self) -> bool:
-        return self._action.target.endswith("/")
-
-    def _file_target(self, name: str) -> Rel:
-        return (*self._base, name) if self._is_directory_target() or self._target_is_existing_dir() else self._base
-
-    def _target_is_existing_dir(self) -> bool:
-        """Whether the target is an existing directory of the stage."""
-        existing = self._stage.lookup(self._base)
-        return existing is not None and existing.is_dir
-
-    def _with_parents(self, match: "_Match") -> Iterator[Item]:
+    def _with_parents(self, match: _Match) -> Iterator[Item]:
         """Copy a match into the target directory, with the directories in the path of its source."""
         parents = match.named[match.pivot :]
         stack = self._source.stack
@@ -248,25 +299,36 @@ class _Planner:
         else:
             yield from self._place(EntryRole.COPIED, target, match.place, match.entry)
 
-    def _directory(self, match: "_Match", base: Rel, part: EntryRole) -> Iterator[Item]:
+    def _directory(self, match: _Match, base: Rel, part: EntryRole) -> Iterator[Item]:
         """Copy the contents of a directory to ``base``."""
         place = match.place
         yield from self._place(part, base, place, match.entry)
         new: Rel | None = base if base and self._stage.lookup(base) is None else None
-        above = self._excludable(match)
-        for rel, entry, fd in walk(self._source.stack, place):
-            if self._action.exclude and is_excluded((*above, *rel), self._action.exclude):
-                continue
+        for role, rel, entry, fd in self._walk_included(match):
             target = (*base, *rel)
             if new is not None and target[: len(new)] != new:
                 new = None
             if new is not None:  # the directory is new to the stage, so all below it is new: skip the lookups
                 if not stat.S_ISSOCK(entry.st.st_mode):
-                    yield self._item(EntryRole.COPIED, target, (*place, *rel), entry, fd)
+                    yield self._item(role, target, (*place, *rel), entry, fd)
                 continue
-            yield from self._place(EntryRole.COPIED, target, (*place, *rel), entry, fd)
+            yield from self._place(role, target, (*place, *rel), entry, fd)
             if entry.is_dir and self._stage.lookup(target) is None:
                 new = target
+
+    def _walk_included(self, match: _Match) -> Iterator[tuple[EntryRole, Rel, StackEntry, int]]:
+        """Walk a matched directory. An excluded directory is kept only if ``!`` includes something below it."""
+        above = self._excludable(match)
+        skipped: list[tuple[Rel, StackEntry]] = []
+        for rel, entry, fd in walk(self._source.stack, match.place):
+            if self._action.exclude:
+                skipped = [(path, parent) for path, parent in skipped if rel[: len(path)] == path]
+                if self._is_excluded((*above, *rel)):
+                    skipped.append((rel, entry))
+                    continue
+                yield from ((EntryRole.PARENT_DIRECTORY, path, parent, -1) for path, parent in skipped)
+                skipped = []
+            yield EntryRole.COPIED, rel, entry, fd
 
     def _place(self, part: EntryRole, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Iterator[Item]:
         """Yield an item, unless it is a directory that exists and needs no change.
@@ -277,7 +339,7 @@ class _Planner:
             return
         existing = self._stage.lookup(target)
         if existing is not None and existing.is_dir != entry.is_dir:
-            raise self._conflict(target, existing)
+            raise _conflict(self._action.line, target, existing)
         if existing is None or not existing.is_dir:
             yield self._item(part, target, place, entry, dir_fd)
             return
@@ -286,13 +348,11 @@ class _Planner:
         if attrs != current:
             yield Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
 
-    def _conflict(self, target: Rel, existing: StackEntry) -> StepFailed:
-        what = "a directory" if existing.is_dir else "not a directory"
-        return self._fail(f'"/{"/".join(target)}" is {what} in the image')
-
     def _item(self, part: EntryRole, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Item:
         """The item for a new file or directory, or for a file that replaces another."""
         attrs = self._source.attributes(entry)
+        if part is EntryRole.TARGET:
+            return _new_directory(self._stage, self._flags, target, part, attrs)
         if part is not EntryRole.COPIED or not self._is_plain:  # else skip the call: a context may have a million files
             attrs = attributes(part, self._flags, attrs, None, entry.is_dir)
         return Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
@@ -305,7 +365,7 @@ def plan_directory(target: str, stage: Stack, flags: CopyFlags) -> list[Item]:
     for depth in range(1, len(place) + 1):
         existing = stage.lookup(place[:depth])
         if existing is None:
-            items.append(Item(place[:depth], *_parent_attributes(flags)))
+            items.append(_new_directory(stage, flags, place[:depth]))
         elif not existing.is_dir:
             raise UnsafeLayer(f'"/{"/".join(place[:depth])}" is not a directory in the image')
     return items

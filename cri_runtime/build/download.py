@@ -38,7 +38,7 @@ async def download(session: Session, store: ImageStore, url: str, checksum: str 
     def headers_for(target: str) -> dict[str, str]:
         return {"Authorization": login.basic} if login and urlsplit(target)[:2] == parts[:2] else {}
 
-    name = unquote(parts.path.rpartition("/")[2])
+    name = unquote(parts.path.rstrip("/").rpartition("/")[2])
     if expected is not None and expected in store.blobs:
         return Download(name, expected, 0)
     try:

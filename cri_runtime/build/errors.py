@@ -19,6 +19,7 @@ class BuildError(ImageInputError):
     def __init__(self, line: int, message: str) -> None:
         super().__init__(f"Dockerfile:{line}: {message}" if line else message)
         self.line = line
+        self.message = message
 
 
 class DockerfileError(BuildError):
@@ -31,3 +32,8 @@ class PlanError(BuildError):
 
 class StepFailed(BuildError):
     """An instruction failed."""
+
+
+def docker_warning(line: int, reason: str) -> str:
+    """Format the warning for an input that this builder accepts and BuildKit refuses."""
+    return str(BuildError(line, f"this build will fail with Docker, because {reason}"))

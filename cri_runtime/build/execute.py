@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
-from knarr.cri_runtime.build import parser, plan
+from knarr.cri_runtime.build import parser, plan, portability
 from knarr.cri_runtime.build.archives import decompress
 from knarr.cri_runtime.build.cache import BuildCache, CacheMounts
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
@@ -70,7 +70,7 @@ class Builder:
             base = partial(self._base, request.logins, "," in request.platform)
             tools = BuildServices(self._store, self.cache, self.runner, base, self.download, self.cache_mounts, kept)
             dockerfile = parser.parse(_dockerfile_text(request, context))
-            for warning in dockerfile.warnings:
+            for warning in (*dockerfile.warnings, *portability.check_file(dockerfile)):
                 report("", "warning", warning)
             if request.hide_ignored and not kept:
                 _hide_ignored(request.dockerfile_path, context)

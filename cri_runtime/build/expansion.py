@@ -6,9 +6,10 @@ Source: the Dockerfile reference, "Environment replacement": ``$v``, ``${v}``, `
 
 import re
 from collections.abc import Mapping
-from functools import lru_cache
 
-_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*|[0-9@*#?$!-]")
+from knarr.cri_runtime.build.matching import join_with_stars
+
+_NAME = re.compile(r"\d+|\w+|[@*#?$!-]")
 _OPERATORS = ("##", "%%", "//", ":-", ":+", ":?", "#", "%", "/", "-", "+", "?")
 _MATCHED_MAX = 16 << 10
 LENGTH_MAX = 4 << 20
@@ -24,37 +25,26 @@ def expand(text: str, variables: Mapping[str, str], escape: str = "\\") -> str:
     return _Expander(text, variables, escape).run()
 
 
-def expand_only(text: str, variables: Mapping[str, str], escape: str = "\\") -> str:
-    """Replace variables, but keep quotes, as in here-documents. Raises WordError."""
-    return _Expander(text, variables, escape, quotes=False).run()
+def expand_only(text: str, variables: Mapping[str, str]) -> str:
+    """Replace the variables in a here-document. Quotes are kept, and the escape character is always the backslash.
+
+    Raises WordError.
+    """
+    return _Expander(text, variables, "\\", quotes=False).run()
 
 
 def split_words(text: str, escape: str = "\\") -> list[str]:
-    """Split at blanks outside quotes. Quotes and escapes are kept for :func:`expand`. Raises WordError."""
-    words: list[str] = []
-    current = ""
-    quote = ""
-    at = 0
-    while at < len(text):
-        char = text[at]
-        if char == escape and quote != "'" and at + 1 < len(text):
-            current += text[at : at + 2]
-            at += 2
-            continue
-        if quote:
-            quote = "" if char == quote else quote
-        elif char in "'\"":
-            quote = char
-        elif char.isspace():
-            words += [current] if current else []
-            current = ""
-            at = at + 1
-            continue
-        current += char
-        at += 1
-    if quote:
-        raise WordError(f"a {quote} is not closed")
-    return words + ([current] if current else [])
+    """Split at blanks outside quotes. Quotes and escapes are kept for :func:`expand`.
+
+    A quote that is not closed extends to the end of the text.
+    """
+    escaped = f"{re.escape(escape)}."
+    return re.findall(rf"""(?:{escaped}|'[^']*'?|"(?:{escaped}|[^"])*+"?|\S)++""", text)
+
+
+def has_open_quote(text: str, escape: str = "\\") -> bool:
+    """Whether the text ends inside quotes. A word that is appended to such a text is no word of its own."""
+    return split_words(f"{text}  end", escape)[-1] != "end"
 
 
 class _Expander:
@@ -66,10 +56,21 @@ class _Expander:
         self._escape = escape
         self._quotes = quotes
         self._at = 0
+        self._keeps_escapes = False
 
     def run(self) -> str:
-        out = self._until("")
-        return out
+        try:
+            return self._until("")
+        except RecursionError:
+            raise WordError("variables are nested too deeply") from None
+
+    def _read_operand(self, stop: str, keeps_escapes: bool) -> str:
+        """Read the word after a modifier. A pattern keeps its escapes, because they also apply to wildcards."""
+        outer = self._keeps_escapes
+        self._keeps_escapes = keeps_escapes
+        word = self._until(stop)
+        self._keeps_escapes = outer
+        return word
 
     def _until(self, stop: str, in_double: bool = False) -> str:
         """Expand up to an unquoted ``stop`` character, which is consumed; ``""``: up to the end."""
@@ -91,23 +92,19 @@ class _Expander:
                 out += char
             _check_length(len(out))
         if stop:
-            raise WordError(f"a {stop} is missing")
+            raise WordError(f"a {stop} is missing in {self._text[:80]}")
         return out
 
     def _read_escape(self, in_double: bool) -> str:
-        if self._at >= len(self._text):
-            return self._escape
-        char = self._text[self._at]
+        char = self._text[self._at : self._at + 1]
         self._at += 1
-        keep = (in_double and char not in ('"', "$", self._escape)) or (
-            not self._quotes and char not in "$" + self._escape
-        )
-        return self._escape + char if keep else char
+        is_literal = in_double and char not in ('"', "$", self._escape)
+        return self._escape + char if is_literal or self._keeps_escapes else char
 
     def _read_single_quoted(self) -> str:
         end = self._text.find("'", self._at)
         if end < 0:
-            raise WordError("a ' is not closed")
+            raise WordError(f"a ' is not closed in {self._text[:80]}")
         out = self._text[self._at : end]
         self._at = end + 1
         return out
@@ -136,10 +133,11 @@ class _Expander:
             raise WordError(f"${{{name}: unknown modifier, or a }} is missing")
         self._at += len(operator)
         if operator in ("/", "//"):
-            pattern = self._until("/")
-            new = self._until("}")
+            pattern = self._read_operand("/", keeps_escapes=True)
+            new = self._read_operand("}", keeps_escapes=True)
             return _replace(self._variables.get(name, ""), pattern, new, all_of_it=operator == "//")
-        return self._apply_modifier(name, operator, self._until("}"))
+        word = self._read_operand("}", keeps_escapes=operator[0] in "#%")
+        return self._apply_modifier(name, operator, word)
 
     def _apply_modifier(self, name: str, operator: str, word: str) -> str:
         value = self._variables.get(name)
@@ -162,22 +160,23 @@ def _trim(value: str, pattern: str, operator: str) -> str:
     _check_matched(value)
     ends = range(len(value) + 1)
     cuts = ends if operator in ("#", "%%") else reversed(ends)
-    regex = re.compile(glob_regex(pattern) + r"\Z", re.DOTALL)
+    regex = _compile(pattern)
     for cut in cuts:
         part = value[:cut] if operator.startswith("#") else value[cut:]
-        if regex.match(part):
+        if regex.fullmatch(part):
             return value[cut:] if operator.startswith("#") else value[:cut]
     return value
 
 
 def _replace(value: str, pattern: str, new: str, all_of_it: bool) -> str:
-    if not pattern:
-        return value
     _check_matched(value)
-    regex = re.compile(glob_regex(pattern), re.DOTALL)
+    regex = _compile(pattern)
     if all_of_it:
+        # BuildKit passes the text to Go's regexp package, for which $name is a group of the match. There are no groups.
+        new = re.sub(r"\$(?:(\$)|\w+|\{\w+\})", r"\1", new)
         _check_length(len(value) + len(new) * sum(1 for _ in regex.finditer(value)))
-    return regex.sub(lambda _: new, value, count=0 if all_of_it else 1)
+    matches_everything = set(pattern) == {"*"}  # Python would also replace the empty text after that match
+    return regex.sub(lambda _: new, value, count=0 if all_of_it and not matches_everything else 1)
 
 
 def _check_matched(value: str) -> None:
@@ -191,33 +190,14 @@ def _check_length(length: int) -> None:
         raise WordError(f"the expanded text is longer than {LENGTH_MAX} characters")
 
 
-@lru_cache(256)
-def glob_regex(pattern: str, star: str = ".*", any_char: str = ".") -> str:
-    """A regular expression for a glob with ``*``, ``?``, ``[...]`` and escapes. ``star`` is the expression for ``*``.
-
-    The part after a ``*``, up to the next one, matches at its first occurrence, without backtracking. A later one could
-    not match more, and trying all combinations could take years.
-    """
-    parts = list[str]()
-    out = ""
-    at = 0
-    while at < len(pattern):
-        char = pattern[at]
-        at += 1
-        if char == "*":
-            parts = [*parts, out]
-            out = ""
-        elif char == "?":
-            out += any_char
-        elif char == "[" and (end := pattern.find("]", at + 1)) > 0:
-            body = pattern[at:end].replace("\\", "\\\\")
-            out += "[" + ("^" + body[1:] if body[0] in "^!" else body) + "]"
-            at = end + 1
+def _compile(pattern: str) -> re.Pattern[str]:
+    """Compile the pattern of a modifier. Its only wildcards are ``*`` and ``?``, so brackets match themselves."""
+    parts = [""]
+    for token in re.findall(r"\\?.", pattern, re.DOTALL):
+        if token[0] == "\\" and token[1:] not in ("*", "?", "\\", "/", "}"):
+            raise WordError(f'the pattern "{pattern}" has the invalid escape {token}: remove the backslash')
+        if token == "*":
+            parts.append("")
         else:
-            if char == "\\" and at < len(pattern):
-                char = pattern[at]
-                at = at + 1
-            out += re.escape(char)
-    if not parts:
-        return out
-    return parts[0] + "".join(f"(?>{star}?{part})" for part in parts[1:]) + star + out
+            parts[-1] += "." if token == "?" else re.escape(token[-1])
+    return re.compile(join_with_stars(parts), re.DOTALL)

@@ -3,24 +3,33 @@
 Variables are not replaced yet, because their values depend on the base image and on earlier instructions.
 """
 
-import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from typing import Any
 
 from knarr.cri_runtime.build.errors import DockerfileError
-from knarr.cri_runtime.build.expansion import WordError, split_words
-from knarr.cri_runtime.build.mounts import MountError, parse_mount, source_of
-from knarr.cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
+from knarr.cri_runtime.build.expansion import has_open_quote, split_words
+from knarr.cri_runtime.build.mounts import MountError, source_of
+from knarr.cri_runtime.build.parser import (
+    Dockerfile,
+    Heredoc,
+    Node,
+    heredoc_name,
+    json_list,
+    parse,
+    split_fields,
+    split_instruction,
+)
 from knarr.formats.redaction import redact
 from knarr.formats.units import parse_duration
 
 NETWORKS = ("default", "none", "host")
 _STAGE_NAME = re.compile(r"[a-z][a-z0-9_.-]*\Z")
-_ARGUMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*\Z")
+SWITCHES = ("link", "parents", "unpack", "keep-git-dir")
+"""The flags that need no value."""
 
 
 @dataclass(frozen=True)
@@ -29,7 +38,9 @@ class Instruction:
 
     line: int
     text: str
-    """The instruction on one line, for users and for the image's history, without passwords in URLs."""
+    """The instruction on one line, for users, without passwords in URLs."""
+    has_quoted_blank: bool = field(default=False, kw_only=True)
+    """Whether an argument has a blank at which BuildKit would split it, although the blank is quoted or escaped."""
 
 
 @dataclass(frozen=True)
@@ -186,10 +197,14 @@ def read(dockerfile: Dockerfile) -> tuple[Instruction, ...]:
 
 def read_triggers(texts: Sequence[str], line: int, escape: str) -> list[Instruction]:
     """Parse the ONBUILD triggers of a base image, for the stage that begins at ``line``. Raises DockerfileError."""
-    if not texts:
-        return []
-    nodes = parse("\n".join(("FROM scratch", *texts)).encode()).nodes
-    return [replace(instruction, line=line) for instruction in read(Dockerfile(nodes, escape))[1:]]
+    try:
+        nodes = parse("\n".join(("FROM scratch", *texts)).encode()).nodes
+        triggers = [_Reader(node, escape).read() for node in nodes[1:]]
+    except DockerfileError as err:
+        raise DockerfileError(line, f"ONBUILD of the base: {err.message}" if line else err.message) from err
+    if any(isinstance(trigger, From) for trigger in triggers):
+        raise DockerfileError(line, "ONBUILD of the base cannot trigger FROM")
+    return [replace(trigger, line=line) for trigger in triggers]
 
 
 class _Reader:
@@ -199,19 +214,20 @@ class _Reader:
         self._node = node
         self._escape = escape
         self._flags: dict[str, list[str]] = {}
+        self._has_quoted_blank = False
 
     def read(self) -> Instruction:
         reader = _READERS.get(self._node.keyword)
         if reader is None:
             raise self._unknown_instruction()
-        if not self._node.text:
+        if not self._node.text and self._node.keyword not in ("RUN", "CMD", "ENTRYPOINT"):
             raise self._error("requires an argument")
         for name, value in self._node.flags:
-            self._flags.setdefault(name, []).append(value)
+            self._flags.setdefault(name, []).append(value or "")
         instruction = reader(self)
         if self._flags:
             raise self._error(f"does not support the flag --{next(iter(self._flags))}")
-        return instruction
+        return replace(instruction, has_quoted_blank=self._has_quoted_blank)
 
     def _unknown_instruction(self) -> DockerfileError:
         keyword = self._node.keyword
@@ -235,28 +251,33 @@ class _Reader:
     def _switch(self, name: str) -> bool:
         """``--name``, ``--name=true`` or ``--name=false``."""
         is_present = name in self._flags
-        value = self._flag(name) or "true"
+        value = self._flag(name).lower() or "true"
         if value not in ("true", "false"):
             raise self._error(f"takes --{name}=true or false, not {value}")
         return is_present and value == "true"
 
     def _words(self) -> list[str]:
-        try:
-            return split_words(self._node.text, self._escape)
-        except WordError as err:
-            raise self._error(f"cannot be split into words: {err}") from err
+        return split_words(self._node.text, self._escape)
 
-    def _json(self) -> tuple[str, ...] | None:
+    def _fields(self) -> tuple[str, ...]:
+        """Split at all blanks as BuildKit does, unless that would break a quoted or escaped path."""
+        fields = split_fields(self._node.text)
+        is_quoted = any(has_open_quote(word, self._escape) for word in fields)
+        is_escaped = self._node.keyword in ("COPY", "ADD") and f"{self._escape} " in self._node.text
+        words = self._words()
+        self._has_quoted_blank = (is_quoted or is_escaped) and words != fields
+        if self._has_quoted_blank and not has_open_quote(self._node.text, self._escape):
+            return tuple(words)
+        return tuple(fields)
+
+    def _json(self, text: str | None = None) -> tuple[str, ...] | None:
         """The words of the exec form; None if the text is not a JSON list, and so has the shell form."""
-        if not self._node.text.startswith("["):
-            return None
-        try:
-            words = json.loads(self._node.text)
-        except ValueError:
+        words = json_list(self._node.text if text is None else text)
+        if words is None:
             return None
         if not all(isinstance(word, str) for word in words):
             raise self._error("takes only strings in its JSON form")
-        return tuple(words)
+        return tuple(map(str, words))
 
     def _form(self) -> tuple[str, ...] | str:
         words = self._json()
@@ -280,19 +301,16 @@ class _Reader:
         pairs = []
         for word in self._words():
             name, equals, value = word.partition("=")
-            pairs.append((self._variable(name), value if equals else None))
+            if not name:
+                raise self._error(f'needs a name before "{word}", without a space between them')
+            pairs.append((name, value if equals else None))
         return Arg(*self._common(), tuple(pairs))
-
-    def _variable(self, name: str) -> str:
-        if not _ARGUMENT.match(name):
-            raise self._error(f'has an invalid variable name "{name}"')
-        return name
 
     def _pairs(self) -> tuple[tuple[str, str], ...]:
         """``A=b C=d``, or the old form ``A b c`` with one name."""
         words = self._words()
         if "=" not in words[0]:
-            name, *rest = self._node.text.split(maxsplit=1)
+            name, *rest = split_fields(self._node.text, 1)
             if not rest:
                 raise self._error(f"needs a value: {name}=value")
             return ((name, rest[0]),)
@@ -308,15 +326,13 @@ class _Reader:
         return Label(*self._common(), self._pairs())
 
     def copy(self) -> Instruction:
-        words = self._json() or tuple(self._words())
+        words = self._json() or self._fields()
         if len(words) < 2:
             raise self._error("needs at least one source and a destination")
-        names = {
-            f"<<{dash}{quote}{d.name}{quote}"
-            for d in self._node.heredocs
-            for dash in ("", "-")
-            for quote in ("", "'", '"')
-        }
+        if heredoc_name(words[-1]):
+            raise self._error(f"needs a destination after the here-document {words[-1]}")
+        documents = {document.name: document for document in self._node.heredocs}
+        names = [heredoc_name(word) for word in words[:-1]]
         extract = self._node.keyword == "ADD"
         source = "" if extract else self._flag("from")
         if "$" in source:
@@ -325,13 +341,13 @@ class _Reader:
             )
         return Copy(
             *self._common(),
-            tuple(word for word in words[:-1] if word not in names),
+            tuple(word for word in words[:-1] if heredoc_name(word) not in documents),
             words[-1],
             source,
             self._flag("chown"),
             self._flag("chmod"),
             tuple(self._flags.pop("exclude", [])),
-            self._node.heredocs,
+            tuple(documents[name] for name in names if name and name in documents),
             extract,
             self._switch("unpack") if extract and "unpack" in self._flags else None,
             self._flag("checksum") if extract else "",
@@ -344,9 +360,6 @@ class _Reader:
         mounts = tuple(self._flags.pop("mount", []))
         try:
             sources = tuple(filter(None, map(source_of, mounts)))
-            for text in mounts:
-                if "$" not in text:  # without variables, errors can be reported before the build begins
-                    parse_mount(text)
         except MountError as err:
             raise self._error(str(err)) from err
         self._refuse_insecure(self._flag("security"))
@@ -380,11 +393,12 @@ class _Reader:
         return User(*self._common(), self._node.text)
 
     def expose(self) -> Instruction:
-        return Expose(*self._common(), tuple(self._words()))
+        return Expose(*self._common(), self._fields())
 
     def volume(self) -> Instruction:
-        paths = self._json() or tuple(self._words())
-        if not all(paths):
+        words = self._json()
+        paths = self._fields() if words is None else tuple(word.strip() for word in words)
+        if not paths or not all(paths):
             raise self._error("does not accept an empty path")
         return Volume(*self._common(), paths)
 
@@ -394,10 +408,14 @@ class _Reader:
     def healthcheck(self) -> Instruction:
         kind, *rest = self._node.text.split(maxsplit=1)
         if kind.upper() == "NONE":
+            self._flags.clear()
             return Healthcheck(*self._common(), {"Test": ["NONE"]})
         if kind.upper() != "CMD" or not rest:
             raise self._error("must be HEALTHCHECK NONE or HEALTHCHECK [flags] CMD command")
-        check: dict[str, Any] = {}
+        words = self._json(rest[0])
+        if words == ():
+            raise self._error("needs a command after CMD")
+        check: dict[str, Any] = {"Test": ["CMD-SHELL", rest[0]] if words is None else ["CMD", *words]}
         for flag, key in (
             ("interval", "Interval"),
             ("timeout", "Timeout"),
@@ -410,10 +428,10 @@ class _Reader:
         retries = self._flag("retries")
         if retries:
             check["Retries"] = self._count(retries)
-        return Healthcheck(*self._common(), {"Test": _health_command(rest[0]), **check})
+        return Healthcheck(*self._common(), {key: value for key, value in check.items() if value})
 
     def _count(self, text: str) -> int:
-        if not text.isdecimal():
+        if not re.fullmatch(r"\+?[0-9]{1,9}", text):
             raise self._error(f'takes a number for --retries, not "{text}"')
         return int(text)
 
@@ -424,25 +442,19 @@ class _Reader:
         raise self._error(f'takes a duration such as 30s for --{flag}, not "{text}"')
 
     def on_build(self) -> Instruction:
-        keyword = self._node.text.split()[0].upper()
-        if keyword in ("ONBUILD", "FROM", "MAINTAINER"):
-            raise self._error(f"cannot trigger {keyword}")
-        flags = [f"--{name}={value}" if value else f"--{name}" for name, value in self._node.flags]
-        self._flags.clear()
-        documents = [f"\n{document.content}{document.name}" for document in self._node.heredocs]
-        return OnBuild(*self._common(), " ".join([*flags, self._node.text]) + "".join(documents))
+        trigger = split_instruction(self._node.text, self._node.line, self._escape)
+        if trigger.keyword in ("ONBUILD", "FROM", "MAINTAINER"):
+            raise self._error(f"cannot trigger {trigger.keyword}")
+        # BuildKit checks only the syntax of lists and pairs now, and everything else when the trigger runs.
+        if trigger.keyword in ("ENV", "LABEL") and trigger.text:
+            _Reader(trigger, self._escape)._pairs()
+        elif trigger.keyword in ("RUN", "CMD", "ENTRYPOINT", "COPY", "ADD", "SHELL", "VOLUME"):
+            self._json(trigger.text)
+        documents = [f"\n{document.original}{document.name}" for document in self._node.heredocs]
+        return OnBuild(*self._common(), self._node.text + self._node.trailing_blanks + "".join(documents))
 
     def maintainer(self) -> Instruction:
         return Maintainer(*self._common(), self._node.text)
-
-
-def _health_command(text: str) -> list[str]:
-    if text.startswith("["):
-        try:
-            return ["CMD", *map(str, json.loads(text))]
-        except ValueError:
-            pass
-    return ["CMD-SHELL", text]
 
 
 _READERS: dict[str, Callable[[_Reader], Instruction]] = {

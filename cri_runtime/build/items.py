@@ -114,15 +114,13 @@ class Items:
         for target, _, item in rows:
             if last is not None and last.target != target:
                 yield last
+            elif last is not None and (last.kind == "dir") != (item.kind == "dir"):
+                raise UnsafeLayer(f'the sources have both a file and a directory for "/{"/".join(target)}"')
             elif last is not None and item.source is None and item.kind == "dir":
                 continue  # a directory without a source is only a parent: it does not replace a real item
             last = item
         if last is not None:
             yield last
-
-    def and_then(self, later: "Items") -> "Items":
-        """These items, followed by those of ``later``, which win."""
-        return Items([*self._streams, *later._streams], self._stage, self._new_directory)
 
     def changed(self, change: Callable[[Item], Item]) -> "Items":
         """These items, each changed by ``change``, except parent directories that are created automatically."""

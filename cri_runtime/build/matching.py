@@ -1,48 +1,61 @@
-"""Match paths in a tree against the globs of COPY and the patterns of ``--exclude``. Pure.
+"""Match file names against the wildcards in the sources of COPY and ADD. Pure.
 
-Source: Go's ``filepath.Match``, component by component. In patterns of ``--exclude``, ``**`` spans directories.
+The rules are those of Go's ``filepath.Match``. Unlike in a shell, only ``^`` negates a class of characters.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import lru_cache
 
-from knarr.cri_runtime.build.expansion import glob_regex
-from knarr.cri_runtime.images.layers.tree import Rel, split
+_CHAR = r"\\.|[^\\\]-]"
+_RANGE = re.compile(rf"({_CHAR})(?:-({_CHAR}))?", re.DOTALL)
+_TOKEN = re.compile(rf"\[\^?+(?:(?:{_CHAR})(?:-(?:{_CHAR}))?)++\]|\\?.", re.DOTALL)
 
 
 def has_glob(text: str) -> bool:
-    """Whether ``text`` has wildcards."""
-    return any(char in text for char in "*?[")
+    """Whether ``text`` has a wildcard that is not escaped."""
+    return any(token in ("*", "?", "[") for token in re.findall(r"\\?.", text))
 
 
-@lru_cache(512)
-def _component(pattern: str) -> re.Pattern[str]:
-    return re.compile(glob_regex(pattern, "[^/]*", "[^/]") + r"\Z", re.DOTALL)
+def is_malformed(pattern: str) -> bool:
+    """Whether a pattern has an incomplete class or escape. :func:`matches_name` takes such a character literally."""
+    return any(token in ("[", "\\") for token in _TOKEN.findall(pattern))
 
 
 def matches_name(pattern: str, name: str) -> bool:
-    """Whether one path component matches one pattern component."""
-    return _component(pattern).match(name) is not None
+    """Whether one component of a path matches one component of a pattern."""
+    return _compile(pattern).fullmatch(name) is not None
 
 
-def is_excluded(rel: Rel, patterns: Iterable[str]) -> bool:
-    """Whether patterns exclude a path or one of its parents. The last match wins; ``!`` re-includes."""
-    verdict = False
-    for pattern in patterns:
-        names = split(pattern.removeprefix("!"))
-        if names and names[0].startswith("**") and names[0] != "**":
-            names = ("**", names[0][1:], *names[1:])  # "**.txt" matches at any depth too
-        if any(_matches(names, rel[:depth]) for depth in range(1, len(rel) + 1)):
-            verdict = not pattern.startswith("!")
-    return verdict
+def join_with_stars(parts: Sequence[str]) -> str:
+    """Create the regular expression for a pattern, from the expressions for the parts between its stars.
+
+    A part between two stars matches at its first occurrence, without backtracking. A later occurrence could not match
+    more, and trying all combinations could take years.
+    """
+    if len(parts) == 1:
+        return parts[0]
+    return parts[0] + "".join(f"(?>.*?{part})" for part in parts[1:-1]) + ".*" + parts[-1]
 
 
-def _matches(pattern: Rel, rel: Rel) -> bool:
-    if not pattern:
-        return not rel
-    if pattern == ("**",):
-        return bool(rel)  # "a/**" does not match "a" itself
-    if pattern[0] == "**":
-        return any(_matches(pattern[1:], rel[at:]) for at in range(len(rel) + 1))
-    return bool(rel) and matches_name(pattern[0], rel[0]) and _matches(pattern[1:], rel[1:])
+@lru_cache(512)
+def _compile(pattern: str) -> re.Pattern[str]:
+    parts = [""]
+    for token in _TOKEN.findall(pattern):
+        if token == "*":
+            parts.append("")
+        elif token.startswith("[") and token != "[":
+            parts[-1] += _translate_class(token[1:-1])
+        else:
+            parts[-1] += "." if token == "?" else re.escape(token[-1])
+    return re.compile(join_with_stars(parts), re.DOTALL)
+
+
+def _translate_class(body: str) -> str:
+    ranges = "/"  # no name has a slash, so this only keeps the class from being empty
+    for first, last in _RANGE.findall(body.removeprefix("^")):
+        low = first[-1]
+        high = (last or first)[-1]
+        if low <= high:
+            ranges += f"{re.escape(low)}-{re.escape(high)}"
+    return f"[^{ranges}]" if body.startswith("^") else f"[{ranges}]"

@@ -6,7 +6,7 @@ Source: chmod(1), without a umask: an octal mode, or changes such as ``u=rwX,go=
 import re
 from functools import lru_cache
 
-_OCTAL = re.compile(r"[0-7]{1,5}\Z")
+_OCTAL = re.compile(r"0*[0-7]{1,4}\Z")
 _CLAUSE = re.compile(r"([augo]*)((?:[-+=][rwxXstugo]*)+)\Z")
 _CHANGE = re.compile(r"([-+=])([rwxXstugo]*)")
 _WHO = {"u": 0o4700, "g": 0o2070, "o": 0o0007}
@@ -16,7 +16,7 @@ _SHIFTS = {"u": 6, "g": 3, "o": 0}
 
 def octal_mode(text: str) -> int | None:
     """Parse an octal mode; None if the mode is symbolic."""
-    return int(text, 8) & 0o7777 if _OCTAL.match(text) else None
+    return int(text, 8) if _OCTAL.match(text) else None
 
 
 @lru_cache(512)

@@ -3,7 +3,9 @@
 Source: the Dockerfile reference, "RUN --mount".
 """
 
+import csv
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -12,14 +14,16 @@ from knarr.formats.units import parse_size
 
 KINDS = ("bind", "cache", "tmpfs", "secret", "ssh")
 _SHARING = ("shared", "private", "locked")
-_COMMON = {"type", "target", "dst", "destination"}
+_COMMON = {"type", "target", "dst", "destination", "source", "src", "id", "env", "ro", "readonly", "rw", "readwrite"}
+"""The options that BuildKit accepts for every type of mount, even where they have no effect."""
 _KEYS = {
-    "bind": {"source", "src", "from", "ro", "readonly", "rw", "readwrite"},
-    "cache": {"id", "ro", "readonly", "sharing", "from", "source", "src", "mode", "uid", "gid"},
-    "tmpfs": {"size"},
-    "secret": {"id", "source", "src", "required", "mode", "uid", "gid", "env"},
-    "ssh": {"id", "required", "mode", "uid", "gid"},
+    "bind": {"from"},
+    "cache": {"from", "sharing", "mode", "uid", "gid"},
+    "tmpfs": {"from", "size"},
+    "secret": {"required", "mode", "uid", "gid"},
+    "ssh": {"from", "required", "mode", "uid", "gid"},
 }
+_SWITCHES = ("ro", "readonly", "rw", "readwrite", "required")
 _MODES = {"secret": 0o400, "ssh": 0o600}
 AGENT_ID = "default"
 AGENT_TARGET = "/run/buildkit/ssh_agent."
@@ -93,7 +97,7 @@ def parse_mounts(texts: Sequence[str], expand: Callable[[str], str] = str) -> tu
 
 def source_of(text: str) -> str:
     """The stage or image in ``from`` of a mount; empty if there is none. Raises MountError."""
-    name = _fields(text).get("from", "")
+    name = _fields(text).get("from") or ""
     if "$" in name:
         raise MountError(
             f"--mount: from={name} does not support variables: define a stage with FROM {name} AS name, and use that"
@@ -103,13 +107,18 @@ def source_of(text: str) -> str:
 
 def parse_mount(text: str, expand: Callable[[str], str] = str) -> RunMount:
     """Parse ``type=cache,target=/root/.cache``. Raises as :func:`parse_mounts`."""
-    fields = {key: expand(value) for key, value in _fields(text).items()}
-    kind = fields.get("type", "bind")
+    fields = {}
+    for key, value in _fields(text).items():
+        if value is None and key not in _SWITCHES:
+            raise MountError(f'--mount takes name=value pairs, not "{key}"')
+        fields[key] = "true" if value is None else expand(value)
+    kind = fields.get("type", "bind").lower()
     if kind not in KINDS:
         raise MountError(f"--mount: type must be one of {', '.join(KINDS)}, not {kind}")
     unknown = set(fields) - _COMMON - _KEYS[kind]
     if unknown:
-        raise MountError(f"--mount=type={kind} does not support {min(unknown)}; use {', '.join(sorted(_KEYS[kind]))}")
+        supported = ", ".join(sorted({"target", "source", "id", "readonly", *_KEYS[kind]}))
+        raise MountError(f"--mount=type={kind} does not support {min(unknown)}; use {supported}")
     target = _first(fields, "target", "dst", "destination")
     identity = fields.get("id", "")
     if kind == "secret":
@@ -117,11 +126,11 @@ def parse_mount(text: str, expand: Callable[[str], str] = str) -> RunMount:
         target = target or ("" if "env" in fields else f"/run/secrets/{identity.rpartition('/')[2]}")
     if kind == "ssh":
         identity = identity or AGENT_ID
-    if kind == "bind":
+    if kind not in ("secret", "ssh"):
         target = target or "."
-    if not (identity if kind in ("secret", "ssh") else target):
-        raise MountError(f"--mount=type={kind} needs a target" + (" or an id" if kind == "secret" else ""))
-    sharing = fields.get("sharing", "shared")
+    if kind == "secret" and not identity:
+        raise MountError("--mount=type=secret needs a target or an id")
+    sharing = fields.get("sharing", "shared").lower()
     if sharing not in _SHARING:
         raise MountError(f"--mount: sharing must be one of {', '.join(_SHARING)}, not {sharing}")
     return RunMount(
@@ -141,11 +150,16 @@ def parse_mount(text: str, expand: Callable[[str], str] = str) -> RunMount:
     )
 
 
-def _fields(text: str) -> dict[str, str]:
-    fields: dict[str, str] = {}
-    for part in text.split(","):
+def _fields(text: str) -> dict[str, str | None]:
+    """Split a mount, which is a line of CSV, into its options. An option without ``=`` has the value None."""
+    try:
+        parts = next(csv.reader([text]))
+    except csv.Error as err:
+        raise MountError(f"--mount: {err}") from err
+    fields: dict[str, str | None] = {}
+    for part in parts:
         key, equals, value = part.partition("=")
-        fields[key.strip().lower()] = value if equals else "true"
+        fields[key.strip().lower()] = value if equals else None
     return fields
 
 
@@ -153,24 +167,30 @@ def _first(fields: dict[str, str], *names: str) -> str:
     return next((fields[name] for name in names if name in fields), "")
 
 
-def _flag(fields: dict[str, str], *names: str, default: bool = False) -> bool:
-    if not (text := _first(fields, *names)):
-        return default
+def _flag(fields: dict[str, str], name: str) -> bool:
+    if not (text := fields.get(name)):
+        return False
     if text.lower() not in ("1", "t", "true", "0", "f", "false"):
-        raise MountError(f"--mount: {names[0]} must be true or false, not {text}")
+        raise MountError(f"--mount: {name} must be true or false, not {text}")
     return text.lower() in ("1", "t", "true")
 
 
 def _readonly(kind: str, fields: dict[str, str]) -> bool:
-    is_readonly = _flag(fields, "ro", "readonly", default=kind == "bind")
-    return is_readonly and not _flag(fields, "rw", "readwrite")
+    is_readonly = kind == "bind"
+    for name in fields:  # the last option wins
+        if name in ("ro", "readonly"):
+            is_readonly = _flag(fields, name)
+        elif name in ("rw", "readwrite"):
+            is_readonly = not _flag(fields, name)
+    return is_readonly
 
 
 def _number(fields: dict[str, str], name: str, base: int, default: int) -> int:
-    try:
-        return int(fields[name], base) if name in fields else default
-    except ValueError:
-        raise MountError(f"--mount: {name} must be a number, not {fields[name]}") from None
+    with suppress(ValueError):
+        number = int(fields[name], base) if name in fields else default
+        if 0 <= number < 1 << 31:
+            return number
+    raise MountError(f"--mount: {name} must be a number, not {fields[name]}")
 
 
 def _size(text: str) -> int:

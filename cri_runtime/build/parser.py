@@ -6,20 +6,25 @@ Source: the Dockerfile reference, "Format", "Parser directives", "Here-Documents
 """
 
 import re
+import shlex
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from knarr.containers.image_names import base_name
-from knarr.cri_runtime.build.errors import DockerfileError
-from knarr.cri_runtime.build.expansion import WordError, split_words
+from knarr.cri_runtime.build.errors import DockerfileError, docker_warning
+from knarr.cri_runtime.build.expansion import has_open_quote, split_words
+from knarr.cri_runtime.images.oci.manifest import load_json
 from knarr.formats.text import decode_text
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")
 _KNOWN_DIRECTIVES = ("syntax", "escape", "check")
-_HEREDOC = re.compile(r"\d*<<(-?)(['\"]?)([A-Za-z_.][A-Za-z0-9_.-]*)\2(?!<)")
+_HEREDOC = re.compile(r"\d*<<(-?+)\s*([^<]+)")
+"""A word that begins a here-document. BuildKit takes all the rest of the word for its name."""
+_SHELL_HEREDOC = re.compile(r"""\d*<<-?\s*(['"]?)[A-Za-z_.][\w.-]*+\1(?=[>|&;]|\Z)""")
+"""The part of such a word that a shell reads. In ``<<EOF>file``, the name ends before the redirection."""
 _HEREDOC_INSTRUCTIONS = ("RUN", "COPY", "ADD")
-_FLAG = re.compile(r"""--[a-z][a-z-]*(?:=(?:"[^"]*"|'[^']*'|[^\s"'])*)?(?:\s+|\Z)""")
-_QUOTED = re.compile(r"""(["'])(.*?)\1""")
+_BLANKS = re.compile(r"[ \t\v\f]+")
+_DOCKER_LINE_BYTES_MAX = 65535
 _UNREADABLE = re.compile("[\udc80-\udcff]")
 _NO_CHECKS = "the check directive has no effect: this builder runs no build checks"
 BYTES_MAX = 4 << 20
@@ -33,6 +38,8 @@ class Heredoc:
     content: str
     expand: bool
     """Whether variables are replaced: not if the name was quoted."""
+    original: str = field(default="", compare=False)
+    """The content with the leading tabs that ``<<-`` removes."""
 
 
 @dataclass(frozen=True)
@@ -41,13 +48,17 @@ class Node:
 
     keyword: str
     """In upper case."""
-    flags: tuple[tuple[str, str], ...]
-    """``--name=value`` before the arguments, in order; ``""`` for a flag without value."""
+    flags: tuple[tuple[str, str | None], ...]
+    """``--name=value`` before the arguments, in order. The value is None if the flag has no ``=``."""
     text: str
     """The arguments, joined to one line."""
     line: int
     """The line where the instruction begins, 1-based."""
-    heredocs: tuple[Heredoc, ...] = field(default=())
+    heredocs: tuple[Heredoc, ...] = ()
+    trailing_blanks: str = ""
+    """The white space after the arguments, which ONBUILD stores in the image."""
+    docker_error: str = ""
+    """The reason why BuildKit cannot find the here-documents, or an empty string if it can."""
 
 
 @dataclass(frozen=True)
@@ -58,7 +69,9 @@ class Dockerfile:
     escape: str
     """The character that continues lines and escapes others: backslash or backtick."""
     warnings: tuple[str, ...] = ()
-    """One for each directive that has no effect."""
+    """Warnings about directives that have no effect, and about text that BuildKit cannot read."""
+    syntax: str = ""
+    """The image in the ``syntax`` directive."""
 
 
 def parse(data: bytes) -> Dockerfile:
@@ -72,10 +85,24 @@ def parse(data: bytes) -> Dockerfile:
     if not nodes:
         raise DockerfileError(0, "the Dockerfile is empty: it needs at least a FROM")
     for node in nodes:
-        if _UNREADABLE.search("".join([node.text, *(document.content for document in node.heredocs)])):
+        flags = [name + (value or "") for name, value in node.flags]
+        documents = [document.content for document in node.heredocs]
+        if _UNREADABLE.search("".join([node.keyword, *flags, node.text, *documents])):
             raise DockerfileError(node.line, "this is not UTF-8 text: save the Dockerfile in that encoding")
     wants_checks = re.search(r"error\s*=\s*(1|t)|experimental", directives.get("check", ""), re.IGNORECASE)
-    return Dockerfile(nodes, escape, (_NO_CHECKS,) if wants_checks else ())
+    warnings = [_NO_CHECKS] if wants_checks else []
+    warnings += _encoding_warnings(data)
+    return Dockerfile(nodes, escape, tuple(warnings), directives.get("syntax", ""))
+
+
+def _encoding_warnings(data: bytes) -> Iterator[str]:
+    if b"\0" in data[:4]:
+        yield docker_warning(0, "the Dockerfile is not saved as UTF-8")
+    elif b"\n" not in data and b"\r" in data.strip():
+        yield docker_warning(0, "the lines of the Dockerfile end with CR instead of LF")
+    for number, line in enumerate(data.split(b"\n"), 1):
+        if len(line) > _DOCKER_LINE_BYTES_MAX:
+            yield docker_warning(number, f"the line is longer than {_DOCKER_LINE_BYTES_MAX} bytes")
 
 
 def _text(data: bytes) -> str:
@@ -132,12 +159,11 @@ def _nodes(lines: list[str], escape: str) -> Iterator[Node]:
         joined = "".join(parts)  # without a separator: a word may continue on the next line
         if not joined.strip():
             continue
-        keyword, flags, text = _split(joined)
-        heredocs: tuple[Heredoc, ...] = ()
-        inner = _split(text)[0] if keyword == "ONBUILD" and text else keyword
-        if inner in _HEREDOC_INSTRUCTIONS:
-            heredocs, at = _heredocs(_words(text, escape), lines, at, start + 1)
-        yield Node(keyword, flags, text, start + 1, heredocs)
+        node = split_instruction(joined, start + 1, escape)
+        inner = split_instruction(node.text, node.line, escape) if node.keyword == "ONBUILD" else node
+        if inner.keyword in _HEREDOC_INSTRUCTIONS and "<<" in inner.text and json_list(inner.text) is None:
+            node, at = _with_heredocs(node, lines, at)
+        yield node
 
 
 def _is_blank_or_comment(line: str) -> bool:
@@ -145,42 +171,88 @@ def _is_blank_or_comment(line: str) -> bool:
     return not stripped or stripped.startswith("#")
 
 
-def _split(text: str) -> tuple[str, tuple[tuple[str, str], ...], str]:
-    """Split an instruction into keyword, flags and arguments."""
-    keyword, *rest = text.split(maxsplit=1)
-    arguments = rest[0].rstrip() if rest else ""
+def split_fields(text: str, splits_max: int = 0) -> list[str]:
+    """Split at ASCII blanks, even if they are in quotes."""
+    return _BLANKS.split(text, splits_max)
+
+
+def split_instruction(text: str, line: int, escape: str) -> Node:
+    """Split an instruction into its keyword, flags and arguments. Quotes and escapes are removed from the flags."""
+    keyword, *rest = split_fields(text.strip(), 1)
+    arguments = "".join(rest).strip()
     flags = []
-    while match := _FLAG.match(arguments):
-        name, _, value = match[0].strip()[2:].partition("=")
-        flags.append((name, _QUOTED.sub(r"\2", value)))
-        arguments = arguments[match.end() :]
-    return keyword.upper(), tuple(flags), arguments
+    for word in split_words(arguments, escape) if arguments.startswith("--") else ():
+        if not word.startswith("--"):
+            break
+        arguments = arguments.removeprefix(word).lstrip()
+        if word == "--":
+            break
+        name, equals, value = _unquote_flag(word[2:], escape).partition("=")
+        flags.append((name, value if equals else None))
+    return Node(keyword.upper(), tuple(flags), arguments, line, trailing_blanks=text[len(text.rstrip()) :])
 
 
-def _words(text: str, escape: str) -> list[str]:
-    """Split the arguments into words, so that a quoted ``<<`` does not count as a here-document."""
+def _unquote_flag(word: str, escape: str) -> str:
+    kept = []
+    quote = ""
+    for token in re.findall(f"{re.escape(escape)}?.", word):
+        if token == quote:
+            quote = ""
+        elif token in ("'", '"') and not quote:
+            quote = token
+        else:
+            kept.append(token[-1])
+    return "".join(kept)
+
+
+def json_list(text: str) -> list[object] | None:
+    """Parse the arguments of an instruction as a JSON list. Return None if they are not one."""
     try:
-        return split_words(text, escape)
-    except WordError:  # the quotes may be valid for the shell, for example in a comment
-        return text.split()
+        return list(load_json(text.encode())) if text.startswith("[") else None
+    except (ValueError, RecursionError):
+        return None
 
 
-def _heredocs(words: list[str], lines: list[str], at: int, line: int) -> tuple[tuple[Heredoc, ...], int]:
+def heredoc_name(word: str) -> str | None:
+    """Return the name of the here-document that a word such as ``<<"EOF"`` begins, or None for any other word."""
+    match = _HEREDOC.fullmatch(word)
+    try:
+        names = shlex.split(match[2]) if match else []
+    except ValueError:
+        return None
+    return names[0] if len(names) == 1 and names[0] else None
+
+
+def _with_heredocs(node: Node, lines: list[str], at: int) -> tuple[Node, int]:
+    """Add the here-documents that begin at ``lines[at]`` to a node. Also return the index of the line after them.
+
+    If BuildKit's rules lead to an error, the line is read as a shell would read it.
+    """
+    text = re.sub(r"<<[ \t]+", "<<", node.text)
+    if has_open_quote(text):  # that may be valid for the shell, for example in a comment
+        words = [word for word in text.split() if heredoc_name(word) in lines]
+        reason = "a line with an unclosed quote cannot begin a here-document" if words else ""
+    else:
+        words = [word for word in split_words(text) if heredoc_name(word)]
+        try:
+            return _read_heredocs(node, words, lines, at)
+        except DockerfileError:
+            reason = f"it takes {' and '.join(words)} for the start of a here-document, which never ends"
+    words = [match[0] for word in words if (match := _SHELL_HEREDOC.match(word))]
+    return _read_heredocs(replace(node, docker_error=reason), words, lines, at)
+
+
+def _read_heredocs(node: Node, words: list[str], lines: list[str], at: int) -> tuple[Node, int]:
     heredocs = []
-    for dash, quote, name in (match.groups() for match in map(_HEREDOC.match, words) if match):
-        body: list[str] = []
-        while True:
-            if at >= len(lines):
-                raise DockerfileError(line, f'the here-document "{name}" is not terminated: no line is just {name}')
-            current = lines[at]
-            at = at + 1
-            if dash:
-                current = current.lstrip("\t")
-            if current == name:
-                break
-            body.append(current + "\n")
-        heredocs.append(Heredoc(name, "".join(body), expand=not quote))
-    return tuple(heredocs), at
-
-
-__all__ = ["Dockerfile", "Heredoc", "Node", "parse"]
+    for word in words:
+        name = heredoc_name(word) or ""
+        indentation = "\t" if "<<-" in word else ""
+        end = next((end for end in range(at, len(lines)) if lines[end].lstrip(indentation) == name), None)
+        if end is None:
+            raise DockerfileError(node.line, f'the here-document "{name}" is not terminated: no line is just {name}')
+        body = [f"{line}\n" for line in lines[at:end]]
+        content = "".join(line.lstrip(indentation) for line in body)
+        is_quoted = "'" in word or '"' in word
+        heredocs.append(Heredoc(name, content, expand=not is_quoted, original="".join(body)))
+        at = end + 1
+    return replace(node, heredocs=tuple(heredocs)), at

@@ -7,11 +7,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 
-from knarr.cri_runtime.build.errors import PlanError
+from knarr.cri_runtime.build.errors import DockerfileError, PlanError, docker_warning
 from knarr.cri_runtime.build.expansion import WordError, expand
 from knarr.cri_runtime.build.instructions import Arg, Copy, From, Instruction, OnBuild, Run, read_triggers
+from knarr.cri_runtime.build.mounts import MountError, parse_mounts
 from knarr.cri_runtime.build.state import PROXY_ARGS
+from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.images.oci.reference import normalize
 
 SCRATCH = "scratch"
 
@@ -43,6 +46,8 @@ class Plan:
     """Predefined arguments, and those of the ARGs before the first FROM. A stage can use them after an ARG."""
     unused_args: tuple[str, ...]
     """Build arguments that no ARG in the file declares."""
+    warnings: tuple[str, ...] = ()
+    """Warnings about references to stages that BuildKit refuses."""
 
     @property
     def images(self) -> list[str]:
@@ -68,6 +73,7 @@ def platform_args(platform: Platform) -> dict[str, str]:
 def _platform_parts(platform: Platform) -> Iterator[tuple[str, str]]:
     yield "PLATFORM", str(platform)
     yield "OS", platform.os
+    yield "OSVERSION", ""
     yield "ARCH", platform.architecture
     yield "VARIANT", platform.variant
 
@@ -94,11 +100,54 @@ def plan_build(
     stages = _stages(instructions, global_args, escape, contexts)
     target_stage = _target(stages, target)
     declared = {name for i in instructions if isinstance(i, Arg) for name, _ in i.pairs}
-    return Plan(
-        tuple(stages[number] for number in sorted(_required_stages(stages, target_stage, escape))),
-        global_args,
-        tuple(sorted(set(build_args) - declared - _PREDEFINED - set(automatic))),
-    )
+    required = tuple(stages[number] for number in sorted(_required_stages(stages, target_stage, escape)))
+    for stage in required:
+        _check_mounts(stage)
+    warnings = list(_docker_warnings(instructions, stages, global_args, escape))
+    if target.isdecimal():
+        warnings.append(docker_warning(0, f"--target={target} is not the name of a stage"))
+    unused_args = sorted(set(build_args) - declared - _PREDEFINED - set(automatic))
+    return Plan(required, global_args, tuple(unused_args), tuple(warnings))
+
+
+def _check_mounts(stage: Stage) -> None:
+    """Report invalid mounts before the build begins. Those with variables can only be checked at their step."""
+    for instruction in stage.instructions:
+        if isinstance(instruction, Run):
+            try:
+                parse_mounts([text for text in instruction.mounts if "$" not in text])
+            except MountError as err:
+                raise DockerfileError(instruction.line, f"RUN {err}") from err
+
+
+def _docker_warnings(
+    instructions: Sequence[Instruction], stages: Sequence[Stage], args: Mapping[str, str], escape: str
+) -> Iterator[str]:
+    """Check the references to stages and images as BuildKit does, even in stages that the build does not need."""
+    starts = [instruction for instruction in instructions if isinstance(instruction, From)]
+    for start, stage in zip(starts, stages, strict=True):
+        image = _expand(start.image, args, escape, start.line)
+        if isinstance(stage.base, int) and image != image.lower():
+            yield docker_warning(start.line, f"FROM needs the name of a stage in lower case: {image.lower()}")
+        elif isinstance(stage.base, str) and not _is_image_name(image):
+            yield docker_warning(start.line, f'"{image}" is not a valid image name')
+        if start.platform and not stage.platform:
+            yield docker_warning(start.line, f"--platform={start.platform} is empty")
+        for instruction in stage.instructions:
+            for name in _sources(instruction):
+                source = _last_named(name, stages)
+                if source is stage:
+                    yield docker_warning(instruction.line, f'stage "{name}" takes files from itself')
+                elif source is None and (name.isdecimal() or not _is_image_name(name)):
+                    yield docker_warning(instruction.line, f'there is no stage "{name}"')
+
+
+def _is_image_name(text: str) -> bool:
+    try:
+        normalize(text)
+    except ImageError:
+        return False
+    return True
 
 
 def _global_args(
@@ -125,26 +174,32 @@ def _stages(
     for start, end in zip(starts, [*starts[1:], len(instructions)], strict=True):
         begin = instructions[start]
         assert isinstance(begin, From)  # starts has only these
-        if begin.name and any(stage.name == begin.name for stage in stages):
-            raise PlanError(begin.line, f'two stages are named "{begin.name}"')
         stages.append(
             Stage(
                 len(stages),
                 None if begin.name in contexts else begin.name,
                 begin.line,
                 _base(begin, stages, args, escape),
-                _expand(begin.platform, args, escape, begin.line),
+                _complete_platform(_expand(begin.platform, args, escape, begin.line)),
                 tuple(instructions[start + 1 : end]),
             )
         )
     return stages
 
 
+def _complete_platform(text: str) -> str:
+    """Complete a platform that is only an operating system or only an architecture."""
+    text = text.lower()
+    if not text or "/" in text:
+        return text
+    return f"{text}/{Platform.host().architecture}" if text in ("linux", "windows") else f"linux/{text}"
+
+
 def _base(begin: From, earlier: Sequence[Stage], args: Mapping[str, str], escape: str) -> int | str:
     image = _expand(begin.image, args, escape, begin.line)
     if not image:
         raise PlanError(begin.line, f"FROM {begin.image} is empty: set the variable with ARG or --build-arg")
-    named = next((stage for stage in earlier if stage.name == image.lower()), None)
+    named = next((stage for stage in reversed(earlier) if stage.name == image.lower()), None)
     return image if named is None else named.number
 
 
@@ -153,18 +208,20 @@ def find_stage(reference: str, stage: Stage, stages: Mapping[int, Stage]) -> int
 
     ``stages`` has the stages by number. Those that the build does not need may be missing.
     """
-    for other in stages.values():
-        if other.number < stage.number and reference.lower() in (other.name, str(other.number)):
-            return other.number
-    return None
+    source = _last_named(reference, list(stages.values()))
+    return source.number if source and source.number < stage.number else None
+
+
+def _last_named(reference: str, stages: Sequence[Stage]) -> Stage | None:
+    """Find a stage by its name or number. If several stages have the same name, the last one counts."""
+    return next((stage for stage in reversed(stages) if reference.lower() in (stage.name, str(stage.number))), None)
 
 
 def _target(stages: Sequence[Stage], target: str) -> Stage:
     if not target:
         return stages[-1]
-    for stage in stages:
-        if target.lower() in (stage.name, str(stage.number)):
-            return stage
+    if named := _last_named(target, stages):
+        return named
     names = [stage.name for stage in stages if stage.name]
     close = get_close_matches(target.lower(), names, 1)
     hint = f"; did you mean {close[0]}?" if close else f"; it has {', '.join(names) or 'no named stages'}"

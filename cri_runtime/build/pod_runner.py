@@ -21,7 +21,7 @@ from knarr.concurrency.tasks import in_thread, shielded
 from knarr.cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
 from knarr.cri_runtime.build.mounts import MountSource
 from knarr.cri_runtime.build.runner import Output, RunError, RunResult, Shell
-from knarr.cri_runtime.build.state import SCRIPT_PATH, RunCommand
+from knarr.cri_runtime.build.state import RunCommand
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.types import PodIdentity
@@ -42,7 +42,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 
-_HOSTNAME = "build"
+_HOSTNAME = "buildkitsandbox"
 _DEFAULT_SHELL = ("/bin/sh",)
 _LINE_BYTES_MAX = 64 << 10
 """Longer lines are reported in chunks."""
@@ -91,7 +91,7 @@ class PodRunner:
                 code = await run.execute(output)
             except (PodError, NetworkError) as err:
                 raise RunError(str(err)) from err
-            yield RunResult(code, run.home / "upper", run.shell)
+            yield RunResult(code, run.home / "upper", run.shell, run.changed_network_files())
 
 
 async def _clean_up_shielded(run: "_Run") -> None:
@@ -124,6 +124,7 @@ class _Run:
         self._shared = self._state / SHARED
         self._supervisor: Supervisor | None = None
         self._binds: list[Mount] = []
+        self._network_files: dict[str, bytes] = {}
         self._exits: dict[str, asyncio.Future[int]] = {}
         """Futures for exit codes, by container: the command, and a shell after it."""
 
@@ -227,14 +228,26 @@ class _Run:
         self._exits.clear()
 
     def _write_files(self, ips: Sequence[str]) -> None:
-        (self._shared / "hostname").write_text(f"{_HOSTNAME}\n")
         hosts = list(self._command.hosts)
         if self._command.network != "none":
             host = host_access.host_address(source_address(ips[0]) if ips else "127.0.0.1")
             hosts += [(name, host) for name in host_access.HOST_NAMES if host and name not in dict(hosts)]
         extra_hosts = "".join(f"{address}\t{name}\n" for name, address in hosts)
-        (self._shared / "hosts").write_text(files.hosts(ips, _HOSTNAME) + extra_hosts)
-        (self._shared / "resolv.conf").write_text(files.node_resolv_conf(self._command.network == "host"))
+        self._network_files = {
+            "hosts": (files.hosts(ips, _HOSTNAME) + extra_hosts).encode(),
+            "resolv.conf": files.node_resolv_conf(self._command.network == "host").encode(),
+        }
+        for name, content in self._network_files.items():
+            (self._shared / name).write_bytes(content)
+
+    def changed_network_files(self) -> list[str]:
+        """List the files that were mounted in /etc, and that the command has changed."""
+        changed = []
+        for name, content in self._network_files.items():
+            with (self._shared / name).open("rb") as file:
+                if file.read(len(content) + 1) != content:
+                    changed.append(f"/etc/{name}")
+        return changed
 
     def _pod(self) -> dict[str, Any]:
         return {
@@ -279,7 +292,10 @@ class _Run:
             self._runtime.available_capabilities,
             self._runtime.emulates_ids,
         )
-        document["mounts"] += self._binds
+        if "HOSTNAME" not in self._command.environment:  # BuildKit does not set it
+            document["process"]["env"].remove(f"HOSTNAME={_HOSTNAME}")
+        # As in BuildKit, /etc/hostname is an ordinary file of the image.
+        document["mounts"] = [row for row in document["mounts"] if row["target"] != "/etc/hostname"] + self._binds
         return document
 
     def _user(self) -> User:
@@ -333,7 +349,7 @@ class _Shell(Session):
 def _script(command: RunCommand) -> list[MountSource]:
     if not command.script:
         return []
-    return [MountSource(SCRIPT_PATH, readonly=True, content=command.script.encode(), mode=0o755)]
+    return [MountSource(command.argv[-1], readonly=True, content=command.script.encode(), mode=0o755)]
 
 
 _NO_LIMITS = cri.LinuxContainerResources()

@@ -34,6 +34,8 @@ class RunResult:
     """The upper directory of the overlay, with the command's changes. It is removed at the end of the block."""
     shell: OpenShell | None = None
     """Usable during the block. None: the runner does not support shells."""
+    changed_network_files: Sequence[str] = ()
+    """Those of /etc/hosts and /etc/resolv.conf that the command has changed. BuildKit mounts them read-only."""
 
 
 class RunError(Exception):

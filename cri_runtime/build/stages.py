@@ -1,16 +1,16 @@
 """Build the stages of a plan, in parallel where they are independent.
 
-:mod:`.state` defines what an instruction means, and :mod:`.perform` executes its action.
+:mod:`.state` defines what an instruction means, and :mod:`.actions` executes its action.
 """
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from knarr.concurrency.tasks import gather
-from knarr.cri_runtime.build import plan
+from knarr.cri_runtime.build import history, plan, portability
 from knarr.cri_runtime.build.actions import ActionExecutor
 from knarr.cri_runtime.build.cache import BuildCache, Record
 from knarr.cri_runtime.build.errors import BuildError, PlanError, StepFailed
@@ -92,6 +92,8 @@ class Stages:
         """Build all stages. Return the config and the layers of the target's image."""
         if self._plan.unused_args:
             self._report("", "warning", f"no ARG takes the build arguments {', '.join(self._plan.unused_args)}")
+        for warning in self._plan.warnings:
+            self._report("", "warning", warning)
         loop = asyncio.get_running_loop()
         self._built = {stage.number: loop.create_future() for stage in self._plan.stages}
         await gather([self._finish(stage) for stage in self._plan.stages])
@@ -121,10 +123,10 @@ class Stages:
             self._tools.cache.put(key, record := Record(self._now))
         else:
             self._tools.cache.touch(key)
-        history = tuple(
+        entries = tuple(
             replace(entry, created=record.created) if entry.created == EPOCH else entry for entry in config.history
         )
-        return replace(config, created=record.created, history=history)
+        return replace(config, created=record.created, history=entries)
 
     @property
     def _may_use_cache(self) -> bool:
@@ -166,10 +168,10 @@ class Stages:
         )
         if isinstance(stage.base, int):
             base = await self._built[stage.base]
-            state = self._state(base.state.config, base.state.variables)
+            state = replace(base.state, has_own_cmd=False)
             return _StageResult(state, [*base.layers], base.has_substitute_base)
         if stage.base == plan.SCRATCH:
-            config = ImageConfig(**vars(self._platform))
+            config = ImageConfig(**vars(self._platform), working_dir="/")
             return _StageResult(self._state(config), [])
         image = await self._image(stage.base, stage.line, stage.platform)
         is_foreign = bool(image.config.architecture) and not image.config.platform.fits(self._platform)
@@ -181,9 +183,9 @@ class Stages:
             return base
         return next(stage.title for stage in self._plan.stages if stage.number == base)
 
-    def _state(self, config: ImageConfig, variables: Mapping[str, str] | None = None) -> StageState:
-        """The initial state of a stage. ``variables`` are inherited from the stage that it is based on."""
-        return StageState(config, self._request.build_args, self._plan.global_args, self._escape, variables or {})
+    def _state(self, config: ImageConfig) -> StageState:
+        """The initial state of a stage that is based on an image."""
+        return StageState(config, self._request.build_args, self._plan.global_args, self._escape)
 
     async def _image(self, reference: str, line: int, platform: str = "") -> Image:
         resolved = self._request.contexts.get(reference.lower().removesuffix(":latest"), reference)
@@ -217,7 +219,10 @@ class Stages:
     async def _instruction(
         self, built: _StageResult, instruction: Instruction, executor: ActionExecutor, step: _Step
     ) -> None:
-        built.state, action = apply(built.state, instruction)
+        before = built.state
+        built.state, action = apply(before, instruction)
+        for warning in portability.check_step(before, instruction, action):
+            step.report_status("warning", warning)
         record = Record(EPOCH)
         if action is not None:
             try:
@@ -230,8 +235,9 @@ class Stages:
                     raise
                 raise StepFailed(instruction.line, f"{instruction.text}: {err}") from err
         empty = record.layer is None
-        entry = HistoryEntry(EPOCH if empty else record.created, instruction.text, empty_layer=empty)
-        built.state = built.state.change(history=(*built.state.config.history, entry))
+        if text := history.describe(instruction, before, built.state.config, action):
+            entry = HistoryEntry(EPOCH if empty else record.created, text, history.COMMENT, empty_layer=empty)
+            built.state = built.state.change(history=(*built.state.config.history, entry))
 
     async def _push_layer(self, built: _StageResult, record: Record) -> None:
         if record.layer is None or record.diff_id is None:

@@ -1,9 +1,10 @@
 """Apply instructions to the image's config, and decide which actions in the file system they need. Pure.
 
-``apply(state, instruction)`` returns the next state and at most one action, which :mod:`.perform` executes.
+``apply(state, instruction)`` returns the next state and at most one action, which :mod:`.actions` executes.
 """
 
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from knarr.cri_runtime.build.errors import DockerfileError
@@ -28,7 +29,7 @@ from knarr.cri_runtime.build.instructions import (
 )
 from knarr.cri_runtime.build.modes import change_mode
 from knarr.cri_runtime.build.mounts import MountError, RunMount, parse_mounts
-from knarr.cri_runtime.build.parser import Heredoc
+from knarr.cri_runtime.build.parser import Heredoc, heredoc_name
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.signals import number_of
@@ -40,8 +41,8 @@ PROXY_ARGS = frozenset(
 )
 """Build arguments that are passed to RUN without an ARG."""
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-SCRIPT_PATH = "/dev/pipes/EOF"
-"""Path at which a runner mounts a script. It is not part of the image."""
+_SCRIPT_DIRECTORY = "/dev/pipes"
+"""The directory in which a runner mounts a script. It is not part of the image."""
 _DEFAULT_SHELL = ("/bin/sh", "-c")
 
 
@@ -99,7 +100,7 @@ class RunCommand:
     shell: bool
     """Whether ``argv`` ends with a text for a shell."""
     script: str = ""
-    """The content of a program to mount at SCRIPT_PATH, which ``argv`` runs."""
+    """The content of a program to mount at the path that is the last word of ``argv``."""
     mounts: tuple[RunMount, ...] = ()
     network: str = "default"
     proxies: Mapping[str, str] = field(default_factory=dict)
@@ -127,6 +128,8 @@ class StageState:
     """Variables for ``$name`` and for commands. They come from ARG and ENV, of which the later one wins."""
     has_own_cmd: bool = False
     """Whether this stage has set CMD. If not, ENTRYPOINT resets it."""
+    arg_names: tuple[str, ...] = ()
+    """The names that ARG has declared so far, also in the stages that this one is based on."""
 
     def expand(self, text: str) -> str:
         """Replace variables in one word. Raises WordError."""
@@ -163,16 +166,22 @@ def apply(state: StageState, instruction: Instruction) -> Step:
     return after, action
 
 
-def _arg(state: StageState, i: Arg) -> Step:
+def argument_values(state: StageState, i: Arg) -> Iterator[tuple[str, str | None]]:
+    """Yield the name and the value of each argument that an ARG declares. Raises WordError."""
     variables = dict(state.variables)
     for name, default in i.pairs:
-        if name in state.given_args:
-            variables[name] = state.given_args[name]
-        elif default is not None:
-            variables[name] = expand(default, variables, state.escape)
-        elif name in state.global_args:
-            variables[name] = state.global_args[name]
-    return replace(state, variables=variables), None
+        value = state.given_args.get(name)
+        if value is None:
+            value = state.global_args.get(name) if default is None else expand(default, variables, state.escape)
+        if value is not None:
+            variables[name] = value
+        yield name, value
+
+
+def _arg(state: StageState, i: Arg) -> Step:
+    values = {name: value for name, value in argument_values(state, i) if value is not None}
+    names = dict.fromkeys([*state.arg_names, *(name for name, _ in i.pairs)])
+    return replace(state, variables={**state.variables, **values}, arg_names=tuple(names)), None
 
 
 def _env(state: StageState, i: Env) -> Step:
@@ -196,7 +205,7 @@ def _copy(state: StageState, i: Copy) -> Step:
         i.from_,
         state.expand(i.chown),
         _mode(state, i),
-        tuple(state.expand(pattern) for pattern in i.exclude),
+        i.exclude,
         documents,
         i.extract,
         state.expand(i.checksum),
@@ -208,13 +217,13 @@ def _copy(state: StageState, i: Copy) -> Step:
 
 
 def _document(state: StageState, document: Heredoc) -> str:
-    return expand_only(document.content, state.variables, state.escape) if document.expand else document.content
+    return expand_only(document.content, state.variables) if document.expand else document.content
 
 
 def _target(state: StageState, path: str) -> str:
     """The absolute path of a target. It ends in ``/`` if the text marks a directory."""
     absolute = _absolute(state, path)
-    is_directory = path.endswith("/") or path.rpartition("/")[2] in (".", "..")
+    is_directory = path.rpartition("/")[2] in ("", ".")
     return absolute + "/" if is_directory and absolute != "/" else absolute
 
 
@@ -246,10 +255,13 @@ def _run(state: StageState, i: Run) -> Step:
     if isinstance(i.command, tuple):
         argv = i.command
     else:
-        argv = (SCRIPT_PATH,) if script else (*_shell(state), _script(i.command, i.documents))
+        text = f"{_SCRIPT_DIRECTORY}/{i.documents[0].name}" if script else _script(i.command, i.documents)
+        argv = (*_shell(state), text)
+    if not argv:
+        raise DockerfileError(i.line, "RUN needs a command in its JSON list")
     config = state.config
     mounts = tuple(_resolve_target(state, mount) for mount in parse_mounts(i.mounts, state.expand))
-    directory = config.working_dir or "/"
+    directory = _absolute(state, ".")
     return state, RunCommand(
         i.line,
         argv,
@@ -281,21 +293,21 @@ def _resolve_target(state: StageState, mount: RunMount) -> RunMount:
 
 def _is_document(text: str, documents: tuple[Heredoc, ...]) -> bool:
     """Whether a command consists only of one here-document: ``RUN <<EOF``."""
-    return len(documents) == 1 and text.startswith("<<") and len(text.split()) == 1
+    return len(documents) == 1 and heredoc_name(text) == documents[0].name
 
 
 def _program(i: Run) -> str:
     """The here-document of ``RUN <<EOF`` if it begins with ``#!``; else empty."""
     if isinstance(i.command, tuple) or not _is_document(i.command, i.documents):
         return ""
-    return i.documents[0].content if i.documents[0].content.startswith("#!") else ""
+    return i.documents[0].content if i.documents[0].original.startswith("#!") else ""
 
 
 def _script(text: str, documents: tuple[Heredoc, ...]) -> str:
     """The text for the shell: for ``RUN <<EOF`` the here-document, else the command followed by its here-documents."""
     if _is_document(text, documents):
         return documents[0].content
-    return "".join([text, *(f"\n{d.content}{d.name}" for d in documents)])
+    return "".join([text, *(f"\n{d.original}{d.name}" for d in documents)])
 
 
 def _shell(state: StageState) -> tuple[str, ...]:
@@ -305,7 +317,7 @@ def _shell(state: StageState) -> tuple[str, ...]:
 def _command(state: StageState, i: Command) -> Step:
     words = i.command if isinstance(i.command, tuple) else (*_shell(state), i.command)
     if i.keyword == "CMD":
-        return replace(state.change(cmd=words), has_own_cmd=True), None
+        return replace(state.change(cmd=words, args_escaped=True), has_own_cmd=True), None
     cmd = state.config.cmd if state.has_own_cmd else None
     return state.change(entrypoint=words, cmd=cmd), None
 
@@ -315,42 +327,56 @@ def _set_shell(state: StageState, i: Shell) -> Step:
 
 
 def _workdir(state: StageState, i: Workdir) -> Step:
-    path = _absolute(state, state.expand(i.path))
-    return state.change(working_dir=path), MakeDirectory(i.line, path, state.config.user)
+    text = state.expand(i.path) or state.config.working_dir
+    path = _absolute(state, text)
+    recorded = text if text.startswith("/") else path  # BuildKit does not normalize an absolute path
+    return state.change(working_dir=recorded), MakeDirectory(i.line, path, state.config.user)
 
 
 def _user(state: StageState, i: User) -> Step:
     return state.change(user=state.expand(i.user)), None
 
 
+def exposed_ports(state: StageState, i: Expose) -> list[str]:
+    """List the ports of an EXPOSE in the order of BuildKit's history. Raises DockerfileError, WordError."""
+    texts = [text for word in sorted(i.ports) for text in state.expand(word).split()]
+    return [port for text in texts for port in _ports(i.line, text)]
+
+
 def _expose(state: StageState, i: Expose) -> Step:
-    ports = set(state.config.exposed_ports)
-    for word in i.ports:
-        for port in state.expand(word).split():
-            ports |= set(_ports(i.line, port))
+    ports = {*state.config.exposed_ports, *exposed_ports(state, i)}
     return state.change(exposed_ports=tuple(sorted(ports))), None
+
+
+def port_range(text: str) -> range:
+    """Parse ``8080`` or ``8000-8003``. The range is empty if the text is invalid."""
+    match = re.fullmatch(r"\+?([0-9]{1,9})(?:-([0-9]{1,9}))?", text)
+    if match is None or (last := int(match[2] or match[1])) > 65535:
+        return range(0)
+    return range(int(match[1]), last + 1)
 
 
 def _ports(line: int, text: str) -> list[str]:
     """Parse ``8080``, ``8080/udp`` or ``8000-8003``. In ``80:8080`` only the container's port is used."""
     numbers, _, protocol = text.rpartition(":")[2].partition("/")
-    first, _, last = numbers.partition("-")
-    last = last or first
-    is_valid = first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) <= 65535
-    if not is_valid or (protocol or "tcp").lower() not in ("tcp", "udp", "sctp"):
+    protocol = protocol.lower() or "tcp"
+    if not port_range(numbers) or protocol not in ("tcp", "udp", "sctp"):
         raise DockerfileError(line, f'EXPOSE takes ports such as 8080 or 53/udp, not "{text}"')
-    return [f"{number}/{(protocol or 'tcp').lower()}" for number in range(int(first), int(last) + 1)]
+    return [f"{number}/{protocol}" for number in port_range(numbers)]
 
 
 def _volume(state: StageState, i: Volume) -> Step:
     paths = {state.expand(path) for path in i.paths}
+    if "" in paths:
+        raise DockerfileError(i.line, f"{i.text} has an empty path: set the variable with ARG or ENV")
     return state.change(volumes=tuple(sorted({*state.config.volumes, *paths}))), None
 
 
 def _stop_signal(state: StageState, i: StopSignal) -> Step:
     name = state.expand(i.signal)
     try:
-        number_of(name)
+        if not re.fullmatch(r"[-+]?0*[1-9][0-9]*", name):  # BuildKit accepts any number but 0
+            number_of(name)
     except InvalidConfig as err:
         raise DockerfileError(i.line, f'STOPSIGNAL takes a signal such as SIGTERM or 15, not "{name}"') from err
     return state.change(stop_signal=name), None

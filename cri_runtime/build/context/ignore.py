@@ -45,6 +45,14 @@ class Ignore:
         except (UnicodeDecodeError, IgnoreError) as err:
             raise BuildError(0, f"{name}: {err}") from None
 
+    @classmethod
+    def from_flags(cls, patterns: Iterable[str]) -> "Ignore":
+        """Read the patterns of ``COPY --exclude``. Raises IgnoreError.
+
+        Unlike in a file, ``#`` does not begin a comment, and a pattern that begins with ``/`` matches nothing.
+        """
+        return cls(f" {pattern}" for pattern in patterns if not pattern.startswith(("/", "!/")))
+
     @property
     def patterns(self) -> list[str]:
         """The normalized patterns without comments and blank lines, in the form that a BuildKit client accepts."""

@@ -68,7 +68,7 @@ RUN echo $A $B $PWD $HOME
 RUN ["sh", "-c", "echo $0 exec", "form"]
 RUN echo more:x:77:nobody >> /etc/group
 USER nobody
-RUN id -un; cat /etc/hostname; id -G
+RUN id -un; hostname; id -G
 USER nobody:5
 RUN id -G
 SHELL ["/bin/sh", "-e", "-c"]
@@ -76,7 +76,7 @@ RUN false; echo not here
 """
     with pytest.raises(StepFailed, match='Dockerfile:13: "false; echo not here" exited with code 1'):
         await build(text, lines=lines)
-    assert lines == ["env arg /work /root", "form exec", "nobody", "build", "65534 77", "5"]
+    assert lines == ["env arg /work /root", "form exec", "nobody", "buildkitsandbox", "65534 77", "5"]
 
 
 async def test_here_documents(build: Build) -> None:

@@ -81,6 +81,8 @@ class Frontend:
                     context = await self._receive_directory(
                         "context", "[internal] load build context", needs.paths, ignore
                     )
+                elif context is None and ignore is None:  # BuildKit refuses an invalid file even if no step needs it
+                    await self._receive_ignore_file("context", f"[internal] load {DOCKERIGNORE}")
                 await self._add_secrets(needs)
                 steps = InstructionProgress(self._feed, needs.steps)
                 return await self._run(self._start, context, steps)
@@ -158,15 +160,17 @@ class Frontend:
     async def _receive_directory(self, name: str, title: str, paths: set[str], ignore: Ignore | None = None) -> Context:
         """Receive ``paths`` from a client directory. Without ``ignore``, the directory's .dockerignore applies."""
         if ignore is None:
-            with self._feed.step(f"{title.partition('] ')[0]}] load {DOCKERIGNORE}") as step:
-                ignore = Ignore.read(
-                    filesync.read(await self._receive(name, step, [DOCKERIGNORE]), DOCKERIGNORE)[0] or b""
-                )
+            ignore = await self._receive_ignore_file(name, f"{title.partition('] ')[0]}] load {DOCKERIGNORE}")
         with self._feed.step(title) as step:
             only = [] if EVERYTHING in paths else sorted(paths)
             if root := self._engine.runtime.config.get("build_contexts"):  # an older runtime keeps none
                 return await self._update_context(ContextCache(Path(root)), name, step, only, ignore.patterns)
             return await self._receive(name, step, only, ignore.patterns)
+
+    async def _receive_ignore_file(self, name: str, title: str) -> Ignore:
+        with self._feed.step(title) as step:
+            archive = await self._receive(name, step, [DOCKERIGNORE])
+            return Ignore.read(filesync.read(archive, DOCKERIGNORE)[0] or b"")
 
     async def _update_context(
         self, contexts: ContextCache, name: str, step: Step, only: Sequence[str], without: Sequence[str]

@@ -17,7 +17,7 @@ from knarr.cri_runtime.build.state import Action, CopyFiles, RunCommand, StageSt
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
 EVERYTHING = "."
-_PLAIN_PATH = re.compile(r"(?!.*\*\*)[\w./*?@+=,-]+")
+_PLAIN_PATH = re.compile(r"(?:[\w./*?@+=,-]|\b \b|\[[!^]?\w+\])+")
 """Matches paths that can be used unchanged as patterns of the client's filter."""
 
 
@@ -54,7 +54,8 @@ class BuildInputs:
     def _add_action(self, action: Action) -> None:
         for source in _context_sources(action):
             path = posixpath.normpath(f"/{source}").lstrip("/")
-            self.paths.add(path if _PLAIN_PATH.fullmatch(path) else EVERYTHING)
+            is_recursive = "**" in path and isinstance(action, CopyFiles) and action.parents
+            self.paths.add(path if _PLAIN_PATH.fullmatch(path) and not is_recursive else EVERYTHING)
         mounts = action.mounts if isinstance(action, RunCommand) else ()
         self.secrets.update(mount.id for mount in mounts if mount.kind == "secret")
         self.agents.update(mount.id for mount in mounts if mount.kind == "ssh")

@@ -78,7 +78,7 @@ UNCHANGED = (0o750, 7, 8, EXISTING)
         ),
         (
             "COPY --chmod=2770 d /a/b",
-            {"a": (0o770, 0, 0, NOW), "a/b": (0o770, 0, 0, SOURCE), "a/b/f": (0o2770, 0, 0, SOURCE)},
+            {"a": (0o750, 0, 0, NOW), "a/b": (0o750, 0, 0, SOURCE), "a/b/f": (0o2770, 0, 0, SOURCE)},
         ),
         (
             "COPY --chmod=go=r d /a/b",
@@ -101,7 +101,7 @@ UNCHANGED = (0o750, 7, 8, EXISTING)
             "COPY --parents d/sub/f /p/",
             {"p": (0o755, 0, 0, NOW), "p/d": (0o700, 0, 0, SOURCE), "p/d/sub": (0o711, 0, 0, SOURCE)},
         ),
-        ("COPY --parents --chown=5:6 --chmod=770 d/f /p/", {"p": (0o770, 5, 6, NOW), "p/d": (0o770, 5, 6, SOURCE)}),
+        ("COPY --parents --chown=5:6 --chmod=770 d/f /p/", {"p": (0o750, 5, 6, NOW), "p/d": (0o770, 5, 6, SOURCE)}),
         (
             "COPY --parents --chown=5:6 --chmod=770 d/f /there/",
             {"there": UNCHANGED, "there/d": (0o700, 7, 8, EXISTING)},

@@ -49,7 +49,7 @@ FILES = {"etc/passwd": PASSWD, "etc/group": "staff:x:50:\n"}
         ('COPY ["b c", "/x y"]', {"x y": "BC"}),
         ("COPY --exclude=f --exclude=d/l d /x", {"x": None, "x/e": "E", "x/l": "-> e"}),
         ("COPY --exclude=f/** d /x", {"x": None, "x/e": "E", "x/f": None, "x/l": "-> e"}),
-        ("COPY --exclude=a [av] /x/", {"x": None, "x/v": "V"}),
+        ("COPY --exclude=a [av] /x/", {"x": None, "x/a": "A", "x/v": "V"}),
         ("COPY a yarn.lock* /x/", {"x": None, "x/a": "A"}),
         ("WORKDIR /x\nCOPY [av] /x", {"x": None, "x/a": "A", "x/v": "V"}),
         ("COPY <<EOF /x\n$V \\$V\nEOF", {"x": "v $V\n"}),
@@ -112,13 +112,12 @@ LONG = "ENV A=0123456789\n" + f"ENV A={'$A' * 10}\n" * 5
     [
         ("COPY nosuch /x", '"nosuch" is not in the build context'),
         ("COPY nosuch* /x", None),
-        ("COPY [ab] /x", "a destination directory must end in /"),
         ("COPY ../../etc/passwd /x", "paths outside the context"),
-        ("COPY a d /x", "a destination directory must end in /"),
+        ("COPY a d /x", 'both a file and a directory for "/x"'),
         ("COPY d /x\nCOPY a /x/e/y", "is not a directory in the image"),
         ("COPY a /x\nCOPY d /x", "is not a directory in the image"),
         ("COPY d /x\nCOPY a /x", None),
-        ("COPY --chown=nobody a /x", 'no user "nobody"'),
+        ('ENV a="b', 'a " is missing'),
         ("COPY --chmod=rwx a /x", "octal mode"),
         ("RUN true", "only serves images"),
         ("EXPOSE 99999", "EXPOSE takes ports"),
@@ -235,7 +234,7 @@ async def test_a_trigger_keeps_its_heredocs(build: Build) -> None:
     base = await build(
         "FROM scratch\nONBUILD COPY <<EOF <<-RAW /d/\n$X\nEOF\n\tr\n\tRAW\nONBUILD ENV A=b", tags=["base"]
     )
-    assert base.image.config.on_build == ("COPY <<EOF <<-RAW /d/\n$X\nEOF\nr\nRAW", "ENV A=b")
+    assert base.image.config.on_build == ("COPY <<EOF <<-RAW /d/\n$X\nEOF\n\tr\nRAW", "ENV A=b")
     result = await build("FROM base")
     assert await result.files() == {"d": None, "d/EOF": "\n", "d/RAW": "r\n"}
     assert result.image.config.environment["A"] == "b"
@@ -399,7 +398,7 @@ async def test_copy_with_parents(build: Build) -> None:
     }
     result = await build("FROM scratch\nCOPY --parents ./x/./*/*.txt /p/\n", tree)
     files = {name: content for name, content in (await result.files()).items() if content is not None}
-    assert files == {"p/a/one.txt": "1", "p/b/two.txt": "2", "p/link/two.txt": "2"}
+    assert files == {"p/a/one.txt": "1", "p/b/two.txt": "2"}
     result = await build("FROM scratch\nCOPY --parents **/*.txt /\n", tree)
     files = {name: content for name, content in (await result.files()).items() if content is not None}
     assert files == {"x/a/one.txt": "1", "x/b/two.txt": "2"}

@@ -40,7 +40,7 @@ def test_other_instructions_need_a_build(line: str) -> None:
         apply_changes(BASE, [line])
 
 
-@pytest.mark.parametrize("line", ["ENV", "CMD", "LABEL a='b", "EXPOSE web"])
+@pytest.mark.parametrize("line", ["ENV", "CMD [1]", "LABEL a='b", "EXPOSE web"])
 def test_an_invalid_instruction_is_refused(line: str) -> None:
     with pytest.raises(ImageInputError, match=r"^--change [^:]*: (?!Dockerfile)"):
         apply_changes(BASE, [line])

@@ -66,7 +66,7 @@ def last_stage(text: str, **arguments: str) -> tuple[StageState, list[Action]]:
         (
             "HEALTHCHECK --interval=1m30s --timeout=0 --retries=3 CMD curl -f http://x/ || exit 1",
             "healthcheck",
-            {"Test": ["CMD-SHELL", "curl -f http://x/ || exit 1"], "Interval": 90 * 10**9, "Timeout": 0, "Retries": 3},
+            {"Test": ["CMD-SHELL", "curl -f http://x/ || exit 1"], "Interval": 90 * 10**9, "Retries": 3},
         ),
         (
             "ONBUILD COPY --chown=1 . /usr/src/app\nONBUILD RUN npm ci",

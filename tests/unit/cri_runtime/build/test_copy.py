@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from knarr.cri_runtime.build.attributes import CopyFlags
-from knarr.cri_runtime.build.copy import Source, plan_copy
+from knarr.cri_runtime.build.copy import CopyPlan, Source
 from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.fingerprint import fingerprint
 from knarr.cri_runtime.build.items import Items
@@ -20,9 +20,10 @@ def action(*sources: str, target: str = "/app/", **more: object) -> CopyFiles:
 
 
 def plan(context: Tree, stage: Tree, copy: CopyFiles) -> Items:
-    return plan_copy(
-        copy, Source(Stack([context]), "the build context", False), Stack([stage]), CopyFlags(None, None, 0)
-    )
+    copy_plan = CopyPlan(copy, Stack([stage]), CopyFlags(None, None, 0))
+    for text in copy.sources:
+        copy_plan.add(text, Source(Stack([context]), "the build context", False))
+    return copy_plan.items()
 
 
 def make(root: Path, directories: int) -> Path:

@@ -108,7 +108,6 @@ async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> 
     [
         ("{}/none /x", "returned 404"),
         ("http://127.0.0.1:1/x /x", "did not respond"),
-        ("{}/f/ /d/", "no file name"),
         ("--checksum=md5:1 {}/f/x /x", "not a digest"),
     ],
 )

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.expansion import WordError, expand, expand_only, split_words
-from knarr.cri_runtime.build.matching import is_excluded
 
 VARS = {"foo": "bar", "empty": "", "path": "/a/b/c.tar.gz", "s": "foofoo"}
 
@@ -110,11 +110,12 @@ def test_expansion_always_terminates(text: str) -> None:
         ("a/b/c", ["a", "!a/b"], False),
         ("keep", ["*", "!keep"], False),
         ("x", ["?"], True),
-        ("xy", ["[x-z][!a]"], True),
+        ("xy", ["[x-z][^a]"], True),
+        ("xy", ["[x-z][!a]"], False),
     ],
 )
 def test_exclusion(path: str, patterns: list[str], out: bool) -> None:
-    assert is_excluded(tuple(path.split("/")), patterns) is out
+    assert Ignore.from_flags(patterns).excludes(path) is out
 
 
 def test_a_pattern_of_many_stars_is_matched_quickly() -> None:

@@ -6,6 +6,7 @@ from knarr.cri_runtime.build.errors import DockerfileError
 from knarr.cri_runtime.build.instructions import Run, read
 from knarr.cri_runtime.build.mounts import RunMount, parse_mount, parse_mounts
 from knarr.cri_runtime.build.parser import parse
+from knarr.cri_runtime.build.plan import plan_build
 from knarr.cri_runtime.build.state import RunCommand, StageState, apply, begin
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
@@ -36,8 +37,8 @@ def test_mounts(text: str, mount: RunMount) -> None:
     ("flag", "message"),
     [
         ("--mount=type=npipe", "bind, cache, tmpfs, secret, ssh, not npipe"),
-        ("--mount=type=ssh,env=A", "does not support env"),
-        ("--mount=type=cache", "needs a target"),
+        ("--mount=type=ssh,sharing=locked", "does not support sharing"),
+        ("--mount=type=cache,target", "takes name=value pairs"),
         ("--mount=type=secret", "needs a target"),
         ("--mount=target=/x,size=1", "does not support size"),
         ("--mount=type=cache,target=/x,sharing=some", "sharing must be"),
@@ -51,7 +52,7 @@ def test_mounts(text: str, mount: RunMount) -> None:
 )
 def test_an_invalid_flag_is_reported_with_its_line(flag: str, message: str) -> None:
     with pytest.raises(DockerfileError, match=f"^Dockerfile:2: RUN .*{message}"):
-        read(parse(f"FROM x\nRUN {flag} true".encode()))
+        plan_build(read(parse(f"FROM x\nRUN {flag} true".encode())), {})
 
 
 def test_the_flags_of_a_run() -> None:

@@ -46,7 +46,7 @@ def test_global_arguments_choose_the_base() -> None:
         (STAGES, "", "Dockerfile:5: --from=tools: stage build can only copy from earlier stages"),
         ("FROM a AS x\nCOPY --from=x a b", "", "not itself"),
         ("FROM a\nCOPY --from=7 a b", "", "--from=7"),
-        ("FROM a AS x\nFROM b AS x", "", 'two stages are named "x"'),
+        ("FROM a AS x\nFROM b AS x\nCOPY --from=x a b", "", "not itself"),
         ("FROM $NOTHING", "", "FROM $NOTHING is empty"),
         ("FROM a AS build", "biuld", "did you mean build"),
         ("FROM a", "x", "no named stages"),

@@ -10,7 +10,7 @@ from typing import is_typeddict
 import pytest
 
 from knarr.cri_runtime import build, engine
-from knarr.cri_runtime.build import instructions, parser, state
+from knarr.cri_runtime.build import instructions, parser, plan, state
 from knarr.cri_runtime.build.errors import DockerfileError
 from knarr.cri_runtime.build.mounts import RunMount, parse_mount
 from knarr.cri_runtime.engine.api import app, parameters
@@ -317,7 +317,7 @@ def test_every_flag_of_run_copy_and_add_is_used_after_it_is_parsed(kind, produce
 )
 def test_an_unsupported_flag_of_an_instruction_is_refused(line):
     with pytest.raises(DockerfileError):
-        instructions.read(parser.parse(f"FROM a\n{line}".encode()))
+        plan.plan_build(instructions.read(parser.parse(f"FROM a\n{line}".encode())), {})
 
 
 def test_a_mount_takes_the_booleans_of_go():

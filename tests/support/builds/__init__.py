@@ -1,0 +1,1 @@
+"""Generated Dockerfiles and build contexts, and the images that knarr and BuildKit build from them."""
