@@ -17,11 +17,11 @@ REQUIRED_KEYS = {
 """Secret types that must have certain keys."""
 JSON_KEYS = (".dockerconfigjson", ".dockercfg")
 LOGIN = ("username", "password")
-"""The keys of basic authentication. At least one is required."""
+"""The keys of a basic-auth Secret, which must contain at least one of them."""
 
 
 def validate_config_map(config: core.ConfigMap, errors: FieldErrors) -> None:
-    """Keys must be file names, each in only one of the two maps. All values together have at most 1 MiB."""
+    """Check that a ConfigMap's keys are valid and unique, and that its values total at most 1 MiB."""
     for key in sorted(config.data):
         errors.invalid_for_each(f"data[{key}]", key, names.config_key(key))
         if key in config.binaryData:
@@ -33,7 +33,7 @@ def validate_config_map(config: core.ConfigMap, errors: FieldErrors) -> None:
 
 
 def validate_secret(secret: core.Secret, errors: FieldErrors) -> None:
-    """Keys must be file names and include those that the type requires. All values together have at most 1 MiB."""
+    """Check that a Secret has valid keys, the entries that its type requires, and at most 1 MiB of data."""
     for key in sorted(secret.data):
         errors.invalid_for_each(f"data[{key}]", key, names.config_key(key))
     if _size(secret.data) > SIZE_MAX:
@@ -72,7 +72,7 @@ def validate_service_account(account: core.ServiceAccount, errors: FieldErrors) 
 def validate_immutable_update(
     new: core.ConfigMap | core.Secret, old: core.ConfigMap | core.Secret, errors: FieldErrors
 ) -> None:
-    """With ``immutable: true``, neither the data nor this field can change."""
+    """Forbid changing the data of an immutable ConfigMap or Secret, or making the object mutable again."""
     if not old.immutable:
         return
     if not new.immutable:
@@ -83,6 +83,6 @@ def validate_immutable_update(
 
 
 def validate_secret_update(new: core.Secret, old: core.Secret, errors: FieldErrors) -> None:
-    """The type cannot change."""
+    """Forbid changing a Secret's type, or the data of an immutable Secret."""
     errors.immutable("type", new.type, old.type)
     validate_immutable_update(new, old, errors)

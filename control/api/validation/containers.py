@@ -44,7 +44,7 @@ NOT_EPHEMERAL = "cannot be set for an Ephemeral Container"
 
 @dataclass(frozen=True)
 class Pod:
-    """The context that container rules depend on: the pod's volumes by name, its resource claim names, and its spec."""
+    """The information about the enclosing pod that is needed to validate a container."""
 
     volumes: Mapping[str, core.VolumeSource]
     claims: frozenset[str]
@@ -57,7 +57,7 @@ class Pod:
 
 
 def validate_containers(pod: Pod, path: str, errors: FieldErrors) -> None:
-    """Check the containers of all three lists."""
+    """Validate a pod's regular, init and ephemeral containers."""
     containers = pod.spec.containers
     at = f"{path}.containers"
     if not containers:
@@ -122,7 +122,7 @@ def _validate_ephemeral(pod: Pod, path: str, errors: FieldErrors) -> None:
 
 
 def _validate_container(container: core.Container, path: str, pod: Pod, errors: FieldErrors) -> None:
-    """Check what containers of all lists have in common."""
+    """Apply the checks that regular, init and ephemeral containers have in common."""
     if not container.name:
         errors.required(f"{path}.name")
     else:
@@ -143,7 +143,7 @@ def _validate_container(container: core.Container, path: str, pod: Pod, errors: 
 
 
 def validate_images(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """Check the names of the images. Templates may have spaces around them, pods may not."""
+    """Reject image names with leading or trailing whitespace. This rule applies to pods, but not to templates."""
     for name in ("containers", "initContainers"):
         for index, container in enumerate(getattr(spec, name)):
             _validate_image(container, f"{path}.{name}[{index}]", errors)
@@ -155,7 +155,6 @@ def _validate_image(container: core.Container, path: str, errors: FieldErrors) -
 
 
 def _validate_hooks_and_probes(container: core.Container, path: str, pod: Pod, errors: FieldErrors) -> None:
-    """Check the hooks and probes."""
     grace_s = pod.spec.terminationGracePeriodSeconds
     lifecycle = container.lifecycle
     for name in ("postStart", "preStop"):
@@ -210,7 +209,7 @@ def _validate_ports(ports: Sequence[core.ContainerPort], path: str, errors: Fiel
 
 
 def _validate_host_ports(containers: Sequence[core.Container], path: str, errors: FieldErrors) -> None:
-    """A host port can be used by only one container."""
+    """Check that no host port is used twice."""
     seen = set()
     for number, container in enumerate(containers):
         for index, port in enumerate(container.ports):
@@ -221,7 +220,7 @@ def _validate_host_ports(containers: Sequence[core.Container], path: str, errors
 
 
 def validate_network(spec: core.PodSpec, path: str, errors: FieldErrors, is_pod: bool) -> None:
-    """With ``hostNetwork``, the host port must equal the container port."""
+    """Check that each hostPort equals its containerPort if the pod uses ``hostNetwork``."""
     for number, container in enumerate(spec.containers if spec.hostNetwork else ()):
         for index, port in enumerate(container.ports):
             if port.hostPort != port.containerPort and (port.hostPort or is_pod):
@@ -263,7 +262,7 @@ def _validate_env_from(source: core.EnvFromSource, path: str, index: int, errors
 
 
 def all_containers(spec: core.PodSpec, path: str) -> list[tuple[str, core.Container | core.EphemeralContainerCommon]]:
-    """The path and the container for every container of a pod."""
+    """Return (field path, container) for all init, regular and ephemeral containers of a pod."""
     lists = [(name, getattr(spec, name)) for name in ("initContainers", "containers")]
     lists.append(
         ("ephemeralContainers", [container.ephemeralContainerCommon for container in spec.ephemeralContainers])

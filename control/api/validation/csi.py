@@ -52,14 +52,14 @@ def validate_driver(driver: storage.CSIDriver, errors: FieldErrors) -> None:
 
 
 def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, errors: FieldErrors) -> None:
-    """These fields are immutable, because existing volumes rely on them."""
+    """Forbid changes to ``attachRequired`` and ``volumeLifecycleModes``, because existing volumes rely on them."""
     errors.immutable("spec.attachRequired", new.spec.attachRequired, old.spec.attachRequired)
     modes = [*new.spec.volumeLifecycleModes]
     errors.immutable("spec.volumeLifecycleModes", modes, [*old.spec.volumeLifecycleModes])
 
 
 def validate_node(node: storage.CSINode, errors: FieldErrors) -> None:
-    """Check the drivers of a node, each of which has one entry."""
+    """Validate the driver entries of a CSINode, and check that no driver is listed twice."""
     seen: set[str] = set()
     for index, driver in enumerate(node.spec.drivers):
         path = f"spec.drivers[{index}]"
@@ -78,7 +78,7 @@ def validate_node(node: storage.CSINode, errors: FieldErrors) -> None:
 
 
 def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: FieldErrors) -> None:
-    """Drivers can be added and removed, but only ``allocatable`` can change in an existing entry."""
+    """Check that existing CSINode driver entries change only in ``allocatable``. Entries may be added or removed."""
     before = {driver.name: driver for driver in old.spec.drivers}
     for driver in new.spec.drivers:
         if driver.name in before:
@@ -90,7 +90,7 @@ def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: Fie
 
 
 def validate_capacity(capacity: storage.CSIStorageCapacity, errors: FieldErrors) -> None:
-    """Check the selector of nodes, the class, and the sizes."""
+    """Validate a CSIStorageCapacity's node selector, StorageClass name and capacity."""
     validate_selector(capacity.nodeTopology, "nodeTopology", errors)
     errors.invalid_for_each(
         "storageClassName", capacity.storageClassName, names.dns_subdomain(capacity.storageClassName)
@@ -102,13 +102,13 @@ def validate_capacity(capacity: storage.CSIStorageCapacity, errors: FieldErrors)
 def validate_capacity_update(
     new: storage.CSIStorageCapacity, old: storage.CSIStorageCapacity, errors: FieldErrors
 ) -> None:
-    """``nodeTopology`` and ``storageClassName`` are immutable."""
+    """Forbid changes to ``nodeTopology`` and ``storageClassName``."""
     for name in ("nodeTopology", "storageClassName"):
         errors.immutable(name, getattr(new, name), getattr(old, name))
 
 
 def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldErrors) -> None:
-    """Check the driver, the volume and the node, and the size of what the driver reports."""
+    """Validate a VolumeAttachment's attacher, source, node name and status."""
     spec = attachment.spec
     source = attachment.spec.source
     volume_sources.validate_driver(spec.attacher, "spec.attacher", errors)
@@ -133,7 +133,7 @@ def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldError
 def validate_attachment_update(
     new: storage.VolumeAttachment, old: storage.VolumeAttachment, errors: FieldErrors
 ) -> None:
-    """``spec`` is immutable, because the driver may already be acting on it."""
+    """Forbid changes to a VolumeAttachment's spec, because the driver may already be acting on it."""
     errors.immutable("spec", new.spec, old.spec)
 
 
@@ -153,7 +153,7 @@ def validate_attributes_class(class_: storage.VolumeAttributesClass, errors: Fie
 def validate_attributes_class_update(
     new: storage.VolumeAttributesClass, old: storage.VolumeAttributesClass, errors: FieldErrors
 ) -> None:
-    """The driver and the parameters are immutable, because claims rely on them."""
+    """Forbid changes to the driver name and parameters, because existing claims rely on them."""
     for name in ("driverName", "parameters"):
         if getattr(new, name) != getattr(old, name):
             errors.forbidden(name, f"updates to {name} are forbidden.")

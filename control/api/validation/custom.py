@@ -24,10 +24,10 @@ FLOAT32_MAX = 3.4028235e38
 
 
 def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> int:
-    """Report everything in ``value`` that ``schema`` does not allow, except the parts that are the same in ``old``.
+    """Validate ``value`` against ``schema``, skipping any parts that are unchanged from ``old``.
 
-    Returns Kubernetes' match count, which grows with the number of checks that applied. If all branches of an anyOf
-    or oneOf fail, the errors are those of the branch with the highest count.
+    Return a score that grows with the number of checks that applied. If all branches of an anyOf or oneOf fail, the
+    errors of the highest-scoring branch are reported, as in Kubernetes.
     """
     if is_unchanged(value, old, schema):
         return 0
@@ -53,7 +53,7 @@ def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, o
 
 
 def check_part(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> None:
-    """Like ``check``, for a status or a default. Messages name fields relative to ``path``."""
+    """Validate part of an object, such as its status, using paths relative to ``path`` in the message texts."""
     found = FieldErrors()
     check(value, schema, "", found, old)
     errors.causes += [
@@ -75,7 +75,7 @@ def check_nulls(value: JSON, schema: dict[str, Any], path: str, errors: FieldErr
 
 
 def known_format(schema: dict[str, Any]) -> str:
-    """The format; empty if Kubernetes does not know it for the schema's type."""
+    """Return the schema's ``format``, or "" if Kubernetes does not recognize that format for the schema's type."""
     type_ = schema.get("type", "string")
     format_ = str(schema["format"])
     known = FORMATS if type_ == "string" else NUMBER_FORMATS.get(type_, ())
@@ -83,7 +83,7 @@ def known_format(schema: dict[str, Any]) -> str:
 
 
 def _same(one: JSON, other: JSON) -> bool:
-    """Whether both are the same in JSON, where true is not 1."""
+    """Compare two values as JSON, so that true does not equal 1."""
     return canonical(one) == canonical(other)
 
 
@@ -169,7 +169,7 @@ def _check_number(value: float, schema: dict[str, Any], path: str, errors: Field
 
 
 def _is_multiple(value: float, factor: float) -> bool:
-    """Whether the quotient is an integer, apart from rounding errors as in 0.3 / 0.1."""
+    """Return whether ``value`` is a multiple of ``factor``, allowing for floating-point rounding errors."""
     if isinstance(value, int):
         return value % factor == 0
     quotient = value / factor
@@ -227,7 +227,7 @@ def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: Fi
 
 
 def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON]]:
-    """(index, value) of what must be unique: the items of a set, or the keys of the items of a map-like list."""
+    """Yield (index, key) for each item of a list with the list type ``set`` or ``map``. A set item is its own key."""
     type_ = schema.get(LIST_TYPE)
     keys = schema.get(LIST_KEYS, ())
     for index, item in enumerate(value):
@@ -238,7 +238,7 @@ def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON
 
 
 def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> int:
-    """Check anyOf, oneOf, allOf and not. Returns the match count."""
+    """Validate the keywords anyOf, oneOf, allOf and not. Return a score for how closely the value matched."""
     matches = 0
     for keyword in ("anyOf", "oneOf", "allOf"):
         if keyword not in schema:

@@ -1,4 +1,4 @@
-"""Validation of CustomResourceDefinitions. ``schemas`` checks the schemas in them."""
+"""Validate CustomResourceDefinitions. Their OpenAPI schemas are checked in schemas.py."""
 
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -137,10 +137,11 @@ def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, er
 
 
 def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], errors: FieldErrors) -> None:
-    """Check the per-version settings. If all versions have the same value, errors name a field of the spec."""
+    """Validate each CRD version's schema, subresources, printer columns and selectable fields."""
     for name, (shared, validate) in PARTS.items():
         isolated = [type(version)(**{name: getattr(version, name)}) for version in versions]
         are_equal = all(equal(other, isolated[0]) for other in isolated)
+        # As in Kubernetes, a setting that is the same in all versions is reported once, directly under spec.
         for index, version in enumerate(versions[:1] if are_equal else versions):
             validate(version, f"spec.{shared}" if are_equal else f"spec.versions[{index}].{name}", errors)
 
@@ -199,7 +200,10 @@ PARTS: dict[str, tuple[str, Callable[[Any, str, FieldErrors], None]]] = {
     "additionalPrinterColumns": ("additionalPrinterColumns", _validate_columns),
     "selectableFields": ("selectableFields", _validate_selectable),
 }
-"""The per-version settings, each with the spec field where Kubernetes keeps it if all versions have the same value."""
+"""Maps each per-version CRD field to (top-level field name, validator).
+
+Errors are reported under the top-level name if all versions have the same value.
+"""
 
 
 def _validate_path(value: str, path: str, errors: FieldErrors) -> bool:
@@ -242,7 +246,7 @@ def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, error
 def validate_definition_update(
     new: pb.CustomResourceDefinition, old: pb.CustomResourceDefinition, errors: FieldErrors
 ) -> None:
-    """Group and plural cannot change, nor can scope and kind once the definition is established."""
+    """Forbid changes to a CRD's group and plural name, and to its scope and kind once it is established."""
     errors.immutable("spec.group", new.spec.group, old.spec.group)
     errors.immutable("spec.names.plural", new.spec.names.plural, old.spec.names.plural)
     if condition_is(old.status.conditions, "Established"):
@@ -251,6 +255,6 @@ def validate_definition_update(
 
 
 def format_warnings(definition: pb.CustomResourceDefinition, is_new: bool) -> Iterator[str]:
-    """Warn about formats that are not checked."""
+    """Yield a warning for each unrecognized ``format`` in a CRD's schemas."""
     for version in definition.spec.versions:
         yield from (f'unrecognized format "{name}"' for name in unknown_formats(version.schema.openAPIV3Schema))

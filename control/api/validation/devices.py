@@ -68,7 +68,7 @@ def validate_claim(claim: resource.ResourceClaim, errors: FieldErrors) -> None:
 
 
 def validate_claim_update(new: resource.ResourceClaim, old: resource.ResourceClaim, errors: FieldErrors) -> None:
-    """``spec`` is immutable. An allocation can be set and removed, but not changed."""
+    """Forbid changes to a ResourceClaim's spec or existing allocation, and validate a new allocation."""
     validate_spec_update(new, old, errors)
     if old.status.HasField("allocation") and new.status.HasField("allocation"):
         errors.immutable("status.allocation", new.status.allocation, old.status.allocation)
@@ -132,7 +132,7 @@ def validate_spec_update(
     old: resource.ResourceClaim | resource.ResourceClaimTemplate,
     errors: FieldErrors,
 ) -> None:
-    """``spec`` is immutable."""
+    """Forbid any change to ``spec``."""
     errors.immutable("spec", new.spec, old.spec)
 
 
@@ -232,7 +232,7 @@ def _validate_configs(configs: Sequence[Any], path: str, errors: FieldErrors) ->
 def _validate_request_names(
     requests: Sequence[str], claim: resource.DeviceClaim, path: str, errors: FieldErrors
 ) -> None:
-    """Each name must be that of a request, or ``request/alternative``."""
+    """Check that each name refers to a request in the claim, or to a subrequest as ``request/subrequest``."""
     known = {request.name for request in claim.requests}
     known |= {
         f"{request.name}/{subrequest.name}" for request in claim.requests for subrequest in request.firstAvailable
@@ -274,7 +274,7 @@ def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) 
 
 
 def _validate_nodes(owner: Any, fields: Sequence[str], path: str, errors: FieldErrors) -> None:
-    """A slice or device selects its nodes with exactly one of the ``fields``."""
+    """Check that a ResourceSlice or device sets exactly one of the node selection ``fields``."""
     chosen = []
     for name in filter(owner.HasField, fields):
         if getattr(owner, name):
@@ -354,7 +354,7 @@ def _validate_device(device: resource.Device, path: str, errors: FieldErrors) ->
 
 
 def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSlice, errors: FieldErrors) -> None:
-    """``spec.driver``, ``spec.nodeName`` and ``spec.pool.name`` are immutable."""
+    """Forbid changes to a ResourceSlice's driver, node name and pool name."""
     errors.immutable("spec.driver", new.spec.driver, old.spec.driver)
     errors.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
     errors.immutable_field("nodeName", new.spec, old.spec)

@@ -13,7 +13,7 @@ ENDPOINTS_MAX, ADDRESSES_MAX, PORTS_MAX, HINTS_MAX = 1000, 100, 20000, 8
 
 
 def validate_endpoints(endpoints: core.Endpoints, errors: FieldErrors) -> None:
-    """Every subset must have addresses and valid ports."""
+    """Validate the addresses and ports in each subset of an Endpoints object."""
     for index, subset in enumerate(endpoints.subsets):
         path = f"subsets[{index}]"
         if not subset.addresses and not subset.notReadyAddresses:
@@ -51,7 +51,7 @@ def _validate_protocol(port: core.EndpointPort | discovery.EndpointPort, path: s
 
 
 def validate_endpoint_slice(obj: discovery.EndpointSlice, errors: FieldErrors) -> None:
-    """Check the address type, the ports, whose names must differ, and the addresses, which must be of this type."""
+    """Validate an EndpointSlice's address type, ports and endpoints."""
     errors.one_of("addressType", obj.addressType, ADDRESS_TYPES)
     _validate_slice_ports(obj, errors)
     if len(obj.endpoints) > ENDPOINTS_MAX:
@@ -126,5 +126,5 @@ def _validate_slice_ports(obj: discovery.EndpointSlice, errors: FieldErrors) -> 
 def validate_endpoint_slice_update(
     new: discovery.EndpointSlice, old: discovery.EndpointSlice, errors: FieldErrors
 ) -> None:
-    """The address type cannot change."""
+    """Forbid changes to an EndpointSlice's address type."""
     errors.immutable("addressType", new.addressType, old.addressType)

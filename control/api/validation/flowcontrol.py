@@ -109,7 +109,7 @@ def _validate_verbs(verbs: Sequence[str], path: str, errors: FieldErrors) -> Non
 
 
 def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> None:
-    """At least one value is required. ``*`` matches everything, so it must be the only value."""
+    """Check that a list is not empty, and that ``*`` is not combined with other values."""
     if not values:
         errors.required(path, EMPTY_LIST_ERRORS[path.rpartition(".")[2]])
     elif "*" in values and len(values) > 1:
@@ -117,7 +117,7 @@ def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> Non
 
 
 def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: FieldErrors) -> None:
-    """Check the share of the server's capacity, and what happens to requests beyond it."""
+    """Validate a PriorityLevelConfiguration's type, concurrency shares and queuing settings."""
     spec = level.spec
     is_exempt = level.metadata.name == EXEMPT
     errors.enum("spec", spec, "type")
