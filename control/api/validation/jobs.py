@@ -28,13 +28,13 @@ PARALLELISM_MAX = MANY_COMPLETIONS = MAX_FAILED_INDEXES_MAX = 100_000
 PARALLELISM_OF_MANY_MAX = MAX_FAILED_INDEXES_OF_MANY_MAX = 10_000
 RULES_MAX, PATTERNS_MAX, EXIT_CODES_MAX, MANAGER_MAX = 20, 20, 255, 63
 CRON_JOB_NAME_MAX = 52
-"""The name of a job is that of its CronJob and eleven more characters, 63 in total."""
+"""The maximum length of a CronJob's name. Job names add an 11-character suffix and must fit in 63 characters."""
 ACTIONS = enum_of(batch.PodFailurePolicyRule, "action")
 CONCURRENCY = enum_of(batch.CronJobSpec, "concurrencyPolicy")
 
 IMMUTABLE_FIELDS = ("completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy")
 SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates")
-"""Fields of the pods' spec that may change before a suspended job starts, besides node affinity and resources."""
+"""Pod template fields that may change while a Job is suspended. Node affinity and resources may change too."""
 
 
 def validate_job(job: batch.Job, errors: FieldErrors) -> None:
@@ -58,7 +58,7 @@ def validate_job(job: batch.Job, errors: FieldErrors) -> None:
 
 
 def _validate_pod_labels(job: batch.Job, errors: FieldErrors) -> None:
-    """The labels by which the job selects its pods must have the values that the server generates."""
+    """Check that the pod template's controller-uid and job-name labels, if present, match the Job."""
     labels = job.spec.template.metadata.labels
     for prefix in ("", "batch.kubernetes.io/"):
         for label, value in (("controller-uid", job.metadata.uid), ("job-name", job.metadata.name)):
@@ -68,7 +68,7 @@ def _validate_pod_labels(job: batch.Job, errors: FieldErrors) -> None:
 
 
 def _validate_generated_selector(job: batch.Job, errors: FieldErrors) -> None:
-    """Without ``manualSelector``, the selector can require only labels that the server generates."""
+    """Check that the selector of a Job without ``manualSelector`` matches the server-generated labels."""
     generated = {"controller-uid": job.metadata.uid, "job-name": job.metadata.name}
     for label, value in generated.items():
         if label not in job.spec.template.metadata.labels:
@@ -152,7 +152,7 @@ def _validate_indexed(spec: batch.JobSpec, path: str, errors: FieldErrors) -> No
 
 
 def _validate_restart_policy(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
-    """A job's pods must run to completion, so their restart policy is OnFailure or Never."""
+    """Check that a Job's restart policy is OnFailure or Never. With a podFailurePolicy, it must be Never."""
     restart = spec.template.spec.restartPolicy
     if restart in ("", "Always"):
         errors.required(path, 'valid values: "OnFailure", "Never"')
@@ -255,7 +255,11 @@ def _validate_exit_codes(
 
 
 def validate_job_update(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
-    """The selector, the policies, the number of completions and the pod template cannot change, with few exceptions."""
+    """Forbid changes to a Job's immutable fields.
+
+    An Indexed Job may change completions together with parallelism. A suspended Job with no active pods may change the
+    metadata, scheduling constraints and resources in its pod template.
+    """
     is_paired = new.spec.completionMode == "Indexed" and new.spec.HasField("completions")
     if not is_paired:
         errors.immutable_field("completions", new.spec, old.spec)

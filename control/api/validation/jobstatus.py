@@ -15,7 +15,7 @@ BOTH = "cannot set {}=True and {}=true conditions"
 
 
 def validate_job_status(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
-    """Check the counts of pods, the indexes, the times and the conditions, and that a finished job stays so."""
+    """Validate a Job status update, including its pod counts, indexes, timestamps and condition transitions."""
     for name in COUNTS:
         errors.at_least(f"status.{name}", getattr(new.status, name), 0)
     _validate_uncounted(new.status.uncountedTerminatedPods, errors)
@@ -95,7 +95,7 @@ def _validate_completion(job: batch.Job, changes: _Changes, errors: FieldErrors)
 
 
 def _validate_finished(job: batch.Job, changes: _Changes, errors: FieldErrors) -> None:
-    """A finished job has started, and has no pods left."""
+    """Check that a finished Job has a start time, and no active, terminating or uncounted pods."""
     if not _has_condition(job, "Finished"):
         return
     status = job.status
@@ -146,7 +146,7 @@ def _validate_success(job: batch.Job, errors: FieldErrors) -> None:
 
 
 def _validate_progress(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
-    """Terminal conditions cannot be removed, and counts cannot decrease."""
+    """Check that a Job's status does not go backwards, such as by losing a terminal condition or lowering a count."""
     spec = new.spec
     status = new.status
     before = old.status

@@ -14,7 +14,7 @@ READ_ONLY = enum_of(core.VolumeMount, "recursiveReadOnly")
 def validate_mounts(
     container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: FieldErrors
 ) -> None:
-    """Each mount must have a unique path, and name a volume of the pod."""
+    """Validate a container's volumeMounts. Each mount needs a unique path and must refer to a volume of the pod."""
     seen: set[str] = set()
     devices = {device.name: device.devicePath for device in container.volumeDevices}
     for index, mount in enumerate(container.volumeMounts):
@@ -64,7 +64,7 @@ def _validate_propagation(mount: core.VolumeMount, container: core.Container, pa
 def validate_devices(
     container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: FieldErrors
 ) -> None:
-    """Each device must have a unique path, and name a claim of the pod."""
+    """Validate a container's volumeDevices. Each device needs a unique path and must refer to a PVC-backed volume."""
     seen_names: set[str] = set()
     seen_paths: set[str] = set()
     mounts = {mount.name: mount.mountPath for mount in container.volumeMounts}

@@ -131,7 +131,7 @@ def validate_ingress(ingress: networking.Ingress, errors: FieldErrors) -> None:
 
 
 def validate_new_ingress(ingress: networking.Ingress, errors: FieldErrors) -> None:
-    """The deprecated class annotation must agree with ``spec.ingressClassName``."""
+    """Check that the deprecated class annotation matches ``spec.ingressClassName`` if both are set."""
     name = ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is not None and ingress.spec.HasField("ingressClassName") and name != ingress.spec.ingressClassName:
         message = "must match `ingressClassName` when both are specified"
@@ -185,7 +185,7 @@ def _validate_reference(
     path: str,
     errors: FieldErrors,
 ) -> None:
-    """Check the group, the kind and the name of another object."""
+    """Validate the API group, kind and name in an object reference."""
     field = next(name for name in ("apiGroup", "aPIGroup") if name in reference.DESCRIPTOR.fields_by_name)
     if reference.HasField(field):
         group = getattr(reference, field)
@@ -210,7 +210,7 @@ def _validate_service(service: networking.IngressServiceBackend, path: str, erro
 
 
 def validate_ingress_class(class_: networking.IngressClass, errors: FieldErrors) -> None:
-    """Check the controller, which is a ``domain/path``, and the parameters."""
+    """Validate an IngressClass's controller name and parameters."""
     spec = class_.spec
     if len(spec.controller) > CONTROLLER_MAX:
         errors.too_long("spec.controller", CONTROLLER_MAX)
@@ -240,5 +240,5 @@ def _validate_parameters(
 def validate_ingress_class_update(
     new: networking.IngressClass, old: networking.IngressClass, errors: FieldErrors
 ) -> None:
-    """The controller cannot change."""
+    """Forbid changes to an IngressClass's controller."""
     errors.immutable("spec.controller", new.spec.controller, old.spec.controller)

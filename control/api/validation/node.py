@@ -25,6 +25,6 @@ def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:
 
 
 def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, errors: FieldErrors) -> None:
-    """The handler cannot change, because pods run with it."""
+    """Forbid changes to a RuntimeClass's handler, because existing pods use that handler."""
     if new.handler != old.handler:
         errors.invalid("handler", new.handler, "field is immutable")

@@ -13,7 +13,7 @@ from knarr.protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement
 ANNOTATIONS_BYTES_MAX = 256 << 10
 SELECTOR_OPERATORS = enum_of(LabelSelectorRequirement, "operator")
 FINALIZERS = ("kubernetes", "orphan", "foregroundDeletion")
-"""Finalizers that need no domain."""
+"""The standard finalizers, which are allowed without a domain prefix."""
 
 
 def validate_meta(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> None:
@@ -53,14 +53,14 @@ def _validate_namespace(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> No
 
 
 def validate_labels(labels: Mapping[str, str], path: str, errors: FieldErrors) -> None:
-    """Keys must be qualified names, and values must have the syntax of label values."""
+    """Validate the syntax of label keys and values."""
     for key, value in labels.items():
         errors.invalid_for_each(path, key, names.qualified(key))
         errors.invalid_for_each(path, value, names.label_value(value))
 
 
 def validate_annotations(annotations: Mapping[str, str], path: str, errors: FieldErrors) -> None:
-    """Keys must be qualified names. All annotations together have at most 256 KiB."""
+    """Validate annotation keys, and check that the annotations total at most 256 KiB."""
     for key in annotations:
         errors.invalid_for_each(path, key, names.qualified(key.lower()))
     if sum(len(key.encode()) + len(value.encode()) for key, value in annotations.items()) > ANNOTATIONS_BYTES_MAX:
@@ -94,13 +94,13 @@ def _validate_finalizers(finalizers: Sequence[str], path: str, errors: FieldErro
 
 
 def validate_finalizer_domain(finalizer: str, path: str, errors: FieldErrors) -> None:
-    """A finalizer must be a standard one, or begin with a domain."""
+    """Check that a finalizer either has a standard name or starts with a domain prefix."""
     if "/" not in finalizer and finalizer not in FINALIZERS:
         errors.invalid(path, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
 
 
 def validate_managed_fields(meta: ObjectMeta, errors: FieldErrors) -> None:
-    """Check the names in entries of managedFields."""
+    """Validate the manager and subresource names in ``metadata.managedFields``."""
     for index, entry in enumerate(meta.managedFields):
         path = f"metadata.managedFields[{index}]"
         validate_field_manager(entry.manager, f"{path}.manager", errors)
@@ -109,7 +109,7 @@ def validate_managed_fields(meta: ObjectMeta, errors: FieldErrors) -> None:
 
 
 def validate_field_manager(name: str, path: str, errors: FieldErrors) -> None:
-    """The name of a field manager is short and printable."""
+    """Check that a field manager's name is printable and at most 128 bytes long."""
     if len(name.encode()) > MANAGER_BYTES_MAX:
         errors.too_long(path, MANAGER_BYTES_MAX)
     for index, char in enumerate(name[:MANAGER_BYTES_MAX]):
@@ -133,8 +133,7 @@ def validate_requirement(
     errors: FieldErrors,
     any_values: bool = False,
 ) -> None:
-    """Check one selector requirement: its operator, its number of values, its key and, unless ``any_values``, the
-    syntax of the values."""
+    """Validate one selector requirement. If ``any_values`` is true, its values need not be valid label values."""
     if term.operator not in operators:
         errors.invalid(f"{path}.operator", term.operator, "not a valid selector operator")
     elif term.operator in ("In", "NotIn") and not term.values:
@@ -149,7 +148,7 @@ def validate_requirement(
 
 
 def validate_domain_path(text: str, path: str, errors: FieldErrors) -> None:
-    """Check a ``domain/path``, which names a controller."""
+    """Validate a controller name of the form ``domain/path``."""
     domain, _, rest = text.partition("/")
     if not text:
         errors.required(path)
@@ -161,7 +160,7 @@ def validate_domain_path(text: str, path: str, errors: FieldErrors) -> None:
 
 
 def validate_meta_update(new: ObjectMeta, old: ObjectMeta, errors: FieldErrors) -> None:
-    """The fields that identify an object cannot change. An object that is being deleted gets no new finalizers."""
+    """Forbid changes to immutable metadata, and forbid adding finalizers to an object that is being deleted."""
     if old.HasField("deletionTimestamp"):
         added = sorted({*new.finalizers} - {*old.finalizers})
         if added:

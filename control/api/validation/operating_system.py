@@ -17,7 +17,7 @@ NOT_IN_USER = r'"/\:;|=,+*?<>@[]'
 
 
 def validate_for_system(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """A pod that names its operating system cannot have the settings of the other one."""
+    """Forbid Windows-only settings in a Linux pod, and Linux-only settings in a Windows pod."""
     owners: list[tuple[str, Any]] = [(path, spec), *all_containers(spec, path)]
     for at, owner in owners:
         for field, _ in owner.securityContext.ListFields():

@@ -1,6 +1,6 @@
-"""Validation of pods and pod templates: the spec as a whole, in the order in which Kubernetes reports errors.
+"""Validate pods and pod templates, reporting errors in the same order as Kubernetes.
 
-Containers, volumes, placement and security have their own files. Updates are in podupdates.py.
+Containers, volumes, placement and security have their own modules. Updates are checked in podupdates.py.
 """
 
 import re
@@ -41,11 +41,11 @@ NAMESERVERS_MAX, SEARCHES_MAX, SEARCH_CHARS_MAX = 3, 32, 2048
 MIRROR = "kubernetes.io/config.mirror"
 DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 SECCOMP = ("seccomp.security.alpha.kubernetes.io/pod", "container.seccomp.security.alpha.kubernetes.io/")
-"""Annotations that are validated, or their prefixes."""
+"""The deprecated seccomp annotation for pods, and the prefix of the equivalent annotation for containers."""
 
 
 def validate_pod(pod: core.Pod, errors: FieldErrors) -> None:
-    """Check a pod whose defaults are set."""
+    """Validate a pod. Its defaults must already be applied."""
     spec = pod.spec
     _validate_annotations(pod.metadata.annotations, spec, "metadata.annotations", errors)
     validate_pod_spec(spec, "spec", errors, pod)
@@ -114,7 +114,7 @@ def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, pa
 
 
 def validate_pod_spec(spec: core.PodSpec, path: str, errors: FieldErrors, pod: core.Pod | None = None) -> None:
-    """Check everything below ``spec``. ``pod`` is None for a template."""
+    """Validate a pod spec. ``pod`` is the enclosing Pod, or None if the spec is part of a template."""
     volumes = validate_volumes(spec.volumes, f"{path}.volumes", errors, pod.metadata.name if pod else "")
     _validate_claims(spec, f"{path}.resourceClaims", errors)
     claims = frozenset(claim.name for claim in spec.resourceClaims if claim.name)
@@ -139,7 +139,7 @@ def validate_pod_spec(spec: core.PodSpec, path: str, errors: FieldErrors, pod: c
 
 
 def _validate_claims(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """Check the pod's resource claims. Each names either a ResourceClaim or a ResourceClaimTemplate."""
+    """Check that each entry in ``resourceClaims`` refers to either a ResourceClaim or a ResourceClaimTemplate."""
     seen: set[str] = set()
     for index, claim in enumerate(spec.resourceClaims):
         at = f"{path}[{index}]"
@@ -155,7 +155,7 @@ def _validate_claims(spec: core.PodSpec, path: str, errors: FieldErrors) -> None
 
 
 def _validate_resources(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """Check the pod-level resources, which its containers share."""
+    """Validate the pod-level ``spec.resources``."""
     if not spec.HasField("resources"):
         return
     if spec.os.name == "windows":
@@ -171,7 +171,11 @@ def _validate_resources(spec: core.PodSpec, path: str, errors: FieldErrors) -> N
 
 
 def _validate_containers_fit(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """The containers' requests and huge pages must fit the pod's in total, and their other limits individually."""
+    """Check that the containers' resources fit within the pod-level resources.
+
+    Requests and huge page limits are summed over all containers, while other limits are compared one container at a
+    time.
+    """
     pod = core.Pod(spec=spec)
     for field in ("requests", "limits"):
         pod_level = getattr(spec.resources, field)
@@ -238,7 +242,7 @@ def _validate_gates(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
 
 
 def _validate_users(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """A pod with its own user namespace cannot use host namespaces or raw block devices."""
+    """Forbid host namespaces and raw block devices in a pod with ``hostUsers: false``."""
     if not spec.HasField("hostUsers") or spec.hostUsers:
         return
     for field, name in (("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")):
@@ -261,7 +265,7 @@ def _validate_hostname(spec: core.PodSpec, path: str, errors: FieldErrors) -> No
 
 
 def _validate_names(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
-    """Check the fields that hold names, and the fields that Kubernetes validates between them."""
+    """Validate miscellaneous pod fields, such as names, tolerations and host aliases, in Kubernetes' order."""
     _validate_name(spec, "serviceAccountName", path, errors)
     _validate_name(spec, "nodeName", path, errors)
     deadline_s = spec.activeDeadlineSeconds
