@@ -49,7 +49,7 @@ def _validate_conditions(status: core.PodStatus, errors: FieldErrors) -> None:
 
 
 def _validate_nomination(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
-    """A node can be nominated only until the pod is bound."""
+    """Check that a new ``nominatedNodeName`` is valid, and that the pod is not already bound to a node."""
     node = new.status.nominatedNodeName
     path = "status.nominatedNodeName"
     if node and node != old.status.nominatedNodeName:
@@ -62,7 +62,7 @@ def _validate_nomination(new: core.Pod, old: core.Pod, errors: FieldErrors) -> N
 
 
 def _validate_transitions(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
-    """Only a container that may restart can leave the terminated state."""
+    """Check that no container leaves the terminated state unless it is allowed to restart."""
     containers = [*old.spec.initContainers, *old.spec.containers]
     restart_all = can_restart_all(old.spec)
     for field in ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"):
@@ -81,7 +81,7 @@ def _validate_transitions(new: core.Pod, old: core.Pod, errors: FieldErrors) -> 
 def _validate_resources(
     status: core.ContainerStatus, spec: core.Container | None, path: str, errors: FieldErrors
 ) -> None:
-    """Check the user and the health of devices."""
+    """Validate the user and group IDs and the device health entries in a container's status."""
     user = status.user.linux
     for at, number in (("uid", user.uid), ("gid", user.gid)):
         errors.invalid_for_each(f"{path}.user.linux.{at}", number, names.in_range(number, 0, 2**31 - 1))
@@ -161,7 +161,7 @@ def _validate_addresses(
     path: str,
     errors: FieldErrors,
 ) -> None:
-    """At most one address per IP family is allowed, and new addresses must be valid."""
+    """Check that newly added IP addresses are valid, and that there is at most one address per IP family."""
     known = {entry.ip for entry in before}
     for index, entry in enumerate(addresses):
         if entry.ip not in known:

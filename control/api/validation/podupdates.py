@@ -22,7 +22,7 @@ ADDITIONS = "only additions are allowed (no mutations or deletions)"
 
 
 def validate_pod_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
-    """Only a few fields of a pod's spec may change."""
+    """Check that a pod update changes only mutable fields, such as images and tolerations."""
     _validate_annotations(new.metadata.annotations, old.metadata.annotations, errors)
     for name in ("containers", "initContainers"):
         if len(getattr(new.spec, name)) != len(getattr(old.spec, name)):
@@ -71,7 +71,10 @@ def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
 
 
 def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
-    """While a pod is gated, its node selector and affinity can only be narrowed. Clears them in both specs."""
+    """Check that a pod with scheduling gates only narrows its node selector and node affinity.
+
+    These fields are then cleared in both specs, so that the caller can compare the remaining fields.
+    """
     if not dict(old.nodeSelector).items() <= dict(new.nodeSelector).items():
         message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)"
         errors.invalid("spec.nodeSelector", dict(sorted(new.nodeSelector.items())) or NULL, message)
@@ -106,7 +109,7 @@ def _begins_with(longer: Sequence[core.NodeSelectorRequirement], start: Sequence
 
 
 def _immutable_part(spec: core.PodSpec) -> core.PodSpec:
-    """The spec without the fields that may change."""
+    """Return a copy of the pod spec with the mutable fields cleared."""
     fixed: core.PodSpec = copy_of(spec)
     for name in SEPARATELY_CHECKED:
         fixed.ClearField(name)
@@ -121,7 +124,7 @@ def _difference(new: core.PodSpec, old: core.PodSpec) -> str:
 
 
 def validate_ephemeral_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
-    """Ephemeral containers can be added to a pod, but not changed or removed."""
+    """Forbid changing or removing a pod's existing ephemeral containers."""
     path = "spec.ephemeralContainers"
     by_name = {container.ephemeralContainerCommon.name: container for container in new.spec.ephemeralContainers}
     for existing in old.spec.ephemeralContainers:

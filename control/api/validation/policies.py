@@ -77,7 +77,7 @@ def _validate_policy(
     scope: Scope,
     errors: FieldErrors,
 ) -> Scope:
-    """Returns ``scope`` with the variables of the policy."""
+    """Validate the fields that all admission policies share. Return ``scope`` extended with the policy's variables."""
     if not spec.HasField("matchConstraints"):
         errors.required("spec.matchConstraints")
     elif not spec.matchConstraints.resourceRules:

@@ -27,10 +27,10 @@ SCOPES: dict[str, frozenset[str]] = {
     "Terminating": COUNTED,
     "VolumeAttributesClass": frozenset({"persistentvolumeclaims", "requests.storage"}),
 }
-"""The scopes of a quota, and the entries of QUOTA_RESOURCES that each allows."""
+"""Maps each quota scope to the standard resources that can be limited within that scope."""
 OPPOSITES = ({"BestEffort", "NotBestEffort"}, {"Terminating", "NotTerminating"})
 VALUED = ("PriorityClass", "VolumeAttributesClass")
-"""Scopes that have a value to select by. The others support only the Exists operator."""
+"""The quota scopes that can be selected by value. All other scopes support only the Exists operator."""
 ONLY_EXISTS = (
     "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, "
     "ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity"
@@ -45,13 +45,13 @@ ORDER = (
     ("min", "default", "default", "min value {} is greater than default value {}"),
     ("default", "max", "default", "default value {} is greater than max value {}"),
 )
-"""Fields of a limit range's item: the first may not exceed the second, and the error is reported for the third."""
+"""The ordering rules for a LimitRange item, as (smaller field, larger field, field to report, error message)."""
 
 Amounts = dict[str, Fraction]
 
 
 def validate_quota(quota: core.ResourceQuota, errors: FieldErrors) -> None:
-    """Check the names and amounts of the resources, and that the scopes fit them."""
+    """Validate a ResourceQuota's resource names, amounts and scopes."""
     spec, status = quota.spec, quota.status
     _validate_amounts(spec.hard, "spec.hard", errors)
     _validate_scopes(spec.scopes, spec.hard, errors)
@@ -74,7 +74,7 @@ def _validate_amounts(amounts: Mapping[str, Quantity], path: str, errors: FieldE
 
 
 def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, errors: FieldErrors) -> None:
-    """The scopes cannot change."""
+    """Forbid changes to a ResourceQuota's scopes."""
     if set(new.spec.scopes) != set(old.spec.scopes):
         errors.invalid("spec.scopes", list(new.spec.scopes) or NULL, "field is immutable")
 
@@ -124,7 +124,7 @@ def _validate_condition(
 
 
 def validate_limit_range(limit_range: core.LimitRange, errors: FieldErrors) -> None:
-    """Check each item: its type, which must be unique, its resources, and the order of its amounts."""
+    """Check that each LimitRange item has a unique type, valid resource names and consistent bounds."""
     seen: set[str] = set()
     for index, item in enumerate(limit_range.spec.limits):
         path = f"spec.limits[{index}]"

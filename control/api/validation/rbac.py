@@ -12,7 +12,7 @@ SUBJECTS = enum_of(rbac.Subject, "kind")
 
 
 def validate_role(role: rbac.Role | rbac.ClusterRole, errors: FieldErrors) -> None:
-    """Each rule must have verbs, and either resources or, in a ClusterRole only, URLs."""
+    """Check that each RBAC rule has verbs and resources. A ClusterRole's rule may have non-resource URLs instead."""
     for index, rule in enumerate(role.rules):
         path = f"rules[{index}]"
         if not rule.verbs:
@@ -85,6 +85,6 @@ def validate_binding_update(
     old: rbac.RoleBinding | rbac.ClusterRoleBinding,
     errors: FieldErrors,
 ) -> None:
-    """The role cannot change. Otherwise a user who may bind one role could switch the binding to another."""
+    """Forbid changes to ``roleRef``, so that a binding cannot be switched to a role that the user may not grant."""
     if new.roleRef != old.roleRef:
         errors.invalid("roleRef", go_json(new.roleRef), "cannot change roleRef")

@@ -28,7 +28,7 @@ IN_ENV = (
     "status.podIPs",
 )
 CONVERTIBLE = {*IN_VOLUMES, *IN_ENV, "spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host"}
-"""Pod fields that are valid field labels, whether or not they can be used here."""
+"""All pod field paths that Kubernetes recognizes, including paths that the downward API does not allow."""
 AMOUNTS = tuple(f"{side}.{name}" for side in ("limits", "requests") for name in ("cpu", "ephemeral-storage", "memory"))
 SUBSCRIPT = re.compile(r"(?>(.+?)\[')(.*)'\]")
 SOURCES = ("fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef")
@@ -39,7 +39,7 @@ DIVISORS = {
     "ephemeral-storage": (UNITS, f"values {', '.join(UNITS)}", "local ephemeral storage"),
     "hugepages": (UNITS, f"values {', '.join(UNITS)}", "hugepages"),
 }
-"""For each resource: the allowed divisors, and how errors name the divisors and the resource."""
+"""Maps a resource to its allowed divisors, followed by two text fragments for the error message."""
 
 
 def validate_object_reference(
@@ -47,7 +47,7 @@ def validate_object_reference(
     path: str,
     errors: FieldErrors,
 ) -> None:
-    """A reference to an object must have a valid kind and name."""
+    """Check that an object reference has a valid kind and name."""
     for name in ("kind", "name"):
         value = getattr(reference, name)
         if not value:
@@ -57,7 +57,7 @@ def validate_object_reference(
 
 
 def validate_value_from(variable: core.EnvVar, path: str, errors: FieldErrors) -> None:
-    """Check the source of an environment variable. There must be exactly one, and no ``value``."""
+    """Check that an environment variable's ``valueFrom`` has exactly one valid source, and that ``value`` is empty."""
     source = variable.valueFrom
     at = f"{path}.valueFrom"
     if source.HasField("fieldRef"):
@@ -100,7 +100,7 @@ def _validate_file_key(ref: core.FileKeySelector, path: str, errors: FieldErrors
 def validate_env_volumes(
     env: Sequence[core.EnvVar], volumes: Sequence[core.Volume], path: str, errors: FieldErrors
 ) -> None:
-    """An env file must be in an emptyDir volume of the pod."""
+    """Check that each ``fileKeyRef`` refers to an emptyDir volume of the pod."""
     for index, variable in enumerate(env):
         if not variable.valueFrom.HasField("fileKeyRef"):
             continue
@@ -114,7 +114,7 @@ def validate_env_volumes(
 
 
 def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence[str], errors: FieldErrors) -> None:
-    """The field must be one of ``known``, or a single label or annotation of the pod."""
+    """Check that a ``fieldRef`` selects a field in ``known``, or a single label or annotation."""
     if not ref.fieldPath:
         errors.required(f"{path}.fieldPath")
         return
@@ -136,7 +136,7 @@ def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence
 def validate_resource_ref(
     ref: core.ResourceFieldSelector, path: str, errors: FieldErrors, needs_container: bool = False
 ) -> None:
-    """The resource must be a limit or request of a container, with a supported divisor."""
+    """Check that a ``resourceFieldRef`` selects a container's limit or request, with a supported divisor."""
     side, _, resource = ref.resource.partition(".")
     is_pages = side in ("limits", "requests") and resource.startswith("hugepages-")
     if needs_container and not ref.containerName:

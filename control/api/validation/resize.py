@@ -1,4 +1,4 @@
-"""Validation of in-place resizes: new requests and limits for a pod that may already run, and for its containers.
+"""Validate in-place changes to the resource requests and limits of a pod.
 
 Source: kubernetes.io, Resize CPU and Memory Resources assigned to Containers.
 """
@@ -17,7 +17,7 @@ RESTARTS = enum_of(core.ContainerResizePolicy, "restartPolicy")
 def validate_resize_policy(
     policies: Sequence[core.ContainerResizePolicy], pod_restarts: str, path: str, errors: FieldErrors
 ) -> None:
-    """Check which resources of a container need a restart when they change."""
+    """Validate a container's ``resizePolicy``. ``pod_restarts`` is the pod's restart policy."""
     seen = set()
     for index, policy in enumerate(policies):
         if policy.resourceName in seen:
@@ -30,7 +30,7 @@ def validate_resize_policy(
 
 
 def validate_resize(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
-    """Only cpu and memory may change, and the QoS class must stay the same."""
+    """Check that a resize changes only CPU and memory, and keeps the pod's QoS class."""
     if [path for path, _ in _containers(new)] != [path for path, _ in _containers(old)] or any(
         one.name != other.name for (_, one), (_, other) in zip(_containers(new), _containers(old), strict=True)
     ):
@@ -61,7 +61,7 @@ def _validate_change(
 
 
 def _immutable_part(resources: core.ResourceRequirements) -> core.ResourceRequirements:
-    """The requirements without the resources that may change."""
+    """Return a copy of the resource requirements without CPU and memory."""
     fixed: core.ResourceRequirements = copy_of(resources)
     for amounts in (fixed.requests, fixed.limits):
         for name in RESOURCES:

@@ -28,7 +28,7 @@ QUOTA_RESOURCES = COUNTS | CONTAINER_RESOURCES | POD_RESOURCES | DISK
 
 
 def validate_resource(name: str, path: str, purpose: str, errors: FieldErrors) -> None:
-    """Check a resource name for quotas, containers or pods, or for any use if ``purpose`` is empty."""
+    """Validate a resource name. ``purpose`` is "for quota", "for containers", "for pods", or "" for any use."""
     problems = names.qualified(name)
     if purpose == "for pods":
         if not problems and "/" not in name and name != "storage" and not is_for_quotas(name):
@@ -57,7 +57,7 @@ def validate_amount(name: str, amount: Quantity, path: str, errors: FieldErrors)
 
 
 def validate_positive(amount: Quantity, path: str, errors: FieldErrors) -> bool:
-    """The amount must be above zero. Returns whether it is."""
+    """Check that a quantity is greater than zero, and return True if it is."""
     is_positive = value_of(amount, path, errors) > 0
     if not is_positive:
         errors.invalid(path, amount.string or "0", "must be greater than zero")
@@ -65,7 +65,7 @@ def validate_positive(amount: Quantity, path: str, errors: FieldErrors) -> bool:
 
 
 def value_of(amount: Quantity, path: str, errors: FieldErrors) -> Fraction:
-    """The value of a quantity. An invalid one is reported as an error, and counts as 0."""
+    """Parse a quantity. If it is invalid, report an error and return 0."""
     try:
         return quantity.parse(amount.string or "0")
     except quantity.QuantityError as err:
@@ -83,7 +83,7 @@ def _is_for_containers(name: str) -> bool:
 
 
 def is_native(name: str) -> bool:
-    """Whether this is a resource of Kubernetes itself."""
+    """Return whether a resource name is built into Kubernetes, rather than defined by a third party."""
     return "/" not in name or "kubernetes.io/" in name
 
 
@@ -143,7 +143,7 @@ def _validate_request(name: str, resources: core.ResourceRequirements, path: str
 
 
 def _validate_pages(name: str, amount: Quantity, path: str, errors: FieldErrors) -> None:
-    """The amount must be a multiple of the huge page size."""
+    """Check that a huge page amount is a multiple of the page size."""
     if not name.startswith(HUGE_PAGES):
         return
     ignored = FieldErrors()

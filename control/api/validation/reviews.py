@@ -7,7 +7,7 @@ from knarr.protos.k8s import authorization_v1_pb2 as pb
 def validate_access_review(
     review: pb.SubjectAccessReview | pb.SelfSubjectAccessReview | pb.LocalSubjectAccessReview, errors: FieldErrors
 ) -> None:
-    """A review has no name, and asks about one resource or path, for a user or group."""
+    """Check that an access review is unnamed, identifies a subject, and asks about either a resource or a URL path."""
     spec = review.spec
     is_local = isinstance(review, pb.LocalSubjectAccessReview)
     has_resource = spec.HasField("resourceAttributes")

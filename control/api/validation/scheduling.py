@@ -7,7 +7,10 @@ from knarr.protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 
 def validate_priority_class(priority_class: PriorityClass, errors: FieldErrors) -> None:
-    """Names that begin with ``system-``, and values above ``USER_MAX``, are reserved for the cluster's own classes."""
+    """Validate a PriorityClass.
+
+    The ``system-`` prefix and values above one billion are reserved for built-in classes.
+    """
     name = priority_class.metadata.name
     value = priority_class.value
     if name.startswith("system-"):
@@ -25,7 +28,7 @@ def validate_priority_class(priority_class: PriorityClass, errors: FieldErrors) 
 
 
 def validate_priority_class_update(new: PriorityClass, old: PriorityClass, errors: FieldErrors) -> None:
-    """Value and preemption policy cannot change, because existing pods have copies of them."""
+    """Forbid changes to the value and the preemption policy, because both are copied into existing pods."""
     if new.value != old.value:
         errors.forbidden("value", "may not be changed in an update.")
     errors.immutable("preemptionPolicy", new.preemptionPolicy, old.preemptionPolicy)

@@ -26,14 +26,14 @@ ROOT_KEYWORDS = (
     *("MaxLength", "MinLength", "Pattern", "MaxItems", "MinItems", "UniqueItems", "MultipleOf", "Required", "Items"),
     *("Properties", "ExternalDocs", "Example", "XPreserveUnknownFields", "XValidations"),
 )
-"""The Go names of the keywords that the root may have with a status subresource."""
+"""The keywords allowed at the root of a schema if the status subresource is enabled, spelled as Go field names."""
 STRUCTURAL_KEYWORDS = ("type", "default", "title", "description", "nullable", "additionalProperties")
 """Keywords that are forbidden within allOf, anyOf, oneOf and not, as are all extensions of Kubernetes."""
 UNSET = {
     **dict.fromkeys(("additionalProperties", "default", LIST_TYPE, MAP_TYPE), "undefined"),
     **dict.fromkeys(("nullable", PRESERVE, EMBEDDED, INT_OR_STRING), "false"),
 }
-"""The state that such a keyword must be in, for the message; the default is "empty"."""
+"""The word for "not set" in the error message about each forbidden keyword. The default is "empty"."""
 REASONS = enum_of(ValidationRule, "reason")
 """The reasons that a CEL rule can report for an object that violates it."""
 INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
@@ -41,7 +41,7 @@ IN_ROOT = "must not specify anything other than name and generateName, but metad
 
 
 def check_schema(schema: Schema, path: str, errors: FieldErrors, has_status: bool = False) -> None:
-    """Report why ``schema`` cannot be the schema of a kind.
+    """Validate a CRD's OpenAPI schema.
 
     The structure is checked only if all keywords are supported, and the defaults only if the structure is valid.
     """
@@ -131,7 +131,7 @@ def _check_meta_types(schema: Schema, path: str, errors: FieldErrors) -> None:
 
 
 def _check_declared(nested: Any, nested_path: str, schema: Any, path: str, errors: FieldErrors) -> None:
-    """Each field that a subschema constrains must also be in the schema itself."""
+    """Check that each field used inside allOf, anyOf, oneOf or not is also declared in the main schema."""
     declared = dict(child_schemas(schema))
     for at, subschema in _subschemas(nested):
         _check_declared(subschema, f"{nested_path}.{at}", schema, path, errors)
@@ -165,7 +165,7 @@ def _subschemas(schema: Schema) -> Iterator[tuple[str, Schema]]:
 
 
 def _int_or_string(schema: Schema) -> tuple[str, ...]:
-    """The parts that declare a value as integer or string. Generators use two patterns, which may set ``type``."""
+    """Return the paths of subschemas that use the standard integer-or-string ``anyOf``, which may set ``type``."""
     first: Schema = next(iter(schema.get("allOf", ())), {})
     candidates = (("anyOf", schema), ("allOf[0]", first))
     return tuple(at for at, candidate in candidates if candidate.get("anyOf") == INT_OR_STRING_TYPES)
@@ -300,7 +300,7 @@ def _check_default(schema: Schema, path: str, errors: FieldErrors) -> None:
 
 
 def _check_nested(schema: Schema, path: str, errors: FieldErrors) -> None:
-    """Schemas within allOf, anyOf, oneOf and not may constrain values, but not set types, defaults or extensions."""
+    """Check that a schema inside allOf, anyOf, oneOf or not sets no types, defaults or Kubernetes extensions."""
     _check_pattern(schema, path, errors)
     for name in schema:
         if name in STRUCTURAL_KEYWORDS or name.startswith("x-kubernetes-"):
