@@ -1,1 +1,1 @@
-"""Logic of ctl's commands. It runs in ctl against any cluster, or in the apiserver with a loopback client."""
+"""The logic behind ctl's commands. It can run either in ctl itself or inside the API server."""

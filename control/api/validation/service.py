@@ -22,7 +22,7 @@ UNCHANGED = "may not change once set"
 
 
 def validate_service(service: core.Service, errors: FieldErrors) -> None:
-    """Check a service whose defaults and addresses are set."""
+    """Validate a Service. Its defaults must already be applied and its cluster IPs allocated."""
     spec = service.spec
     if not spec.ports and spec.clusterIP != HEADLESS and spec.type != "ExternalName":
         errors.required("spec.ports")
@@ -122,7 +122,7 @@ def _validate_families(addresses: Sequence[str], families: Sequence[str], path: 
 
 
 def _validate_unique_ports(spec: core.ServiceSpec, errors: FieldErrors) -> None:
-    """Ports and node ports must be unique per protocol."""
+    """Check that ports and node ports are unique for each protocol."""
     for index, port in enumerate(spec.ports):
         if port.nodePort and spec.type == "ClusterIP":
             errors.forbidden(f"spec.ports[{index}].nodePort", "may not be used when `type` is 'ClusterIP'")
@@ -185,12 +185,15 @@ def _validate_policies(service: core.Service, errors: FieldErrors) -> None:
 
 
 def needs_health_port(service: core.Service) -> bool:
-    """Whether load balancers must check each node for pods of the service, at its ``healthCheckNodePort``."""
+    """Return whether the Service needs a ``healthCheckNodePort`` for its load balancer."""
     return service.spec.type == "LoadBalancer" and service.spec.externalTrafficPolicy == "Local"
 
 
 def validate_service_update(new: core.Service, old: core.Service, errors: FieldErrors) -> None:
-    """The addresses cannot change, unless the service becomes or was an ExternalName service."""
+    """Forbid changes to a Service's cluster IPs, primary IP family, load balancer class and health check port.
+
+    Each rule applies only if the field is in use both before and after the update.
+    """
     types = {new.spec.type, old.spec.type}
     if "ExternalName" not in types:
         for index, (address, before) in enumerate(zip(new.spec.clusterIPs, old.spec.clusterIPs, strict=False)):

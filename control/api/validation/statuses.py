@@ -43,7 +43,7 @@ def validate_replicas_status(
     old: apps.ReplicaSet | core.ReplicationController,
     errors: FieldErrors,
 ) -> None:
-    """Check the counts of pods of a ReplicaSet or ReplicationController."""
+    """Validate the replica counts in the status of a ReplicaSet or ReplicationController."""
     subsets = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas")
     others = ["observedGeneration"]
     if isinstance(new, apps.ReplicaSet):
@@ -71,14 +71,14 @@ def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, errors:
 def validate_autoscaler_status(
     new: autoscaling.HorizontalPodAutoscaler, old: autoscaling.HorizontalPodAutoscaler, errors: FieldErrors
 ) -> None:
-    """Check the counts of pods."""
+    """Check that an autoscaler's current and desired replica counts are not negative."""
     _validate_counts(new.status, ("currentReplicas", "desiredReplicas"), errors)
 
 
 def validate_budget_status(
     new: policy.PodDisruptionBudget, old: policy.PodDisruptionBudget, errors: FieldErrors
 ) -> None:
-    """Check the conditions and the counts of pods."""
+    """Validate the conditions and pod counts in a PodDisruptionBudget's status."""
     validate_conditions(new.status.conditions, errors)
     _validate_counts(new.status, ("disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"), errors)
 
@@ -94,7 +94,10 @@ def _validate_subsets(
     errors: FieldErrors,
     ready: str = "readyReplicas",
 ) -> None:
-    """No field may exceed ``replicas``, and available replicas must be ready. ``ready`` is the name in the error."""
+    """Check that no count in ``fields`` exceeds ``replicas``, and that no more pods are available than are ready.
+
+    ``ready`` is the name of the ready count in the error message.
+    """
     for name in fields:
         count = getattr(status, name)
         if count > status.replicas:
@@ -116,7 +119,7 @@ def _validate_collisions(
 
 
 def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, errors: FieldErrors) -> None:
-    """Check names and amounts of the resources."""
+    """Validate the resource names and amounts in a ResourceQuota's status."""
     for field in ("hard", "used"):
         for name, amount in sorted(getattr(new.status, field).items()):
             path = f"status.{field}[{name}]"
@@ -127,7 +130,7 @@ def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, erro
 def validate_claim_status(
     new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: FieldErrors
 ) -> None:
-    """Check the capacity, and the state of an expansion."""
+    """Validate the capacity and the volume expansion state in a PVC's status."""
     status = new.status
     for name, amount in sorted(status.capacity.items()):
         _validate_capacity(amount, f"status.capacity[{name}]", errors)
@@ -161,7 +164,7 @@ def _validate_capacity(amount: Quantity, path: str, errors: FieldErrors) -> None
 
 
 def validate_service_status(new: core.Service, old: core.Service, errors: FieldErrors) -> None:
-    """Only services of type LoadBalancer can have load balancer addresses."""
+    """Validate the load balancer addresses in a Service's status. Only LoadBalancer Services may have any."""
     entries = new.status.loadBalancer.ingress
     if new.spec.type != "LoadBalancer" and entries:
         message = "may only be used when `spec.type` is 'LoadBalancer'"
@@ -179,7 +182,7 @@ def validate_service_status(new: core.Service, old: core.Service, errors: FieldE
 
 
 def validate_ingress_status(new: Ingress, old: Ingress, errors: FieldErrors) -> None:
-    """Check the addresses."""
+    """Validate the load balancer addresses in an Ingress's status."""
     before = [old_entry.ip for old_entry in old.status.loadBalancer.ingress]
     for index, entry in enumerate(new.status.loadBalancer.ingress):
         path = f"status.loadBalancer.ingress[{index}]"
@@ -207,7 +210,7 @@ def _validate_host(
 
 
 def validate_namespace_status(new: core.Namespace, old: core.Namespace, errors: FieldErrors) -> None:
-    """The phase must reflect whether the namespace is being deleted."""
+    """Check that a Namespace's phase is Terminating if it is being deleted, and Active otherwise."""
     is_deleting = new.metadata.HasField("deletionTimestamp")
     expected = "Terminating" if is_deleting else "Active"
     if new.status.phase != expected:
@@ -216,7 +219,7 @@ def validate_namespace_status(new: core.Namespace, old: core.Namespace, errors: 
 
 
 def validate_policy_status(new: ValidatingAdmissionPolicy, old: ValidatingAdmissionPolicy, errors: FieldErrors) -> None:
-    """Check the conditions, and the warnings about the expressions."""
+    """Validate the conditions and type-checking warnings in an admission policy's status."""
     for index, warning in enumerate(new.status.typeChecking.expressionWarnings):
         path = f"status.typeChecking.expressionWarnings[{index}]"
         for name in ("warning", "fieldRef"):

@@ -69,7 +69,7 @@ def validate_volume(volume: core.PersistentVolume, errors: FieldErrors) -> None:
 
 
 def validate_inline_volume(spec: core.PersistentVolumeSpec, path: str, errors: FieldErrors) -> None:
-    """Check the CSI volume in a VolumeAttachment, which has no PersistentVolume."""
+    """Validate the ``inlineVolumeSpec`` of a VolumeAttachment."""
     context = "in the context of inline volumes"
     for field, _ in spec.ListFields():
         if field.name in ("claimRef", "capacity", "nodeAffinity", "storageClassName"):
@@ -105,7 +105,7 @@ def _validate_attributes(spec: core.PersistentVolumeSpec, errors: FieldErrors) -
 
 
 def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolume, errors: FieldErrors) -> None:
-    """The source, volume mode and node affinity of a volume cannot change."""
+    """Forbid changes to a PersistentVolume's source, volume mode and existing node affinity."""
     after, before = (meta.copy_of(volume.spec.persistentVolumeSource) for volume in (new, old))
     if before.HasField("csi") and not before.csi.HasField("controllerExpandSecretRef"):
         after.csi.ClearField("controllerExpandSecretRef")
@@ -162,7 +162,7 @@ def _validate_topologies(storage_class: StorageClass, errors: FieldErrors) -> No
 
 
 def validate_storage_class_update(new: StorageClass, old: StorageClass, errors: FieldErrors) -> None:
-    """The fields that control provisioning cannot change, because existing claims rely on them."""
+    """Forbid changes to a StorageClass's provisioning settings, because existing claims rely on them."""
     if dict(new.parameters) != dict(old.parameters):
         errors.invalid("parameters", dict(sorted(new.parameters.items())) or NULL, "field is immutable")
     for name in ("provisioner", "reclaimPolicy", "volumeBindingMode"):

@@ -41,7 +41,7 @@ REQUIRED_FIELDS = {
 }
 """The required fields of each source."""
 NAMES_IN_ERRORS = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
-"""How errors name a surplus source."""
+"""How Kubernetes spells these volume types in the "more than 1 volume type" error."""
 DRIVER_MAX = 63
 ISCSI_NAMES = {"iqn": r"iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui": "eui.[a-zA-Z0-9]{16}"}
 ISCSI_NAMES["naa"] = "naa.[a-zA-Z0-9]{32}"
@@ -57,9 +57,10 @@ def validate_sources(
     errors: FieldErrors,
     extra_checks: dict[str, Check] | None = None,
 ) -> str:
-    """Check that there is exactly one source, and validate it. Returns its name.
+    """Check that a volume has exactly one source, validate that source, and return its field name.
 
-    ``order`` is the order in which Kubernetes checks sources; ``extra_checks`` covers those not in this file.
+    ``order`` lists the source types in the order in which Kubernetes checks them. ``extra_checks`` maps additional
+    source types to their validators.
     """
     present = [name for name in order if name in sources.DESCRIPTOR.fields_by_name and sources.HasField(name)]
     for name in present[:1]:
@@ -201,7 +202,7 @@ def validate_driver(name: str, path: str, errors: FieldErrors) -> None:
 
 
 def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: FieldErrors) -> None:
-    """Check a persistent volume of a CSI driver, and the secrets that it names."""
+    """Validate a PersistentVolume's CSI source, including its Secret references."""
     validate_driver(source.driver, f"{path}.driver", errors)
     if not source.volumeHandle:
         errors.required(f"{path}.volumeHandle")

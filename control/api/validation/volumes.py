@@ -57,9 +57,9 @@ PULL_POLICIES = enum_of(core.Container, "imagePullPolicy")
 def validate_volumes(
     volumes: Sequence[core.Volume], path: str, errors: FieldErrors, pod_name: str = ""
 ) -> dict[str, core.VolumeSource]:
-    """Each volume must have a unique name and exactly one source. Returns the valid volumes.
+    """Validate a pod's volumes, and return the sources of the valid volumes by name.
 
-    ``pod_name``, if known, is the prefix of the claim names of the pod's ephemeral volumes.
+    ``pod_name``, if given, is used to check the PVC names that ephemeral volumes will get.
     """
     valid: dict[str, core.VolumeSource] = {}
     created = {f"{pod_name}-{volume.name}" for volume in volumes if volume.volumeSource.HasField("ephemeral")}
@@ -181,7 +181,10 @@ def _check_projected(source: core.ProjectedVolumeSource, path: str, errors: Fiel
 def _validate_projection(
     projection: core.VolumeProjection, path: str, volume: str, paths: set[str], errors: FieldErrors
 ) -> None:
-    """Check one source of the projected volume at the path ``volume``. ``paths`` holds its file paths so far."""
+    """Validate one source of a projected volume.
+
+    ``volume`` is the volume's field path. ``paths`` collects file paths in order to detect duplicates.
+    """
     for name in ("secret", "configMap"):
         if projection.HasField(name):
             source = getattr(projection, name)

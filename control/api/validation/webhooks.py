@@ -72,7 +72,7 @@ def _validate_name(name: str, path: str, errors: FieldErrors) -> None:
 
 
 def validate_review_versions(versions: Sequence[str], path: str, errors: FieldErrors) -> None:
-    """Check the versions of the reviews that a webhook accepts."""
+    """Validate the list of AdmissionReview or ConversionReview versions that a webhook accepts."""
     if not versions:
         errors.required(path, f"must specify one of {', '.join(REVIEWS)}")
         return
@@ -86,7 +86,7 @@ def validate_review_versions(versions: Sequence[str], path: str, errors: FieldEr
 
 
 def validate_client(client: Any, path: str, errors: FieldErrors) -> None:
-    """Check how a webhook is reached: a WebhookClientConfig of any group."""
+    """Validate the ``clientConfig`` of an admission or conversion webhook."""
     if client.HasField("url") == client.HasField("service"):
         errors.required(path, "exactly one of url or service is required")
     elif client.HasField("url"):
@@ -163,7 +163,7 @@ def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: Field
 
 
 def _validate_subresources(resources: Sequence[str], path: str, errors: FieldErrors) -> None:
-    """An entry may not repeat what an earlier wildcard covers."""
+    """Reject subresource entries that an earlier wildcard, such as ``pods/*``, already covers."""
     seen = set()
     for index, value in enumerate(resources):
         resource, slash, subresource = value.partition("/")
@@ -183,7 +183,10 @@ def _validate_wildcard_list(values: Sequence[str], path: str, label: str, errors
 def validate_conditions(
     conditions: Iterable[MatchCondition], path: str, errors: FieldErrors, scope: "Scope | None" = None
 ) -> None:
-    """Check match conditions: unique names, and expressions that compile. ``scope`` is that of a policy."""
+    """Check that match conditions have unique names and valid CEL expressions.
+
+    ``scope`` declares the available CEL variables, and defaults to the variables for webhooks.
+    """
     conditions = [*conditions]
     seen = set[str]()
     if len(conditions) > CONDITIONS_MAX:

@@ -77,7 +77,7 @@ def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: Fie
 
 
 def validate_daemon_set(daemons: apps.DaemonSet, errors: FieldErrors) -> None:
-    """Check the selector, the template and the update strategy. It has maxUnavailable or maxSurge, never both."""
+    """Validate a DaemonSet's selector, pod template and update strategy."""
     spec = daemons.spec
     strategy = daemons.spec.updateStrategy
     path = "spec.updateStrategy"
@@ -112,7 +112,7 @@ def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, er
 
 
 def validate_stateful_set(stateful: apps.StatefulSet, errors: FieldErrors) -> None:
-    """Check the policies for pods and claims, the update strategy, the claims, the selector and the template."""
+    """Validate a StatefulSet's policies, update strategy, claim templates, selector and pod template."""
     spec = stateful.spec
     if spec.podManagementPolicy not in enum_of(spec, "podManagementPolicy"):
         message = "must be 'OrderedReady' or 'Parallel'"
@@ -151,10 +151,10 @@ def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str
 
 
 def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
-    """A copy of the set as its pods see it.
+    """Return a copy of the StatefulSet whose pod template has a volume for each claim template.
 
-    Each claim template adds a volume, which replaces any volume of that name. The per-pod hostname and subdomain are
-    cleared.
+    These volumes replace any existing volumes of the same name. The hostname and subdomain are cleared, because they
+    are set separately for each pod.
     """
     result: apps.StatefulSet = copy_of(stateful)
     claimed = [claim.metadata.name for claim in stateful.spec.volumeClaimTemplates]
@@ -178,7 +178,7 @@ def _validate_selection(
     kind: str,
     errors: FieldErrors,
 ) -> None:
-    """Check the selector and the template of a workload. ``kind_name`` and ``kind`` are its names in errors."""
+    """Validate a workload's selector and pod template. ``kind_name`` and ``kind`` are used only in error messages."""
     if not spec.HasField("selector"):
         errors.required("spec.selector")
     selector_errors = FieldErrors()
@@ -198,7 +198,7 @@ def _is_empty(selector: LabelSelector) -> bool:
 
 
 def _validate_match(selector: selectors.Selector | None, template: core.PodTemplateSpec, errors: FieldErrors) -> None:
-    """The selector must match the labels of the template. None matches nothing."""
+    """Check that the selector is present and matches the pod template's labels."""
     labels: Mapping[str, str] = template.metadata.labels
     if selector is None or not selector.matches(labels):
         message = "`selector` does not match template `labels`"
@@ -206,7 +206,7 @@ def _validate_match(selector: selectors.Selector | None, template: core.PodTempl
 
 
 def _validate_template(template: core.PodTemplateSpec, kind: str, errors: FieldErrors) -> None:
-    """Check the template of a workload whose pods run as long as the workload exists. They must always restart."""
+    """Validate the pod template of a long-running workload, which needs restartPolicy Always and no deadline."""
     validate_template(template, TEMPLATE, errors)
     if template.spec.restartPolicy != "Always":
         errors.not_supported(f"{TEMPLATE}.spec.restartPolicy", template.spec.restartPolicy, ["Always"])
@@ -219,7 +219,7 @@ def _validate_template(template: core.PodTemplateSpec, kind: str, errors: FieldE
 
 
 def _validate_int_or_percent(value: IntOrString, path: str, errors: FieldErrors) -> None:
-    """The value must be a number, or a percentage of the replicas."""
+    """Check that the value is a non-negative integer or a percentage."""
     if value.type == 0:
         errors.at_least(path, value.intVal, 0)
     else:
@@ -232,7 +232,7 @@ def _validate_max_percent(value: IntOrString, path: str, errors: FieldErrors) ->
 
 
 def _count(value: IntOrString) -> int:
-    """The number or the percentage; 0 for any other string."""
+    """Return the number in an integer or a percentage, such as 25 for "25%". Return 0 for a malformed string."""
     digits = value.strVal.removesuffix("%")
     if value.type == 0:
         return value.intVal
@@ -259,7 +259,7 @@ def validate_fixed_selector(
     old: apps.ReplicaSet | apps.Deployment | apps.DaemonSet,
     errors: FieldErrors,
 ) -> None:
-    """The selector cannot change, because it determines which pods belong to the workload."""
+    """Forbid changes to the selector, because it determines which pods belong to the workload."""
     errors.immutable_field("selector", new.spec, old.spec)
 
 
@@ -275,7 +275,7 @@ STATEFUL_MUTABLE = (
 
 
 def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, errors: FieldErrors) -> None:
-    """Only the fields in ``STATEFUL_MUTABLE`` can change. The others determine the set's pods and claims."""
+    """Forbid changes to a StatefulSet's immutable fields, such as its selector and volume claim templates."""
     before, after = copy_of(old.spec), copy_of(new.spec)
     for name in STATEFUL_MUTABLE:
         before.ClearField(name)
@@ -288,7 +288,7 @@ def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, e
 
 
 def validate_controller_revision(revision: apps.ControllerRevision, errors: FieldErrors) -> None:
-    """Check the data, which is an earlier state of a workload's template, and the revision number."""
+    """Check that a ControllerRevision's data is a JSON object and its revision number is not negative."""
     errors.at_least("revision", revision.revision, 0)
     data = revision.data.raw.strip()
     if not data or data == b"null":
@@ -300,7 +300,7 @@ def validate_controller_revision(revision: apps.ControllerRevision, errors: Fiel
 def validate_controller_revision_update(
     new: apps.ControllerRevision, old: apps.ControllerRevision, errors: FieldErrors
 ) -> None:
-    """The data cannot change."""
+    """Forbid changes to a ControllerRevision's data."""
     if not equal(new, type(new)(metadata=new.metadata, data=old.data, revision=new.revision)):
         errors.invalid("data", new.data, "field is immutable")
 
@@ -308,4 +308,4 @@ def validate_controller_revision_update(
 def validate_nothing_fixed(
     new: core.ReplicationController, old: core.ReplicationController, errors: FieldErrors
 ) -> None:
-    """Every field of a ReplicationController can change."""
+    """Accept any update, because a ReplicationController's spec has no immutable fields."""

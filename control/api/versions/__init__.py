@@ -1,1 +1,1 @@
-"""Conversion of built-in kinds between the storage version and other versions. Kinds name these functions. Pure."""
+"""Convert built-in kinds between their storage version and their other API versions. Pure."""

@@ -1,7 +1,7 @@
-"""Convert autoscalers between autoscaling/v1, whose only metric is CPU utilization, and the stored autoscaling/v2.
+"""Convert HorizontalPodAutoscalers between autoscaling/v1 and the storage version, autoscaling/v2.
 
-Data that has no field in autoscaling/v1 is kept in annotations as JSON, in which the members of a metric are not
-nested. Source: kubernetes, apis/autoscaling/v1/conversion.go.
+The only metric in v1 is CPU utilization. Everything else that v1 cannot express is kept in annotations as JSON. Source:
+kubernetes, apis/autoscaling/v1/conversion.go.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ METRICS, CURRENT, CONDITIONS, BEHAVIOR = (
     f"{PREFIX}{name}" for name in ("metrics", "current-metrics", "conditions", "behavior")
 )
 SPEC, STATUS = ("minReplicas", "maxReplicas"), ("observedGeneration", "currentReplicas", "desiredReplicas")
-"""Numbers that both versions have."""
+"""The integer fields of the spec and the status that are the same in autoscaling/v1 and v2."""
 
 
 def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
@@ -100,7 +100,7 @@ def _is_cpu_utilization(resource: v2.ResourceMetricSource | v2.ResourceMetricSta
 
 
 def _pop(annotations: MutableMapping[str, str], name: str) -> Any:
-    """Remove an annotation. Returns its value, or None if there is none. Raises DecodeError."""
+    """Remove an annotation and return its parsed JSON, or None if it is missing. Invalid JSON raises DecodeError."""
     if name not in annotations:
         return None
     text = annotations.pop(name)
@@ -116,7 +116,7 @@ def _read(data: JSON, message: type[MessageT]) -> MessageT:
 
 
 def _member_paths(kind: str, part: str) -> dict[str, tuple[str, ...]]:
-    """The path in autoscaling/v2 of each member of a metric. ``part`` is target or current."""
+    """Map a metric's field names in the v1 annotation to their paths in v2. ``part`` is "target" or "current"."""
     paths = {
         "name": ("name",),
         "container": ("container",),
@@ -130,7 +130,10 @@ def _member_paths(kind: str, part: str) -> dict[str, tuple[str, ...]]:
 
 
 def _kind_of(metric: Any) -> str:
-    """``containerResource`` for the type ContainerResource. Raises DecodeError if the metric has no such member."""
+    """Return the name of the field that holds a metric's details, such as ``containerResource``.
+
+    Raises DecodeError if that field is missing.
+    """
     type_ = str(metric.get("type", "")) if isinstance(metric, dict) else ""
     kind = type_[:1].lower() + type_[1:]
     if not kind or not isinstance(metric.get(kind), dict):

@@ -1,4 +1,4 @@
-"""Events of events.k8s.io/v1, which are stored as those of the core group under other field names."""
+"""Convert and validate events.k8s.io/v1 Events, which are stored as core/v1 Events."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NAMES = {
     "deprecatedLastTimestamp": "lastTimestamp",
     "deprecatedCount": "count",
 }
-"""The core group's name for each field that it names differently."""
+"""Maps events.k8s.io field names to their core/v1 equivalents, where the names differ."""
 SAME = ("metadata", "eventTime", "series", "reportingInstance", "action", "reason", "related", "type")
 FIELDS = {**NAMES, **{name: name for name in SAME}}
 BYTES_MAX = {"reportingInstance": 128, "action": 128, "reason": 128, "message": 1024}
@@ -50,7 +50,7 @@ def _copy_fields(source: Message, target: MessageT, names: dict[str, str]) -> Me
 
 
 def validate(event: events.Event, errors: FieldErrors) -> None:
-    """Check what this version requires of a new event: who reports it, and what was done."""
+    """Validate a new events.k8s.io/v1 Event."""
     if not event.eventTime.seconds:
         errors.required("eventTime")
     else:
@@ -64,7 +64,7 @@ def validate(event: events.Event, errors: FieldErrors) -> None:
 
 
 def validate_reporter(event: core.Event, controller_field: str, errors: FieldErrors) -> None:
-    """Check the fields that an event with an ``eventTime`` must have, in either group."""
+    """Validate the reporter, action, reason and message of an Event that has an ``eventTime``."""
     if not event.reportingComponent:
         errors.required(controller_field)
     errors.invalid_for_each(controller_field, event.reportingComponent, syntax.qualified(event.reportingComponent))
@@ -84,7 +84,7 @@ def _validate_series(event: events.Event, errors: FieldErrors) -> None:
 
 
 def validate_update(new: events.Event, old: events.Event, errors: FieldErrors) -> None:
-    """Only the series and the metadata can change."""
+    """Forbid changes to anything except an Event's series and metadata."""
     if new.series != old.series or not old.HasField("series"):
         _validate_series(new, errors)
     for name, core_name in FIELDS.items():
