@@ -22,7 +22,7 @@ class StreamCall(Protocol[T_co]):
 
 
 class Calls:
-    """The code that all methods of a client share. ``client.py`` documents the settings."""
+    """The client's base class, which makes RPC calls and converts their errors to ApiError."""
 
     server: str
     _timeout_s: float | None

@@ -32,24 +32,24 @@ if TYPE_CHECKING:
 
 
 class Client(Objects, Subresources, Insight):
-    """A connection to the apiserver.
+    """A client for the API server.
 
     Args:
-        server: ``host:port``, or several, as a sequence or separated by commas. The client uses any that responds.
-        tls: the client's certificate and key, and the cluster's CA; None for plaintext.
-        timeout_s: timeout of each unary call; None for no timeout.
+        server: one or more ``host:port`` addresses, as a sequence or separated by commas. The client fails over
+            between them.
+        tls: the client's certificate and key and the cluster's CA, or None for plaintext.
+        timeout_s: the timeout of each unary call, or None for no timeout.
         field_manager: the name of the writer in managedFields.
-        act_as: the name and groups of a user to impersonate. The client's roles must allow it.
-        warn: called with each warning that the server returns.
-        trace_id: the W3C trace id that all requests of the client carry, 32 hexadecimal digits.
+        act_as: the name and groups of a user to impersonate. The client's roles must allow impersonation.
+        warn: a function that is called with each warning from the server.
+        trace_id: a W3C trace ID (32 hexadecimal digits) to send with every request.
         login: the credentials for a cluster that has only Kubernetes' HTTP API. Overrides ``server`` and ``tls``.
         more_servers: a file with additional server addresses, one per line. It may change while the client is open.
         service: an existing implementation of the cluster API's methods. If set, the client opens no connection.
-        blocking: calls block the thread and need no event loop (see ``knarr.rpc.blocking_client``). Such a client
-            starts faster,
-            which suits short commands, but has no exec, attach and port_forward.
+        blocking: if true, calls block the thread and need no event loop (see ``knarr.rpc.blocking_client``).
+            A blocking client starts faster, but does not support exec, attach or port_forward.
 
-    Every method raises ``knarr.control.api.errors.ApiError``; Unavailable when the server cannot be reached.
+    Methods raise ``knarr.control.api.errors.ApiError``, such as Unavailable if the server cannot be reached.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Client(Objects, Subresources, Insight):
 
     @classmethod
     def from_config(cls, path: Path, context: str | None = None) -> Self:
-        """A client for a context of a config file. Raises ConfigError, OSError."""
+        """Create a client for a context of a kubeconfig file. Raises ConfigError or OSError."""
         target = read_target(path, context)
         return cls(target.server, target.tls, login=target.login, act_as=target.act_as)
 
@@ -146,7 +146,7 @@ class Client(Objects, Subresources, Insight):
         return other
 
     def with_timeout(self, timeout_s: float) -> Self:
-        """A copy of the client with another timeout for each unary call."""
+        """Return a copy of the client with a different timeout for unary calls."""
         other = copy.copy(self)
         other._timeout_s = timeout_s
         return other
@@ -158,10 +158,10 @@ class Client(Objects, Subresources, Insight):
         return list((await self._call(self._stub.Resources, pb.ResourcesRequest())).resources)
 
     async def learn(self, name: str = "") -> bool:
-        """Load the definitions of the custom kinds with this name, or of all, from the server.
+        """Fetch the CRDs that match ``name``, or all CRDs if it is empty. Return whether any were found.
 
-        Afterwards they work like built-in kinds: their manifests can be decoded, and ``control/api/kinds.py`` has the
-        protobuf classes that the other methods take. Returns whether there are any.
+        The custom kinds can then be used like built-in kinds. Their manifests can be decoded, and their protobuf
+        classes are available from ``knarr.control.api.kinds``.
         """
         from knarr.control.api.custom.definitions import kinds_of
         from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
@@ -173,15 +173,14 @@ class Client(Objects, Subresources, Insight):
         return bool(response.definitions)
 
     async def read_elsewhere(self, path: str) -> Any:
-        """Get the document that an aggregated API server serves at a path of Kubernetes' HTTP API, such as custom
-        metrics.
+        """GET a path from an aggregated API server, such as custom metrics, and return the decoded JSON.
 
-        Returns the decoded JSON. Raises NotFound if there is no such server, or the error that the server returns.
+        Raises NotFound if no server handles the path. Errors from that server are raised as ApiError.
         """
         return json.loads(await self.read_bytes(path))
 
     async def read_bytes(self, path: str) -> bytes:
-        """Like ``read_elsewhere``, but return the body as it is."""
+        """GET a path from an aggregated API server, and return the raw response body."""
         return bytes((await self._call(self._stub.ReadElsewhere, pb.ReadElsewhereRequest(path=path))).body)
 
     async def version(self) -> pb.VersionResponse:
@@ -190,9 +189,10 @@ class Client(Objects, Subresources, Insight):
         return response
 
     async def workload_images(self, known: Sequence[str] | None = None) -> list[str]:
-        """The images that workloads use, sorted. With ``known``, wait up to 20 seconds for them to differ from it.
+        """Return the sorted list of images that the cluster's workloads use.
 
-        Only knarr's gRPC API can wait. Over HTTP, the client lists the workloads itself.
+        If ``known`` is given, wait up to 20 seconds for the list to differ from ``known``. Waiting is supported only
+        over knarr's gRPC API.
         """
         if self.is_http:
             return await self._list_workload_images()
@@ -212,9 +212,9 @@ class Client(Objects, Subresources, Insight):
         return sorted(images)
 
     async def open_page(self, owner: int | None = None) -> pb.OpenPageResponse:
-        """Let one browser sign in to the web UI. ``owner`` is the Linux user who runs the browser; None for any.
+        """Get the web UI's URL and a single-use sign-in secret. Raises NotImplementedYet if there is no web UI.
 
-        Raises NotImplementedYet if the cluster has no web UI.
+        If ``owner`` is given, only a browser that runs under that Linux UID can sign in.
         """
         response: pb.OpenPageResponse = await self._call(self._stub.OpenPage, pb.OpenPageRequest(owner=owner))
         return response
@@ -236,6 +236,7 @@ def _blocking_service(servers: Sequence[str], tls: TLS | None) -> Any:
     endpoint = target_of(servers[0])
     if tls is not None and not tls.go_rules:
         files: Any = Files(str(tls.cert), str(tls.key), str(tls.ca))
-        with suppress(OSError, AttributeError):  # ssl names an unusable file, and works with every Python
+        # the fallback uses the ssl module, which works on every Python and reports unusable files clearly
+        with suppress(OSError, AttributeError):
             return Service(endpoint, methods, files)
     return Service(endpoint, methods, tls)

@@ -23,7 +23,7 @@ class ConfigError(ValueError):
 
 
 class HttpApiRequired(ConfigError):
-    """The user has no client certificate, which gRPC requires, and the config has only the gRPC address ``server``."""
+    """Raised when a kubeconfig has only a gRPC address, but the user lacks the client certificate that gRPC requires."""
 
     def __init__(self, path: Path, server: str) -> None:
         super().__init__(
@@ -34,7 +34,7 @@ class HttpApiRequired(ConfigError):
 
 
 class ActAs(NamedTuple):
-    """The user that a client impersonates; none if ``name`` is empty. ``extra`` holds key-value pairs."""
+    """The user to impersonate. An empty ``name`` disables impersonation."""
 
     name: str = ""
     groups: Sequence[str] = ()
@@ -42,7 +42,7 @@ class ActAs(NamedTuple):
     extra: Sequence[tuple[str, str]] = ()
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """The request headers, for gRPC and HTTP. Raises ConfigError if other fields are set without a name."""
+        """Return the impersonation headers. Raises ConfigError if other fields are set without a user name."""
         if not self.name and any(self):
             raise ConfigError("groups, a uid or extras are impersonated without a user: name one with --as")
         pairs = [("user", self.name), ("uid", self.uid), *(("group", group) for group in self.groups)]
@@ -51,7 +51,7 @@ class ActAs(NamedTuple):
 
 
 class Target(NamedTuple):
-    """The target of a context: address, credentials (None: plaintext) and namespace."""
+    """The server address, credentials and namespace of a kubeconfig context."""
 
     server: str
     tls: TLS | None
@@ -64,9 +64,9 @@ class Target(NamedTuple):
 
 
 def read_config(path: Path, warn: Callable[[str], object] = ignore_warning) -> dict[str, Any]:
-    """Read a whole config file, which may be empty, as for kubectl. Raises ConfigError, DecodeError, OSError.
+    """Read a kubeconfig file, which may be empty. Raises ConfigError, DecodeError or OSError.
 
-    ``warn`` is called for each value that is lost, such as that of a repeated key.
+    ``warn`` is called whenever a value is ignored, for example because of a duplicate key.
     """
     try:
         documents = yaml_documents(decode_text(read_file(path)), warn=warn) or [{}]
@@ -90,7 +90,7 @@ def _is_entry(item: object, member: str) -> bool:
 
 
 def read_target(path: Path, context: str | None = None) -> Target:
-    """The target of ``context``, or of the file's current-context. Raises ConfigError, OSError."""
+    """Read the connection settings of ``context``, or of the current context. Raises ConfigError or OSError."""
     return target_in(path, read_config(path), context)
 
 

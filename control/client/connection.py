@@ -13,9 +13,9 @@ from knarr.rpc.serving import ONE_OF_SEVERAL, TLS, open_channel
 
 
 class Connection:
-    """gRPC channels to the API servers. ``stub`` is for the next call.
+    """The gRPC channels to one or more API servers.
 
-    ``more`` is a file with additional servers, one per line. It is reread whenever a server fails.
+    ``more`` is a file with additional server addresses, one per line. The file is reread whenever a server fails.
     """
 
     def __init__(self, servers: str | Sequence[str], tls: TLS | None, more: Path | None = None) -> None:
@@ -38,7 +38,7 @@ class Connection:
         self._stubs.append(lambda: stub)
 
     def _reload_servers(self) -> None:
-        """Add the servers that the file currently lists. A server that it no longer lists is kept, and fails."""
+        """Add any new servers from the server list file. Servers that were removed from the file are kept."""
         if self._more is None:
             return
         with suppress(OSError):  # the file does not exist until the cluster has several hosts

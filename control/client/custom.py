@@ -30,7 +30,7 @@ class CustomInformers:
         return len(self._informers) == len(self._resources)
 
     def list(self, resource: str) -> builtins.list[Any]:
-        """The objects of a resource; none if it is not installed."""
+        """Return the cached objects of a resource, or an empty list if its CRD is not installed."""
         informer = self._informers.get(resource)
         return informer.list() if informer is not None else []
 

@@ -1,9 +1,10 @@
-"""Leader election on a coordination Lease: one of several identities leads, the others wait.
+"""Leader election with a coordination Lease.
 
-A candidate does not trust the clocks of others: it takes over a lease that has not changed for the lease's duration,
-measured by its own monotonic clock. A leader that cannot renew within ``renew_deadline_s`` stops leading before
-another may start. The leader makes its requests through a client that calls :meth:`LeaderElector.check`, so a former
-leader writes nothing when it resumes after the process was stopped or the host was suspended.
+Candidates do not compare timestamps across hosts. A candidate takes over a lease that has been unchanged for the lease
+duration, as measured by its own monotonic clock. A leader that cannot renew within ``renew_deadline_s`` stops before
+the lease expires. The leader's client also calls :meth:`LeaderElector.check` before each request, so a former leader
+cannot write after its process or host wakes from suspension.
+
 Source: client-go tools/leaderelection.
 """
 
@@ -33,7 +34,10 @@ RETRY_S = 2.0
 RENEW_AT = 0.5
 """The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
 QUICK = 0.05
-"""A renewal that takes less than this fraction of its period does not bring the next one forward."""
+"""The fraction of the renewal period below which a renewal counts as fast.
+
+After a slow renewal, the next starts earlier.
+"""
 
 
 def identity_of(listen: str) -> str:
@@ -81,7 +85,7 @@ class LeaderElector:
         self._renewed_at = float("-inf")
         self._freed = asyncio.Event()
         self._held: Lease | None = None
-        """The lease as this candidate last wrote it; None when it must be read first."""
+        """The lease as this candidate last wrote it, or None if it must be read from the server first."""
         self.is_leader = False
 
     def check(self) -> None:
@@ -109,7 +113,7 @@ class LeaderElector:
             log.warning("lost leadership", extra={"lease": self._name, "identity": self.identity})
 
     async def _lead(self, lead: Callable[[], Awaitable[Any]]) -> bool:
-        """Run ``lead()`` and renew the lease meanwhile. True when it returned, False when the lease was lost first."""
+        """Run ``lead()`` while renewing the lease. Return True if it finished, or False if the lease was lost first."""
         work: asyncio.Future[Any] = asyncio.ensure_future(lead())
         renewal = asyncio.create_task(self._renew_until_lost(), name=f"renew-{self._name}")
         try:
@@ -172,7 +176,7 @@ class LeaderElector:
                     return
 
     async def _attempt(self) -> bool:
-        """Try once to take or renew the lease. Returns False if the server fails."""
+        """Try once to acquire or renew the lease, and return whether that succeeded."""
         tried_at = _now()
         try:
             async with asyncio.timeout(self._renew_deadline_s / 2):

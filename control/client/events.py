@@ -1,7 +1,7 @@
-"""Records events, which show users what a component did to an object. Recording never blocks and never fails.
+"""Record Kubernetes events in the background, without blocking or raising errors.
 
-A repeated event increases the count of the stored one, as in Kubernetes. The queue holds ``QUEUE_MAX`` events. When it
-is full, new events are dropped, because the first ones show how a problem began.
+A repeated event increments the stored event's count, as in Kubernetes. If the queue is full, new events are dropped,
+because the earliest events show how a problem began.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ CACHE_MAX = 4096
 NORMAL = "Normal"
 WARNING = "Warning"
 MESSAGE_MAX = 11 << 10
-"""Leaves room for the 10 KiB of a probe's output."""
+"""The maximum length of an event message. It leaves room for 10 KiB of probe output."""
 
 Identity = tuple[str, str, str, str]
-"""(object uid or key, type, reason, message)"""
+"""The key for detecting repeated events, which consists of the object, type, reason and message."""
 
 
 @dataclass(frozen=True)
@@ -47,13 +47,13 @@ class _QueuedEvent:
 
     @property
     def identity(self) -> Identity:
-        """Events with the same identity are repetitions of one event."""
+        """The key by which repetitions of this event are detected."""
         subject = self.reference.uid or f"{self.reference.kind}/{self.reference.namespace}/{self.reference.name}"
         return (f"{subject}#{self.reference.fieldPath}", self.type, self.reason, self.message)
 
 
 class _StoredEvent(NamedTuple):
-    """The fields of a stored event that are needed to update its count. The full message is ten times as large."""
+    """The fields needed to update a stored event's count. Keeping the whole Event would take ten times the memory."""
 
     namespace: str
     name: str
@@ -61,7 +61,7 @@ class _StoredEvent(NamedTuple):
 
 
 class EventRecorder:
-    """Records events of one component; ``run`` sends them. ``host`` is the node that the component runs on, if any."""
+    """Queues a component's events, which ``run`` sends to the API server. ``host`` is the component's node, if any."""
 
     def __init__(self, client: Client, component: str, host: str = "") -> None:
         self._client = client
@@ -87,7 +87,7 @@ class EventRecorder:
         self.record(reference_to(obj, field_path), WARNING, reason, message)
 
     def not_portable(self, obj: "ApiObject", leniency: leniencies.Leniency, subject: str) -> None:
-        """Record that something has worked for ``subject`` that may not work on another cluster."""
+        """Record a warning that ``subject`` relies on knarr behavior that other clusters may not support."""
         self.warning(obj, leniencies.REASON, leniency.describe(subject))
 
     def record(self, reference: core.ObjectReference, type_: str, reason: str, message: str) -> None:

@@ -1,7 +1,7 @@
-"""Failover between several API servers: switches to the next server when one does not respond.
+"""Fail over to the next API server when the current server does not respond.
 
-Reads are retried there, and a watch resumes after the last event that it delivered. A write is retried only if it was
-definitely not sent. Otherwise the caller gets Unavailable, as with a single server, and must check before it retries.
+Reads are retried on the next server, and watches resume after the last delivered event. A write is retried only if it
+was definitely not sent. Otherwise the caller gets Unavailable, and must check whether the write took effect.
 """
 
 import time
@@ -37,10 +37,12 @@ BOOKMARK = pb.WatchEvent.BOOKMARK
 
 
 class Failover:
-    """Has the methods of the cluster API, and calls them on the current one of several servers.
+    """A stub of the cluster API that fails over between several servers.
 
-    Each of ``stubs`` returns the methods of one server. ``pause`` sleeps for a number of seconds; if it is None, every
-    server is tried once, without waiting. ``on_check`` is called after a failure, and may append servers to ``stubs``.
+    Args:
+        stubs: one function per server, which returns that server's stub.
+        pause: an async sleep function for retries. If None, each server is tried only once.
+        on_check: a function that is called after a failure, and may append servers to ``stubs``.
     """
 
     def __init__(
@@ -55,7 +57,7 @@ class Failover:
         self._current = 0
 
     def __getattr__(self, name: str) -> Any:
-        """The method ``name``."""
+        """Return a function that calls the RPC ``name`` with failover."""
         if name.startswith("_"):
             raise AttributeError(name)
         if name in STREAMS:
@@ -77,7 +79,7 @@ class Failover:
         return call
 
     def leave(self, server: int) -> None:
-        """Use the next server from now on, unless that has happened already."""
+        """Switch to the next server if the failed ``server`` is still the current server."""
         if self._reload_servers is not None:
             self._reload_servers()
         if server == self._current:  # calls that fail together must not skip one server each
@@ -121,14 +123,14 @@ class Attempt:
 
     @property
     def left_s(self) -> float | None:
-        """The time that the call has left."""
+        """The seconds until the call times out, or None if it has no timeout."""
         if self._timeout_s is None:
             return None
         elapsed_s = time.monotonic() - self._started_at
         return max(self._timeout_s - elapsed_s, 0.001)  # never 0, so that the call itself reports the timeout
 
     def stub(self) -> Any:
-        """The methods of the server to call."""
+        """Return the current server's stub."""
         self._server = self._servers._current
         return self._servers._stubs[self._server]()
 
@@ -158,7 +160,7 @@ class Attempt:
         await pause(PAUSE_S)
 
     def _retry_left_s(self, now: float) -> float:
-        """The time until ``RETRY_TIMEOUT_S`` after the first failure, or until the call's timeout if that is sooner."""
+        """Return the seconds left for retries, limited by the call's own timeout."""
         retry_left_s = RETRY_TIMEOUT_S - (now - self._failed_at)
         call_left_s = self.left_s
         if call_left_s is None:
@@ -167,7 +169,7 @@ class Attempt:
 
 
 def _is_lost(failure: CallFailed) -> bool:
-    """Whether another server may succeed, because this one is unreachable or cannot use its store."""
+    """Return whether a failure means that the server is unreachable, too slow or unable to use its store."""
     if failure.code == "DEADLINE_EXCEEDED":
         return True
     is_from_server = DETAILS in failure.metadata  # only an API server adds these details to an error
@@ -196,7 +198,7 @@ class Log(Stream):
     """A container's log, from the first server that responds. A followed log resumes on another server."""
 
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
-        """The chunks. Raises what a call raises."""
+        """Yield the log chunks, failing over to another server where possible."""
         attempt = Attempt(self._servers, self._timeout_s)
         request = LogRequest()
         request.CopyFrom(self._request)
@@ -217,16 +219,16 @@ class Log(Stream):
 
 
 def _continue_after(request: LogRequest, time_ns: int) -> None:
-    """Change ``request`` to ask for all lines after ``time_ns``, wherever the log began originally."""
+    """Change a log request to resume with the lines after ``time_ns``."""
     request.since_time_ns = time_ns + 1
     request.since_seconds = 0
     request.ClearField("tail_lines")
 
 
 class Duplex:
-    """A bidirectional stream, such as a command in a container or a forwarded connection.
+    """A bidirectional stream, such as an exec session or a forwarded connection.
 
-    It starts on a server that responds and fails with that server, because input to a container cannot be replayed.
+    The stream starts on any available server. It cannot fail over later, because its input cannot be replayed.
     """
 
     def __init__(self, servers: Failover, name: str, options: dict[str, Any]) -> None:
@@ -241,12 +243,12 @@ class Duplex:
         await call.write(message)
 
     async def read(self) -> Any:
-        """The next message."""
+        """Read the next response."""
         call = await self._ensure_started()
         return await call.read()
 
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
-        """The messages."""
+        """Yield the responses."""
         call = await self._ensure_started()
         async for message in call:
             yield message
@@ -254,7 +256,7 @@ class Duplex:
     async def _ensure_started(self) -> Any:
         if self._call is not None:
             return self._call
-        # The stream cannot fail over, so a read that can does it first: afterwards the current server is a live one.
+        # The stream itself cannot fail over. Make a unary call first, which switches to a server that responds.
         metadata = self._options.get("metadata", ())
         await self._servers.Version(pb.VersionRequest(), timeout=RETRY_TIMEOUT_S, metadata=metadata)
         if self._call is None:  # another task may have started the stream in the meantime
@@ -269,7 +271,7 @@ class Duplex:
             self._call.cancel()
 
     def __getattr__(self, name: str) -> Any:
-        """The other attributes of the gRPC call, once it has started."""
+        """Delegate other attributes to the underlying gRPC call, once it has started."""
         if name.startswith("_") or self._call is None:
             raise AttributeError(name)
         return getattr(self._call, name)
@@ -279,7 +281,7 @@ class Watch(Stream):
     """A watch that resumes on another server if its server fails."""
 
     async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent, None]:
-        """The events, each once. Raises what a call raises."""
+        """Yield the watch events without duplicates, failing over to another server where possible."""
         position = _WatchPosition(self._request)
         attempt = Attempt(self._servers, self._timeout_s)
         while True:
@@ -300,7 +302,7 @@ class Watch(Stream):
 
 
 class _WatchPosition:
-    """How far a watch has come. ``request`` continues it from there on any server, if ``can_resume`` is true."""
+    """Tracks a watch's progress. If ``can_resume`` is true, sending ``request`` to any server resumes the watch."""
 
     def __init__(self, original: pb.WatchRequest) -> None:
         # Initial events are not ordered by version, so the watch can resume only from the bookmark that follows them.
@@ -312,7 +314,7 @@ class _WatchPosition:
         self.request.allow_bookmarks = True
         self.request.send_initial_events = has_initial_events
         self.repeated = 0
-        """Delivered events that share the resume version. A resumed watch repeats them (see ``Reader._follow``)."""
+        """The number of already delivered events that the server will send again if the watch is resumed."""
 
     def advance(self, event: pb.WatchEvent) -> None:
         """Move past ``event``."""
@@ -329,7 +331,7 @@ class _WatchPosition:
 
 
 def _was_requested(event: pb.WatchEvent, request: pb.WatchRequest) -> bool:
-    """Whether the caller's own ``request`` asks for ``event``. Other bookmarks only serve to resume the watch."""
+    """Return whether to pass ``event`` to the caller. Bookmarks that were requested only for failover are hidden."""
     if event.type != BOOKMARK:
         return True
     if event.initial_events_end:

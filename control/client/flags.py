@@ -9,7 +9,7 @@ from knarr.rpc.serving import TLS
 
 
 def add_client_flags(parser: argparse.ArgumentParser) -> None:
-    """``--server`` and the three files of mutual TLS; without the files the connection is plaintext."""
+    """Add the flags for connecting to the API server, such as ``--server``, the TLS files and ``--kubeconfig``."""
     add = parser.add_argument
     add(
         "--server",
@@ -30,7 +30,7 @@ def add_client_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def client_of(args: argparse.Namespace, field_manager: str) -> Client:
-    """A client of the API server that the flags name. Exits with an error message if they cannot be used."""
+    """Create an API client from the command-line flags. Exit with an error message if they are invalid."""
     if args.kubeconfig is None:
         return Client(args.server, client_tls(args), field_manager=field_manager, more_servers=args.apiservers_file)
     target = _target(args)
@@ -38,7 +38,7 @@ def client_of(args: argparse.Namespace, field_manager: str) -> Client:
 
 
 def _target(args: argparse.Namespace) -> Target:
-    """The target of ``--kubeconfig``. The file may be a pipe, so the result is kept in ``args``."""
+    """Read the ``--kubeconfig`` file. The result is cached in ``args``, because the file may be a pipe."""
     if "kubeconfig_target" not in args:
         try:
             args.kubeconfig_target = read_target(args.kubeconfig)

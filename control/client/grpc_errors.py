@@ -1,4 +1,4 @@
-"""Convert gRPC failures to ApiErrors, by the Status in their details if the server sent one, else by the gRPC code."""
+"""Convert gRPC failures to ApiError, using the attached Kubernetes Status if present and otherwise the gRPC code."""
 
 from knarr.control.api import errors
 from knarr.rpc.blocking_client import CallFailed, failure_of
@@ -23,7 +23,7 @@ BY_CODE: dict[str, type[errors.ApiError]] = {
 
 
 class NotGrpcServer(errors.Unavailable):
-    """The server responds in another protocol, as Kubernetes' own API server does."""
+    """Raised when the server does not speak gRPC, for example because it is kube-apiserver."""
 
 
 class ApiErrors:

@@ -1,10 +1,10 @@
-"""The sessions of the users who are signed in to the web UI.
+"""The sessions of users who are signed in to the web UI.
 
-``ctl ui`` gets a *secret* for one sign-in. The browser exchanges it for a *ticket*, which identifies the session, and
-the ticket for the *tokens* that its requests carry. The server stores only the hashes of all three.
+``ctl ui`` gets a single-use *secret*. The browser exchanges the secret for a *ticket*, which identifies the session. It
+then uses the ticket to get *tokens*, which authenticate its requests. The server stores only hashes of these values.
 
-Sessions outlive the process, and tokens do not. While the server is down, another user of the host may listen on its
-port and collect both. Such a token is invalid, and a ticket works only for the Linux user whose browser signed in.
+While the server is down, another local user could listen on its port and capture tickets and tokens. Tokens are
+therefore invalid after a restart, and a ticket works only for the Linux user who signed in.
 """
 
 import hashlib
@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 from knarr.control.apiserver.identity import User
 
 INVITATION_S = 60.0
-"""How long a secret can be exchanged."""
+"""The number of seconds for which a sign-in secret is valid."""
 
 SESSION_S = 12 * 3600.0
 SESSIONS_MAX = 1000
@@ -28,9 +28,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Credential:
-    """An invitation or a session. ``owner`` is the UID of the Linux user whose browser may use it; None for any.
+    """A pending sign-in or an active session.
 
-    ``has_engine_access``: the session may see the host's Docker containers.
+    ``owner`` is the UID of the Linux user whose browser may use it, if known. ``has_engine_access`` allows the session
+    to see the host's Docker containers.
     """
 
     user: User
@@ -39,7 +40,10 @@ class Credential:
     has_engine_access: bool = False
 
     def is_valid(self, now: float, lifetime_s: float) -> bool:
-        """Whether it has not expired. Setting the clock back to over a minute before its start also invalidates it."""
+        """Return whether the credential is unexpired.
+
+        It is also invalid if it was issued over a minute in the future.
+        """
         return 0 < self.ends_at - now <= lifetime_s + 60
 
 
@@ -49,7 +53,7 @@ class _Token(NamedTuple):
 
 
 class Sessions:
-    """Invitations that are still open, sessions, and their tokens. ``clock`` gives the seconds since 1970."""
+    """Tracks pending sign-ins, sessions and their tokens. ``clock`` returns the Unix time."""
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
@@ -58,17 +62,17 @@ class Sessions:
         self._tokens: dict[str, _Token] = {}
 
     def invite(self, user: User, owner: int | None = None) -> str:
-        """A secret with which one browser can sign in as ``user``."""
+        """Create a single-use secret with which a browser can sign in as ``user``."""
         self._forget()
         return _add(self._invitations, Credential(user, self._clock() + INVITATION_S, owner))
 
     def find_invitation(self, secret: str) -> Credential | None:
-        """The invitation of a secret, if it can still be used."""
+        """Return the pending sign-in for a secret, or None if the secret is unknown, used or expired."""
         self._forget()
         return self._invitations.get(_hash(secret))
 
     def enter(self, secret: str, owner: int | None, has_engine_access: bool = False) -> str | None:
-        """Exchange a secret for a ticket of the Linux user ``owner``. None if it is used, expired or unknown."""
+        """Exchange a sign-in secret for a session ticket. Return None if the secret is unknown, used or expired."""
         self._forget()
         invitation = self._invitations.pop(_hash(secret), None)
         if invitation is None:
@@ -76,7 +80,7 @@ class Sessions:
         return _add(self._sessions, Credential(invitation.user, self._clock() + SESSION_S, owner, has_engine_access))
 
     def token_for(self, ticket: str, owner: int | None, is_read_only: bool = False) -> str | None:
-        """A new token. None if the session has ended, or is that of another Linux user."""
+        """Issue a token for a session. Return None if the session has ended or belongs to another Linux user."""
         self._forget()
         session = self._sessions.get(_hash(ticket))
         if session is None or session.owner != owner:
@@ -84,7 +88,7 @@ class Sessions:
         return _add(self._tokens, _Token(_hash(ticket), is_read_only))
 
     def may_write(self, token: str) -> bool:
-        """Whether a token is known, and was not issued only for reading."""
+        """Return whether the token exists and allows writes."""
         return not self._find_token(token).is_read_only
 
     def _find_token(self, token: str) -> _Token:
@@ -104,7 +108,7 @@ class Sessions:
         return self._sessions.pop(self._find_token(token).ticket_hash, None) is not None
 
     def dump(self) -> str:
-        """The sessions that may outlive the process, as JSON: those whose browser's owner is known."""
+        """Serialize the sessions as JSON, omitting sessions that are not tied to a Linux user."""
         self._forget()
         return json.dumps(
             {
@@ -115,7 +119,10 @@ class Sessions:
         )
 
     def load(self, text: str) -> bool:
-        """Load the sessions of ``dump``; True if any is still valid. Raises ValueError, TypeError, KeyError."""
+        """Restore serialized sessions, and return whether any is still valid.
+
+        Raises ValueError, TypeError or KeyError.
+        """
         for key, fields in json.loads(text).items():
             has_engine_access = fields.get("has_engine_access", False)
             self._sessions[key] = Credential(
@@ -133,7 +140,7 @@ class Sessions:
 
 
 def _to_stored_fields(fields: list[tuple[str, Any]]) -> dict[str, Any]:
-    """The field manager belongs to a request, and earlier releases could not load a session that has one."""
+    """Convert dataclass fields to a dict, omitting ``manager``, which earlier releases could not load."""
     return {name: value for name, value in fields if name != "manager"}
 
 
@@ -152,5 +159,5 @@ def _add(table: dict[str, T], value: T) -> str:
 
 
 def _hash(secret: str) -> str:
-    """Secrets are looked up by hash, so that the lookup time reveals nothing about them."""
+    """Hash a secret for use as a lookup key, so that lookup timing cannot reveal the secret."""
     return hashlib.sha256(secret.encode(errors="surrogatepass")).hexdigest()

@@ -24,8 +24,11 @@ PROXY_ERRORS = (ProxyError, ProxyConnectionError, ProxyTimeoutError)
 
 @contextmanager
 def _unmask_proxy_errors() -> Iterator[None]:
-    """After a failure, python-socks aborts the closed connection to an HTTPS proxy. In early releases of Python 3.11,
-    that raises an AttributeError in place of the failure."""
+    """Recover a proxy error that is hidden by an AttributeError.
+
+    On early releases of Python 3.11, python-socks raises AttributeError while cleaning up a failed HTTPS proxy
+    connection.
+    """
     try:
         yield
     except AttributeError as err:
@@ -173,7 +176,7 @@ class _Socket:
 
 
 def _enable_keepalive(response: aiohttp.ClientResponse) -> None:
-    """A watch sends nothing, so without probes it would never notice that the server's host has lost power."""
+    """Enable TCP keepalive, so that an idle watch notices when the server's host goes down."""
     transport = response.connection.transport if response.connection else None
     if transport is not None and (connection := transport.get_extra_info("socket")) is not None:
         with suppress(OSError):  # it is closed already
@@ -192,7 +195,7 @@ class Body:
         self._response: aiohttp.ClientResponse | None = None
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes. Raises ApiError."""
+        """Send the request, and yield the response body in chunks. Raises ApiError."""
         self._response = response = await self._transport.send(self._call, self._timeout_s)
         try:
             if response.status >= 400:

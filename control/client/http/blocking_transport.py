@@ -108,7 +108,7 @@ class Body:
         self._connection: HTTPConnection | None = None
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes. Raises ApiError."""
+        """Send the request, and yield the response body in chunks. Raises ApiError."""
         self._connection, response = self._transport.send(self._call, self._timeout_s)
         try:
             if response.status >= 400:
