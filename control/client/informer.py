@@ -27,13 +27,15 @@ BACKOFF_S, BACKOFF_S_MAX = 0.1, 5.0
 
 
 class Informer(Generic[T]):
-    """Keeps an up-to-date copy of the objects that a list with these selectors returns.
+    """Keeps an up-to-date local cache of the objects that match the selectors.
 
-    Objects are shared between all readers: copy (``meta.copy_of``) before changing one. A handler is called as
-    ``handler(old, new)``: old None means added, new None means deleted. It must not block; usually it puts a key into a
-    WorkQueue. After a lost connection it is called only for objects that have changed.
+    Cached objects are shared, so copy an object with ``meta.copy_of`` before changing it.
 
-    With ``is_selector_optional``, it has all objects if the server does not support ``field_selector``.
+    Handlers are called as ``handler(old, new)``. ``old`` is None for an added object, and ``new`` is None for a deleted
+    object. A handler must not block, and usually just adds a key to a WorkQueue. After a reconnection, handlers are
+    called only for objects that have changed.
+
+    If ``is_selector_optional`` is true, ``field_selector`` is dropped when the server does not support it.
     """
 
     def __init__(
@@ -61,29 +63,29 @@ class Informer(Generic[T]):
         self.resource_version = ""
 
     def add_handler(self, handler: Handler) -> None:
-        """Call ``handler`` for every change from now on, and once now for every object in the copy."""
+        """Call ``handler`` once for every cached object, and then for every future change."""
         self._handlers.append(handler)
         for obj in self._store.list():
             self._call_handler(handler, None, obj)
 
     def add_index(self, name: str, function: IndexFunction) -> None:
-        """Keep an index: ``function(obj)`` gives the values under which ``by_index`` finds an object."""
+        """Add an index for ``by_index``. ``function(obj)`` returns the values to index an object under."""
         self._store.add_index(name, function)
 
     def get(self, key: str) -> T | None:
-        """The object of a key ``namespace/name`` (``name`` for cluster-scoped kinds), or None."""
+        """Return the object with the key ``namespace/name`` (``name`` for cluster-scoped kinds), or None."""
         return self._store.get(key)
 
     def list(self) -> list[T]:
-        """All objects, by key."""
+        """Return all cached objects, sorted by key."""
         return self._store.list()
 
     def by_index(self, name: str, value: str) -> builtins.list[T]:
-        """The objects that an index finds under ``value``, by key."""
+        """Return the objects listed under ``value`` in the index ``name``, sorted by key."""
         return self._store.by_index(name, value)
 
     def count(self, name: str, value: str) -> int:
-        """How many objects ``by_index`` finds."""
+        """Count the objects listed under ``value`` in the index ``name``."""
         return self._store.count(name, value)
 
     async def synced(self) -> None:
@@ -181,7 +183,7 @@ class Informer(Generic[T]):
 
 
 def latest(old: T | None, new: T | None) -> T:
-    """The last known state of the object that a handler is called for. At most one of its arguments is None."""
+    """Return ``new``, or ``old`` if the object was deleted."""
     obj = new if new is not None else old
     assert obj is not None
     return obj

@@ -13,7 +13,7 @@ SUBJECTS = {"Why": "this explanation", "Tree": "this tree", "Trace": "a trace"}
 
 
 def unsupported(rpc: str) -> NotImplementedYet:
-    """The error for a call over HTTP."""
+    """Build the error for a diagnostic RPC that is not available over the HTTP API."""
     subject = SUBJECTS.get(rpc, "the history of objects")
     return NotImplementedYet(
         f"{subject} needs knarr's API server ('ctl up' without --kubernetes) and a user with a client certificate"
@@ -21,7 +21,7 @@ def unsupported(rpc: str) -> NotImplementedYet:
 
 
 class Insight(Calls):
-    """Only knarr's apiserver implements these calls. With other servers they raise NotImplementedYet."""
+    """The client's diagnostic methods. They raise NotImplementedYet unless the client uses knarr's gRPC API."""
 
     def _stub_with(self, rpc: str) -> "ClusterStub":
         if getattr(self._stub, rpc, None) is None:
@@ -49,5 +49,5 @@ class Insight(Calls):
         return await self._call(self._stub_with("Tree").Tree, request)
 
     async def trace(self, request: "pb.TraceRequest") -> "pb.TraceResponse":
-        """The spans of all services for a pod, or for the newest pod of a workload."""
+        """Return the trace of a pod, or of a workload's newest pod."""
         return await self._call(self._stub_with("Trace").Trace, request)

@@ -13,10 +13,10 @@ from typing import Any
 from knarr.installation import portable
 
 EXTENSION = "knarr"
-"""The name of knarr's extension. Its fields: ``grpc``, the gRPC address; ``state-dir``, the cluster's directory."""
+"""The name of knarr's kubeconfig extension, which holds a cluster's gRPC address and state directory."""
 
 SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
-"""The lists in a config, and the field of their entries that holds the content."""
+"""Maps each list in a kubeconfig to the field that holds an entry's settings."""
 
 PATHS = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
 
@@ -36,7 +36,7 @@ def mark_of(entry: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def entries(config: Mapping[str, Any], section: str) -> dict[str, dict[str, Any]]:
-    """The content of a section's entries, by name. The first entry of a name wins; empty entries are skipped."""
+    """Return the entries of a kubeconfig section by name. If a name is repeated, the first entry is used."""
     by_name: dict[str, dict[str, Any]] = {}
     for entry in config.get(section) or ():
         if isinstance(entry, dict) and isinstance(content := entry.get(SECTIONS[section]), dict):
@@ -45,9 +45,9 @@ def entries(config: Mapping[str, Any], section: str) -> dict[str, dict[str, Any]
 
 
 def merge(files: Sequence[tuple[Path, Mapping[str, Any]]]) -> dict[str, Any]:
-    """Merge configs by kubectl's rule for $KUBECONFIG: of several entries with one name, the first wins. Pure.
+    """Merge kubeconfig files as kubectl does, keeping the first entry for each name.
 
-    Paths are relative to the file that contains them, so they are joined with its directory.
+    Relative paths are resolved against the directory of the file that contains them.
     """
     result: dict[str, Any] = {"apiVersion": "v1", "kind": "Config"}
     for section, member in SECTIONS.items():
@@ -73,9 +73,10 @@ def plugin_command(directory: Path, command: str) -> str:
 
 
 def pem_file(path: Path, entry: Mapping[str, Any], name: str) -> Path | None:
-    """The file with the certificate or key ``name`` of an entry in the config ``path``; None when it has none.
+    """Return the path of a kubeconfig entry's certificate or key, or None if the field ``name`` is not set.
 
-    Embedded data (``NAME-data``) has priority over a path, as in kubectl. Raises ValueError if it is not base64.
+    Embedded data (``NAME-data``) takes precedence, as in kubectl, and is written to a private file. Raises ValueError
+    if the data is not valid base64.
     """
     if entry.get(f"{name}-data"):
         try:

@@ -31,9 +31,10 @@ class Page(Generic[T]):
 
 @dataclass
 class WatchEvent(Generic[T]):
-    """One change. ``type``: ADDED, MODIFIED, DELETED, or BOOKMARK (no object, everything up to the version was sent).
+    """A watch event, whose ``type`` is ADDED, MODIFIED, DELETED or BOOKMARK.
 
-    ``initial_events_end`` marks the bookmark after the existing objects, if those were requested.
+    A bookmark has no object, and reports that all changes up to ``resource_version`` were sent. If initial events were
+    requested, ``initial_events_end`` marks the bookmark that follows them.
     """
 
     type: str
@@ -43,7 +44,7 @@ class WatchEvent(Generic[T]):
 
 
 def type_of(cls: type[MessageLike]) -> pb.TypeRef:
-    """The kind of a class. Raises UnknownKind."""
+    """Return the API version and kind of a protobuf class. Raises UnknownKind."""
     named = type_name(cls)
     if named is None:
         raise UnknownKind(f"{cls.DESCRIPTOR.full_name} is not a kind of object")
@@ -81,7 +82,7 @@ def delete_options(
     resource_version: str = "",
     dry_run: bool = False,
 ) -> pb.DeleteOptions:
-    """The options of a deletion."""
+    """Build a DeleteOptions message."""
     return pb.DeleteOptions(
         grace_period_seconds=grace_period_seconds,
         propagation=PROPAGATION[propagation],

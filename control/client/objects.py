@@ -24,12 +24,12 @@ PATCH_TYPES = {
 
 
 class Objects(Calls):
-    """One method per verb."""
+    """The client methods for reading and writing objects."""
 
     # -- reading -------------------------------------------------------------------------------------------------
 
     async def get(self, cls: type[T], name: str, namespace: str = "") -> T:
-        """One object. Raises NotFound."""
+        """Get an object by name. Raises NotFound."""
         request = pb.GetRequest(type=type_of(cls), namespace=namespace, name=name)
         response = await self._call(self._stub.Get, request)
         return unpack(cls, response.object)
@@ -45,9 +45,10 @@ class Objects(Calls):
         resource_version: str = "",
         resource_version_match: str = "",
     ) -> Page[T]:
-        """The objects of a kind in key order; ``namespace`` None or "" means all. Raises Expired for an old token.
+        """List the objects of a kind in key order, in all namespaces unless ``namespace`` is given.
 
-        ``resource_version_match`` "Exact": as they were at ``resource_version``.
+        If ``resource_version_match`` is "Exact", the objects are returned as they were at ``resource_version``. Raises
+        Expired if the continue token is too old.
         """
         request = pb.ListRequest(
             type=type_of(cls),
@@ -73,9 +74,10 @@ class Objects(Calls):
         send_initial_events: bool = False,
         timeout_seconds: int = 0,
     ) -> AsyncGenerator[WatchEvent[T], None]:
-        """Changes after ``resource_version``; without one, every existing object first. Ends when the server ends it.
+        """Yield the changes after ``resource_version`` until the server ends the watch.
 
-        To stop early, use ``contextlib.aclosing``, which cancels the call. After Expired, the caller must list again.
+        If no version is given, the existing objects are yielded first. To stop early, use ``contextlib.aclosing``,
+        which cancels the call. If Expired is raised, the caller must list the objects again.
         """
         request = pb.WatchRequest(
             type=type_of(cls),
@@ -130,9 +132,10 @@ class Objects(Calls):
         force: bool = False,
         dry_run: bool = False,
     ) -> T:
-        """Change part of an object. ``patch`` is a dict, or for "json" a list of operations.
+        """Patch an object, or a subresource such as "status" or "scale".
 
-        ``patch_type``: merge (RFC 7386), json (RFC 6902), strategic or apply. ``subresource``: "", status, scale ...
+        ``patch_type`` is "merge" (RFC 7386), "json" (RFC 6902), "strategic" or "apply". ``patch`` is a list of
+        operations for a JSON patch, and a dict otherwise.
         """
         request = pb.PatchRequest(
             type=type_of(cls),
@@ -159,7 +162,7 @@ class Objects(Calls):
         resource_version: str = "",
         dry_run: bool = False,
     ) -> T:
-        """Delete an object. Returns it marked for deletion, or its last state. Raises NotFound, Conflict."""
+        """Delete an object and return its latest state, which may be terminating. Raises NotFound or Conflict."""
         options = delete_options(grace_period_seconds, propagation, uid, resource_version, dry_run)
         request = pb.DeleteRequest(type=type_of(cls), namespace=namespace, name=name, options=options)
         return unpack(cls, (await self._call(self._stub.Delete, request)).object)
@@ -173,7 +176,7 @@ class Objects(Calls):
         grace_period_seconds: int | None = None,
         propagation: str = "",
     ) -> Page[T]:
-        """Delete all objects that a list with the same selectors returns. Returns them like ``delete``."""
+        """Delete all objects that match the selectors, and return their latest states."""
         request = pb.DeleteCollectionRequest(
             type=type_of(cls),
             namespace=namespace,

@@ -1,31 +1,31 @@
-"""Rate limit for the keys of a work queue: a token bucket per key. Pure: the clock is an argument.
+"""Rate-limit the keys of a work queue with one token bucket per key.
 
-Processing a key uses up its budget: a fixed amount each time, and more for the time that it blocks the event loop. The
-budget refills as time passes. A key that has used it up must wait. So an object that a controller processes in an
-endless cycle takes only a small share of the event loop.
+Processing a key has a fixed cost, plus a cost for the time that the event loop was blocked. A key with an empty bucket
+must wait for it to refill. An object that is reconciled in an endless loop therefore gets only a small share of the
+event loop. This module is pure (it does no I/O).
 """
 
 CREDIT_S = 5.0
-"""The full budget of a key, seconds."""
+"""The capacity of each key's token bucket, in seconds."""
 
 VISIT_S = 0.02
-"""The cost of processing a key once, seconds. It allows 250 times in quick succession, then 50 times a second."""
+"""The fixed cost of processing a key, in seconds. It allows a burst of 250 runs, and then 50 runs per second."""
 
 WORK_FACTOR = 5.0
-"""The cost of blocking the event loop for a second, seconds. In the long run a key gets at most a fifth of it."""
+"""The cost per second of blocking the event loop. It limits each key to a fifth of the event loop's time."""
 
 SWEEP_MIN = 1000
 
 
 class KeyRateLimiter:
-    """Tracks the budget of each key, as the time at which it will be full again."""
+    """Keeps a token bucket per key, stored as the time at which the bucket will be full again."""
 
     def __init__(self) -> None:
         self._spent_until: dict[str, float] = {}
         self._sweep_at = SWEEP_MIN
 
     def wait_s(self, key: str, now: float) -> float:
-        """Seconds until ``key`` may be processed; 0 for now."""
+        """Return the seconds until ``key`` may be processed, or 0 if it may be processed now."""
         return max(0.0, self._spent_until.get(key, now) - now - CREDIT_S)
 
     def charge_visit(self, key: str, now: float) -> None:

@@ -14,7 +14,7 @@ T = TypeVar("T", bound=ApiObject)
 
 
 class SharedInformer(Informer[T]):
-    """Logs the exception when a handler fails, interrupts a handler that does not return, and continues."""
+    """An Informer that logs failing handlers, interrupts handlers that run too long, and then continues."""
 
     def _call_handler(self, handler: Handler, old: T | None, new: T | None) -> None:
         try:

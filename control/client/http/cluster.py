@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 Metadata = Sequence[tuple[str, str]]
 
 MANAGER = "knarr"
-"""Name of the writer in server-side apply, which requires one."""
+"""The default field manager for server-side apply."""
 
 PATCH_TYPES = {
     pb.PatchRequest.JSON: "application/json-patch+json",
@@ -52,7 +52,7 @@ PROPAGATION = {
     pb.DeleteOptions.ORPHAN: "Orphan",
 }
 NO_SUCH_RESOURCE = "the server could not find the requested resource"
-"""Kubernetes' message for a path that it does not serve. Code and reason are those of a missing object."""
+"""Kubernetes' message for an unknown resource. Only the message distinguishes this error from a missing object."""
 INITIAL_END = "k8s.io/initial-events-end"
 PODS = by_name("pods")
 ACCOUNTS = by_name("serviceaccounts")
@@ -60,9 +60,9 @@ DEFINITIONS = by_name("customresourcedefinitions")
 RETRIES_MAX = 10
 """The maximum number of retries when the server sends Retry-After, as in client-go."""
 SHORT_WATCH_S = 1.0
-"""A watch that ends sooner was probably closed by a gateway, in seconds."""
+"""A watch that ends within this many seconds was probably closed by a gateway, and is restarted after a delay."""
 PAUSE_S, PAUSE_S_MAX = 0.1, 5.0
-"""The initial and the maximum delay after such a watch, in seconds."""
+"""The initial and maximum delay before restarting a watch that ended immediately, in seconds."""
 
 
 class HttpCluster:
@@ -122,7 +122,9 @@ class HttpCluster:
         return ResponseStream(body, self._with_backoff(_events(body, kind)))
 
     async def _with_backoff(self, events: AsyncIterator[pb.WatchEvent]) -> AsyncIterator[pb.WatchEvent]:
-        """Yield the events of a watch, then back off if it ended immediately. Callers restart without a delay."""
+        """Yield a watch's events, then sleep if the watch ended immediately, so that callers do not restart in a tight
+        loop.
+        """
         started_at = time.monotonic()
         async for event in events:
             yield event
@@ -143,7 +145,8 @@ class HttpCluster:
         path = collection_path(KNOWN.by_message(obj), obj.metadata.namespace or request.namespace or "default")
         call = _write("POST", path, obj, _write_options(request), metadata)
         if isinstance(self._transport, BlockingTransport) and call.content_type == PROTOBUF:
-            # A command, not a component. In protobuf, an older server would silently drop the fields that it lacks.
+            # Blocking clients are CLI commands. They send JSON, because an older server would silently drop unknown
+            # protobuf fields.
             query = [*call.query, ("fieldValidation", "Strict")]
             call = replace(call, query=query, body=_encode_json(to_json(obj)), content_type=JSON)
         return _object(await self._request(call, timeout), type(obj))
@@ -219,7 +222,7 @@ class HttpCluster:
     async def Evict(
         self, request: pb.EvictRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.EvictResponse:
-        """Delete a pod if its disruption budgets allow it. If not, the caller decides whether to wait."""
+        """Evict a pod. The request is not retried if a disruption budget rejects it."""
         identity = {"name": request.pod, "namespace": request.namespace}
         options = json.loads(_options(request.options))
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": identity, "deleteOptions": options}
@@ -330,7 +333,7 @@ class HttpCluster:
     async def OpenPage(
         self, request: pb.OpenPageRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.OpenPageResponse:
-        """Only knarr's own API server has a web UI. Raises NotImplementedYet."""
+        """Raise NotImplementedYet, because only knarr's own API server has a web UI."""
         raise errors.NotImplementedYet("this API server has no web UI: 'ctl ui' serves one for it")
 
     async def _request(self, call: Call, timeout_s: float | None, repeats: int = RETRIES_MAX) -> Reply:

@@ -12,7 +12,10 @@ if TYPE_CHECKING:
 
 
 class HttpConnection:
-    """Provides the methods of the cluster API in ``stub``. Fails over between comma-separated servers."""
+    """A connection to the HTTP API, with failover between servers.
+
+    Its ``stub`` implements the cluster API's methods.
+    """
 
     def __init__(self, login: Login, blocking: bool) -> None:
         servers = login.server.split(",")

@@ -39,9 +39,9 @@ def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
 def synthesize_definitions(
     resources: Sequence[pb.Resource], defined: Iterable[str]
 ) -> Iterator[CustomResourceDefinition]:
-    """Synthesize definitions for kinds that are neither built in nor ``defined``: those of aggregated API servers.
+    """Yield a synthetic CRD for each resource that is neither built in nor listed in ``defined``.
 
-    They allow any field, since only the other server knows the schema.
+    Such resources typically belong to aggregated API servers. The CRDs allow any field, because the schema is unknown.
     """
     # An older server also has beta versions of built-in kinds. They are the same objects.
     built_in = (resource for resource in resources if resource.message)

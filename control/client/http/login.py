@@ -33,11 +33,11 @@ EXCLUSIVE_FIELDS = (
     ("exec", "auth-provider"),
 )
 RENEW_MARGIN_S = 60.0
-"""How long before its expiry a plugin's credential is renewed, in seconds; at most half of its lifetime."""
+"""How many seconds before expiry an exec plugin's credential is renewed, up to half of the credential's lifetime."""
 
 
 class LoginFailed(Unauthorized):
-    """The plugin returned no credential, so no request was sent."""
+    """Raised when no usable credential could be obtained, so no request was sent."""
 
 
 @dataclass(frozen=True)
@@ -45,20 +45,20 @@ class Login:
     """The address and credentials of a cluster's HTTP API.
 
     Attributes:
-        server: the URL, such as ``https://10.0.0.1:6443``, or several, separated by commas. It may have a path.
-        ca: the file with the CA of the server's certificate. None: the CAs that this host trusts.
-        cert, key: the client's certificate.
-        token, token_file: a bearer token, or the file that has it.
-        password: a user's name and password.
-        plugin: the ``exec`` section of a user.
-        directory: the directory of the kubeconfig, for a plugin with a relative path.
-        server_name: the name in the server's certificate, if it is not that of ``server``.
-        is_unverified: whether any certificate of the server is accepted.
-        proxy: the URL of a proxy. Without it, the environment variables decide.
-        plugin_config: the cluster's extension for plugins, such as an audience.
-        is_uncompressed: whether a plugin should disable compression. knarr's client never relies on it.
-        provider: the ``auth-provider`` of a user.
-        needs_tls: whether credentials are withheld from an ``http://`` server, as kubectl does.
+        server: one or more comma-separated URLs, such as ``https://10.0.0.1:6443``. A URL may have a path.
+        ca: the server's CA file, or None to use the system's trusted CAs.
+        cert, key: the client certificate and its key.
+        token, token_file: a bearer token, or a file that contains the token.
+        password: the user name and password for basic authentication.
+        plugin: the user's ``exec`` section in the kubeconfig.
+        directory: the kubeconfig's directory, against which a relative plugin path is resolved.
+        server_name: the name to expect in the server's certificate, if it differs from the URL's host.
+        is_unverified: whether to skip verifying the server's certificate.
+        proxy: the proxy URL. If empty, the proxy environment variables apply.
+        plugin_config: cluster-specific settings for the exec plugin, such as an audience.
+        is_uncompressed: the ``disable-compression`` setting, which is only passed on to the exec plugin.
+        provider: the user's ``auth-provider``.
+        needs_tls: whether to withhold credentials from an ``http://`` server, as kubectl does.
     """
 
     server: str
@@ -80,7 +80,7 @@ class Login:
 
 
 def login_of(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
-    """The login that the entries of a cluster and a user in the kubeconfig ``path`` describe. Raises ValueError."""
+    """Build a Login from a cluster entry and a user entry of the kubeconfig at ``path``. Raises ValueError."""
     _validate(cluster, user)
     token_file = user.get("tokenFile")
     cert = pem_file(path, user, "client-certificate")
@@ -107,7 +107,7 @@ def login_of(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) ->
 
 
 def _validate(cluster: Mapping[str, Any], user: Mapping[str, Any]) -> None:
-    """Raise ValueError if it is unclear whom to trust or who the user is. kubectl refuses the same."""
+    """Raise ValueError for conflicting or incomplete TLS and credential settings, as kubectl does."""
     if not isinstance(cluster.get("insecure-skip-tls-verify") or False, bool):
         raise ValueError("insecure-skip-tls-verify must be true or false, without quotes")
     for first, second in EXCLUSIVE_FIELDS:
@@ -128,14 +128,14 @@ def _provider_of(entry: Mapping[str, Any] | None) -> "OidcProvider | None":
 
 
 class Credentials:
-    """The credentials of a login for the next request. Those of a plugin are kept until they expire."""
+    """Supplies the headers and TLS context for requests. An exec plugin's credentials are cached until they expire."""
 
     def __init__(self, login: Login) -> None:
         self.login = login
         self._issued: dict[str, Any] | None = None
         self._renew_at = 0.0
         self._loaded: dict[str, Any] | None = None
-        """The plugin's credential whose certificate is in the last TLS context."""
+        """The exec plugin credential whose certificate was loaded into the most recent TLS context."""
 
     def headers(self) -> dict[str, str]:
         """The Authorization header. Raises Unauthorized if the plugin fails, OSError for an unreadable file."""
@@ -181,11 +181,11 @@ class Credentials:
         return context
 
     def is_context_outdated(self) -> bool:
-        """Whether the last TLS context has a plugin's certificate that is due for renewal, or has been renewed."""
+        """Return whether a new TLS context is needed because the exec plugin's certificate is expiring or was renewed."""
         return self._loaded is not None and (self._loaded is not self._issued or time.time() > self._renew_at)
 
     def written_at(self) -> int:
-        """When the file with the client's certificate was written, in nanoseconds; 0 if there is none."""
+        """Return the client certificate file's modification time in nanoseconds, or 0 if there is no such file."""
         try:
             return self.login.cert.stat().st_mtime_ns if self.login.cert is not None else 0
         except OSError:  # it is being replaced or was removed; the loaded certificate may still be valid
@@ -215,11 +215,11 @@ class _ServerNameContext(ClientContext):
         self._name = name
 
     def wrap_socket(self, *args: Any, **options: Any) -> ssl.SSLSocket:
-        """See ssl."""
+        """Wrap a socket, using the configured server name."""
         return super().wrap_socket(*args, **{**options, "server_hostname": self._name})
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
-        """See ssl."""
+        """Wrap a pair of memory buffers, using the configured server name."""
         return super().wrap_bio(*args, **{**options, "server_hostname": self._name})
 
 

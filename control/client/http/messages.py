@@ -33,7 +33,7 @@ class Call:
 
     @property
     def target(self) -> str:
-        """Path and query."""
+        """The request path, including the query string."""
         query = urlencode(self.query)
         return f"{self.path}?{query}" if query else self.path
 
@@ -67,7 +67,7 @@ class Reply:
         return self
 
     def error(self) -> ApiError:
-        """The error that the reply describes, by its Status or else by its code."""
+        """Build an ApiError from the response's Status body, or from its HTTP status code."""
         try:
             status = self.message(Status)
         except ValueError:
@@ -97,7 +97,7 @@ class Reply:
         return json.loads(self.body)
 
     def unknown(self) -> Unknown:
-        """The envelope of an object in protobuf."""
+        """Parse a protobuf response's ``runtime.Unknown`` envelope."""
         return Unknown.FromString(self.body[len(MAGIC) :])
 
     def texts(self) -> list[str]:
@@ -115,9 +115,9 @@ class Unreachable(Unavailable):
 
 
 def connection_error(server: str, err: Exception, is_unsent: bool = False, secrets: Sequence[str] = ()) -> ApiError:
-    """The error for a server that did not respond. ``is_unsent`` means that no connection was established.
+    """Build the error for an unreachable server, with any ``secrets`` redacted from the message.
 
-    ``secrets`` are those that ``err`` may quote.
+    ``is_unsent`` is true if the request was definitely not sent.
     """
     from knarr.formats.redaction import redact
 

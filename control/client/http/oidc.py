@@ -1,4 +1,4 @@
-"""The ``oidc`` auth provider of a kubeconfig: an ID token, which a refresh token renews."""
+"""The kubeconfig ``oidc`` auth provider, which supplies an ID token and renews it with a refresh token."""
 
 import json
 import ssl
@@ -22,11 +22,11 @@ class RenewalError(Exception):
 
 
 class OidcProvider:
-    """Holds the provider's ``config``.
+    """Supplies OIDC ID tokens from a kubeconfig's ``auth-provider`` settings.
 
     Attributes:
-        save: stores new tokens in the kubeconfig. Without it nothing is renewed, because an issuer may accept each
-            refresh token only once.
+        save: a function that writes new tokens to the kubeconfig. Tokens are renewed only if it is set,
+            because a refresh token may be valid only once.
     """
 
     def __init__(self, config: Mapping[str, object]) -> None:
@@ -35,7 +35,7 @@ class OidcProvider:
         self.save: Callable[[Mapping[str, str]], None] | None = None
 
     def token(self) -> str:
-        """An ID token that has not expired. Raises RenewalError, and what ``save`` raises."""
+        """Return a valid ID token, renewing it if necessary. Raises RenewalError."""
         with self._lock:
             if not _is_current(self._config.get("id-token", "")):
                 if self.save is None or not {"refresh-token", "idp-issuer-url", "client-id"} <= self._config.keys():
@@ -84,7 +84,7 @@ def _fetch(request: Request, tls: ssl.SSLContext) -> dict[str, str]:
 
 
 def _is_current(token: str) -> bool:
-    """Whether the token is worth sending. If its expiry cannot be read, the server decides."""
+    """Return whether a token is present and not about to expire. An unreadable expiry time counts as valid."""
     try:
         return float(json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))["exp"]) > time.time() + RENEW_MARGIN_S
     except (ValueError, LookupError, TypeError):

@@ -30,7 +30,7 @@ class Proxy:
         return f"{self.scheme}://{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
 
     def tunnel(self) -> dict[str, Any]:
-        """The arguments for a tunnel of python-socks. The proxy resolves the server's name, as it does for kubectl."""
+        """Return the keyword arguments for python-socks. As with kubectl, host names are resolved by the proxy."""
         from python_socks import ProxyType
 
         return {
@@ -67,6 +67,6 @@ def route(server: str, proxy: Proxy | None) -> str:
 
 
 def route_error(server: str, proxy: Proxy | None, err: Exception, is_unsent: bool = False) -> ApiError:
-    """As ``connection_error``, for a connection that may lead through a proxy, whose response may repeat its login."""
+    """Build the error for an unreachable server, mentioning the proxy if there is one and redacting its credentials."""
     secrets = UrlLogin(proxy.username, proxy.password).secrets if proxy and proxy.username else ()
     return connection_error(route(server, proxy), err, is_unsent, secrets)

@@ -41,7 +41,7 @@ class Call:
             await self._requests.put(request)
 
     async def done_writing(self) -> None:
-        """Do nothing. The protocols have no such message: ``stdin_closed`` and ``closed`` end the input."""
+        """Do nothing. Over WebSockets, the end of input is signaled by a ``stdin_closed`` or ``closed`` request."""
 
     async def read(self) -> Any:
         """The next response, or ``grpc.aio.EOF``. Raises ApiError."""
@@ -118,5 +118,5 @@ class _WithHeaders:
         self._metadata = metadata
 
     def ws_connect(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]":
-        """See aiohttp's ClientSession."""
+        """Open a WebSocket with the additional headers."""
         return self._transport.ws_connect(url, metadata=self._metadata, **options)
