@@ -12,7 +12,7 @@ IndexFunction = Callable[[Any], Iterable[str]]
 
 
 class Store(Generic[T]):
-    """Objects by ``namespace/name``. Returned objects are shared: copy one before changing it."""
+    """Stores objects by ``namespace/name``. Returned objects are shared, and must be copied before they are changed."""
 
     def __init__(self) -> None:
         self._objects: dict[str, T] = {}
@@ -21,7 +21,7 @@ class Store(Generic[T]):
         self._indexes: dict[str, dict[str, set[str]]] = {}
 
     def add_index(self, name: str, function: IndexFunction) -> None:
-        """Keep an index: ``function(obj)`` gives the values under which an object is found. Idempotent."""
+        """Add an index unless it already exists. ``function(obj)`` returns the values to index an object under."""
         if self._functions.get(name) is function:
             return
         self._functions[name] = function
@@ -30,11 +30,11 @@ class Store(Generic[T]):
             self._index(name, key, obj)
 
     def get(self, key: str) -> T | None:
-        """The object of a key, or None."""
+        """Return the object with the given key, or None."""
         return self._objects.get(key)
 
     def list(self) -> list[T]:
-        """All objects, by key."""
+        """Return all objects, sorted by key."""
         return [self._objects[key] for key in sorted(self._objects)]
 
     def keys(self) -> set[str]:
@@ -42,11 +42,11 @@ class Store(Generic[T]):
         return set(self._objects)
 
     def by_index(self, name: str, value: str) -> builtins.list[T]:
-        """The objects that index ``name`` finds under ``value``, by key."""
+        """Return the objects listed under ``value`` in the index ``name``, sorted by key."""
         return [self._objects[key] for key in sorted(self._indexes[name].get(value, ()))]
 
     def count(self, name: str, value: str) -> int:
-        """How many objects ``by_index`` finds."""
+        """Count the objects listed under ``value`` in the index ``name``."""
         return len(self._indexes[name].get(value, ()))
 
     def put(self, obj: T) -> T | None:

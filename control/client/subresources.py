@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Subresources(Calls):
-    """Workloads, pods and service accounts."""
+    """The client methods for the subresources of workloads, pods and service accounts."""
 
     async def get_scale(self, cls: type[Message], name: str, namespace: str = "") -> Scale:
         """The desired and the current number of replicas of a workload."""
@@ -65,15 +65,15 @@ class Subresources(Calls):
             yield chunk
 
     def exec(self) -> "StreamCall[StreamResponse]":
-        """A grpc stream-stream call of ExecRequest and StreamResponse. It raises errors of grpc, see ``api_error``."""
+        """Open a bidirectional exec stream. It raises gRPC errors, which ``api_error`` converts to ApiError."""
         return self._stub.Exec(metadata=self._metadata)
 
     def attach(self) -> "StreamCall[StreamResponse]":
-        """A grpc stream-stream call of AttachRequest and StreamResponse."""
+        """Open a bidirectional stream that sends AttachRequest and receives StreamResponse messages."""
         return self._stub.Attach(metadata=self._metadata)
 
     def port_forward(self) -> "StreamCall[PortForwardResponse]":
-        """A grpc stream-stream call of PortForwardRequest and PortForwardResponse: one TCP connection."""
+        """Open a bidirectional stream that forwards one TCP connection to a pod."""
         return self._stub.PortForward(metadata=self._metadata)
 
     def api_error(self, err: Exception) -> Exception:

@@ -17,7 +17,7 @@ from typing import Any, Generic, TypeVar
 R = TypeVar("R")
 
 STEP_CPU_S = 2.0
-"""The CPU time limit of a step, in seconds. Normal steps take milliseconds; a leader has 10 s to renew its lease."""
+"""The CPU seconds that a coroutine may use between two awaits. It is well below the 10 s lease renewal deadline."""
 
 TICKS = 4
 """The number of timer signals after which a step is interrupted. The timer counts only the CPU time of the process, so
@@ -32,18 +32,16 @@ class EventLoopBlocked(Exception):
 
 
 class _Watchdog:
-    """The only timer of this process. ``ticks`` counts the signals since the current turn began; None between turns."""
+    """The process-wide CPU timer. ``ticks`` counts the signals during a time-limited block, and is None otherwise."""
 
     def __init__(self) -> None:
         self.ticks: int | None = None
         self.limit_s = 0.0
 
     def start(self) -> None:
-        """Start the timer, with ``TICKS`` signals within the limit.
-
-        It is stopped when Python exits: without Python's handler, a later signal would kill the process.
-        """
+        """Start the CPU timer and install its signal handler."""
         if not self.limit_s:
+            # A signal that arrives after Python has removed the handler would kill the process.
             atexit.register(signal.setitimer, signal.ITIMER_VIRTUAL, 0)
         self.limit_s = STEP_CPU_S
         signal.signal(signal.SIGVTALRM, self._tick)
@@ -82,9 +80,9 @@ class CpuTimeLimit:
 
 
 class Steps(Generic[R]):
-    """``await Steps(work)`` is ``await work``, with a limit for each of its steps.
+    """Wraps a coroutine and limits the CPU time that it may use between two awaits.
 
-    ``held_s`` is the total time for which the coroutine has blocked the event loop so far, seconds.
+    ``held_s`` is the total number of seconds for which the coroutine has blocked the event loop.
     """
 
     def __init__(self, work: Coroutine[Any, Any, R]) -> None:

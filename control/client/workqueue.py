@@ -19,8 +19,11 @@ BASE_DELAY_S, MAX_DELAY_S = 0.005, 60.0
 
 
 class WorkQueue:
-    """``key = await q.get()``, work, ``q.done(key)``; after a failure ``q.add_rate_limited(key)``, after a success
-    ``q.forget(key)``. Unbounded, but never longer than the number of distinct keys."""
+    """A deduplicating queue of keys, with delays and rate limiting.
+
+    A worker calls ``get``, processes the key, and calls ``done``. It also calls ``add_rate_limited`` after a failure,
+    or ``forget`` after a success. The queue is never longer than the number of distinct keys.
+    """
 
     def __init__(self, base_delay_s: float = BASE_DELAY_S, max_delay_s: float = MAX_DELAY_S) -> None:
         self._base_delay_s = base_delay_s
@@ -34,7 +37,7 @@ class WorkQueue:
         self._pace = KeyRateLimiter()
         self.adds = 0
         self.retries = 0
-        """How many keys were queued, and how many of them after a failure."""
+        """The number of times that a key was requeued after a failure."""
 
     def __len__(self) -> int:
         return len(self._queue)

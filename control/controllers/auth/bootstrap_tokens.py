@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 
 class JoinTokenController(Controller):
-    """One key for all tokens, since one ConfigMap has all signatures."""
+    """Signs the ``cluster-info`` ConfigMap with every bootstrap token, and deletes expired tokens."""
 
     name = "join-token"
     workers = 1

@@ -19,7 +19,10 @@ SIGNERS = ("kubernetes.io/kube-apiserver-client", CLIENT, SERVING)
 
 
 class CertificateController(Controller):
-    """One key per request. ``ca`` and ``key`` are the files of the cluster's CA."""
+    """Approves and signs CertificateSigningRequests.
+
+    ``ca`` and ``key`` are the cluster CA's certificate and key files.
+    """
 
     name = "certificate"
 

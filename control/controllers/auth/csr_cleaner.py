@@ -12,7 +12,7 @@ from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 log = logging.getLogger(__name__)
 
 DECIDED_S, PENDING_S = 3600, 24 * 3600
-"""How long a request is kept after the last decision, and without one, seconds."""
+"""The seconds for which a CSR is kept after its last condition update, and after creation if it is still pending."""
 
 
 def expires_at(request: CertificateSigningRequest) -> int:
@@ -22,7 +22,7 @@ def expires_at(request: CertificateSigningRequest) -> int:
 
 
 class CSRCleanerController(Controller):
-    """One key per request."""
+    """Deletes old CertificateSigningRequests."""
 
     name = "request-gc"
     workers = 1

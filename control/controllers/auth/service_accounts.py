@@ -19,12 +19,12 @@ KEY = "ca.crt"
 
 
 class AccountController(Controller):
-    """Creates both objects in each namespace, and recreates them if they are deleted."""
+    """Ensures that every namespace has the default ServiceAccount and the root CA ConfigMap."""
 
     name = "account"
 
     def __init__(self, env: Environment, ca: str) -> None:
-        """``ca`` is PEM."""
+        """Create the controller. ``ca`` is the root CA certificate in PEM format."""
         super().__init__(env)
         self._ca = ca
         self._namespaces = env.informer(core.Namespace)

@@ -1,7 +1,6 @@
-"""The approval policy for node certificates, and the signer. Pure, except for reading the CA.
+"""Decide whether to approve nodes' certificate requests, and sign approved requests.
 
-Source: Kubernetes' reference "Certificates and Certificate Signing Requests", signers; "TLS
-bootstrapping", approval.
+Source: Kubernetes' references "Certificates and Certificate Signing Requests" and "TLS bootstrapping".
 """
 
 import logging
@@ -30,12 +29,12 @@ log = logging.getLogger(__name__)
 
 MAX_LIFETIME = timedelta(days=365)
 SKEW = timedelta(minutes=5)
-"""How far the clock of a verifier may be behind."""
+"""How far certificates are backdated, to allow for clock differences."""
 EXTENDED = {"client auth": ExtendedKeyUsageOID.CLIENT_AUTH, "server auth": ExtendedKeyUsageOID.SERVER_AUTH}
 LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 """The hosts at which the components of a control plane reach its API server."""
 SERVICE_NAMES = re.compile(r"kubernetes(\.default)?|.*\.svc(\.cluster\.local)?")
-"""The names at which pods reach the API server, and the API server its webhooks."""
+"""Matches the DNS names of Services, which must not appear in a node's serving certificate."""
 
 
 @dataclass(frozen=True)
@@ -47,7 +46,7 @@ class Authority:
 
     @classmethod
     def read(cls, certificate: Path, key: Path) -> "Authority":
-        """Read them from PEM files. Raises OSError, ValueError."""
+        """Load the CA's certificate and key from PEM files. Raises OSError or ValueError."""
         private_key = load_pem_private_key(key.read_bytes(), None)
         if not isinstance(private_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
             raise ValueError(f"{key} is neither an RSA nor an elliptic curve key")
@@ -60,7 +59,7 @@ class Authority:
         lifetime: timedelta,
         without: Container[str] = (),
     ) -> bytes:
-        """The certificate for a request, in PEM. The hosts in ``without`` are omitted."""
+        """Sign a request and return the PEM certificate. Host names and addresses in ``without`` are omitted."""
         now = datetime.now(UTC)
         end = min(now + lifetime, self.certificate.not_valid_after_utc)
         uses = x509.ExtendedKeyUsage([EXTENDED[usage] for usage in usages if usage in EXTENDED])
@@ -81,7 +80,10 @@ class Authority:
         return builder.sign(self.key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
     def _identifier(self) -> x509.AuthorityKeyIdentifier:
-        """The identifier of the CA's key, as in its certificate. Programs compute it in different ways."""
+        """Return the authority key identifier.
+
+        It is copied from the CA certificate, because tools compute it differently.
+        """
         try:
             named = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         except x509.ExtensionNotFound:
@@ -102,11 +104,11 @@ def denial_reason(
     nodes: Iterable[core.Node],
     api: Container[str] = (),
 ) -> str | None:
-    """The reason to deny a node's request; "" to approve it; None if this controller does not decide such requests.
+    """Return why a node's CSR must be denied, "" to approve it, or None if it is not a node's CSR.
 
-    The holder of a bootstrap token may become any node that does not exist. An existing node may renew its certificate.
-    A node may serve under its own name and at addresses that no other node has. ``api`` holds the addresses of the
-    service ``kubernetes``: clients would mistake a node with one of them for the API server.
+    A bootstrap token holder may get a client certificate for any new node, and an existing node may renew its own
+    certificate. A serving certificate may contain the node's name and any address that no other node uses. It may not
+    contain the addresses of the ``kubernetes`` Service (``api``), which would let the node impersonate the API server.
     """
     user = _subject_value(request, NameOID.COMMON_NAME)
     if spec.signerName not in (NODE, SERVING) or not user.startswith(NODE_PREFIX):
@@ -134,14 +136,14 @@ def denial_reason(
 
 
 def _subject_value(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) -> str:
-    """The only value of a part of the subject. Empty if there are none or several."""
+    """Return the value of a subject attribute, or an empty string unless there is exactly one value."""
     values = [str(attribute.value) for attribute in request.subject.get_attributes_for_oid(oid)]
     return values[0] if len(values) == 1 else ""
 
 
 @dataclass(frozen=True)
 class Decision:
-    """The decision on a request: add the condition ``type``, or, if that is empty, write ``certificate``."""
+    """The outcome for a CSR, which is either a condition to add or an issued ``certificate``."""
 
     type: str = ""
     reason: str = ""
@@ -155,10 +157,10 @@ def decide(
     authority: Authority,
     api: Container[str] = (),
 ) -> Decision | None:
-    """Approve or deny a node's request, or sign an approved one. None: wait for an administrator.
+    """Approve or deny a node's CSR, or sign an approved CSR. Return None if an administrator must decide.
 
-    The signer name determines whether it is a server or a client certificate. Nodes also request the loopback address,
-    but only get it in a cluster that has no other addresses.
+    The signer name selects a server or client certificate. Loopback addresses are included only if no node has any
+    other internal IP.
     """
     try:
         request = x509.load_pem_x509_csr(csr.spec.request)

@@ -1,5 +1,4 @@
-"""The HorizontalPodAutoscaler controller. ``decide`` is pure, and builds on ``replica_calculator.py`` and
-``behavior.py``."""
+"""The HorizontalPodAutoscaler controller. See also ``replica_calculator.py`` and ``behavior.py``."""
 
 import logging
 from collections.abc import Mapping, Sequence

@@ -12,7 +12,7 @@ from knarr.control.api.meta import copy_of
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 HISTORY_S = 3600
-"""The longest stabilization window and the longest policy period that are allowed, seconds."""
+"""The seconds of scaling history to keep, which covers the longest allowed stabilization window and policy period."""
 DOWN_WINDOW_S = 300
 
 MESSAGES = {
@@ -30,7 +30,7 @@ MESSAGES = {
 
 @dataclass
 class History:
-    """Recent (time, number) pairs: the proposed replicas, and how many replicas were added (above 0) or removed."""
+    """An autoscaler's recent history, as (time, recommended replicas) and (time, change in replicas) pairs."""
 
     proposals: list[tuple[float, int]] = field(default_factory=list)
     changes: list[tuple[float, int]] = field(default_factory=list)
@@ -42,7 +42,7 @@ class History:
 
 
 class Recommendation(NamedTuple):
-    """The desired replicas. ``window`` and ``limit`` are the reasons for the number: keys of ``MESSAGES``."""
+    """A desired replica count, with the condition reasons for stabilization (``window``) and limiting (``limit``)."""
 
     replicas: int
     window: str
@@ -52,7 +52,7 @@ class Recommendation(NamedTuple):
 def apply_behavior(
     spec: autoscaling.HorizontalPodAutoscalerSpec, replicas: int, proposed: int, history: History, now: float
 ) -> Recommendation:
-    """How far to scale now from ``replicas``, which are within the autoscaler's bounds, towards ``proposed``."""
+    """Apply the stabilization windows, scaling policies and replica bounds to the ``proposed`` replica count."""
     behavior: autoscaling.HorizontalPodAutoscalerBehavior = copy_of(spec.behavior)
     default_behavior(behavior)
     stabilized = _stabilize(behavior, replicas, proposed, history, now)
@@ -85,7 +85,7 @@ def _stabilize(
 
 
 def _rate_limit(rules: autoscaling.HPAScalingRules, sign: int, replicas: int, history: History, now: float) -> int:
-    """The replica count that the policies of one direction (``sign``: 1 is up, -1 down) allow at most or at least."""
+    """Return the furthest replica count that the scaling policies allow. ``sign`` is 1 for up and -1 for down."""
     if rules.selectPolicy == "Disabled":
         return replicas
     limits = []

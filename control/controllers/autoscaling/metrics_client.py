@@ -18,13 +18,16 @@ from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 CUSTOM = "custom.metrics.k8s.io"
 EXTERNAL = "external.metrics.k8s.io"
 ADAPTER_METRIC_TYPES = ("Pods", "Object", "External")
-"""The metric types that come from these APIs."""
+"""The metric types that are served by the custom and external metrics APIs."""
 
 
 async def read_values(
     client: Client, namespace: str, metric: autoscaling.MetricSpec, pods: str
 ) -> Values | MetricUnavailable:
-    """The values of a custom or external metric, or the error if there are none. ``pods``: the workload's selector."""
+    """Fetch a custom or external metric, returning MetricUnavailable on failure.
+
+    ``pods`` is the pods' label selector.
+    """
     reason = f"FailedGet{metric.type}Metric"
     group = EXTERNAL if metric.type == "External" else CUSTOM
     try:

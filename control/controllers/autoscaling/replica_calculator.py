@@ -22,7 +22,7 @@ TOLERANCE = "0.1"
 INITIALIZATION_S = 300
 """For this many seconds after its start, a pod that is not ready counts as starting, and its CPU usage is ignored."""
 FIRST_READINESS_S = 30
-"""An older pod whose last change to unready was within this time after its start was never ready, seconds."""
+"""A pod that has been unready since its first 30 seconds is assumed never to have been ready."""
 
 
 TARGETS = {
@@ -35,7 +35,7 @@ TARGETS = {
 """The targets that a metric of each type can have."""
 
 Values = Mapping[str, Fraction]
-"""The values of one custom or external metric, by the name of the object; an external metric has no object."""
+"""The values of a custom or external metric by object name. An external metric uses the empty name."""
 
 
 class MetricUnavailable(Exception):
@@ -56,7 +56,7 @@ class Proposal:
 
 
 class Load(NamedTuple):
-    """One pod's usage, target and request (0 when the target is an amount)."""
+    """A pod's usage, target and resource request. The request is 0 unless the target is a utilization percentage."""
 
     used: Fraction
     target: Fraction
@@ -126,7 +126,7 @@ def _loads(
 
 
 def _source_of(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec | autoscaling.MetricStatus) -> Any:
-    """The field for the metric's type, in the metric itself or in a status."""
+    """Return the field of ``message`` that corresponds to the metric's type, such as ``resource`` or ``external``."""
     return getattr(message, metric.type[:1].lower() + metric.type[1:])
 
 
@@ -136,13 +136,16 @@ def _amount(target: autoscaling.MetricTarget) -> Load:
 
 
 def _resource_usage(measured: PodMetrics, name: str, only: str) -> Fraction:
-    """A pod's usage of a resource, or that of the container ``only``."""
+    """Sum a pod's usage of a resource. If ``only`` is a container name, count only that container."""
     counted = (container for container in measured.containers if only in ("", container.name))
     return sum((resource_value(container.usage, name) for container in counted), Fraction(0))
 
 
 def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str) -> Load:
-    """The target and the request of a pod, or of the container ``only``. Raises MetricUnavailable."""
+    """Return a pod's target usage and request. If ``only`` is a container name, count only that container.
+
+    Raises MetricUnavailable if a required request is missing.
+    """
     if not target.HasField("averageUtilization"):
         return _amount(target)
     if pod.spec.resources.requests and not only:
@@ -171,7 +174,7 @@ def _propose_for_total(
     pods: Sequence[core.Pod],
     value: Fraction,
 ) -> Proposal:
-    """The proposal for a value that belongs to all pods together, such as the length of a queue."""
+    """Propose a replica count for a metric that describes the whole workload, such as a queue length."""
     source = _source_of(metric, metric)
     by_pod = source.target.HasField("averageValue")
     target = parse(source.target.averageValue.string) * replicas if by_pod else parse(source.target.value.string)
@@ -207,7 +210,7 @@ def _replicas(
     starting: Sequence[Load],
     missing: Sequence[Load],
 ) -> int:
-    """The replica count at which each pod would meet its target. Unknown values are assumed to dampen the change."""
+    """Return the replica count that would meet the target, making conservative assumptions for pods without metrics."""
     up = _ratio(known) > 1
     assumed = (
         [*starting, *missing] if up else [load._replace(used=max(load.requested, load.target)) for load in missing]

@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Verdict:
-    """The verdict on one dependent: delete it, drop the references to the uids in ``drop``, or nothing."""
+    """Whether to delete a dependent object, or else which owner references to ``drop`` from it, by UID."""
 
     delete: bool = False
     propagation: str = "Background"
@@ -41,10 +41,10 @@ class Verdict:
 
 
 def classify(obj: ApiObject, find: Callable[[OwnerReference], ApiObject | None]) -> Verdict:
-    """Classify an object by its owners; ``find`` resolves a reference to its owner, or to None if that does not exist.
+    """Decide what to do with a dependent object. ``find`` returns an owner, or None if the owner does not exist.
 
-    The object stays while one owner stays; then only the references to the other owners are dropped. If its last owners
-    are being deleted in the foreground and wait for it, the object is deleted in the foreground, too.
+    If any owner remains, the object is kept and its references to deleted owners are dropped. Otherwise the object is
+    deleted, in the foreground if an owner is waiting for it.
     """
     owners = [(reference, find(reference)) for reference in obj.metadata.ownerReferences]
     gone = tuple(reference.uid for reference, owner in owners if owner is None)
@@ -79,11 +79,11 @@ def blocking(owner: ApiObject, dependents: Iterable[ApiObject]) -> list[ApiObjec
 
 
 def can_finalize(owner: ApiObject, blocking: Callable[[ApiObject], Iterable[ApiObject]]) -> bool:
-    """Whether ``owner``, which waits for its dependents, can be deleted. ``blocking`` returns what an object waits for.
+    """Return whether an owner in foreground deletion can be removed now.
 
-    It can if it waits for nothing. It also can if it is on a cycle and everything reachable from it is waiting too,
-    because otherwise none of these objects would ever be deleted. If one of them can still be deleted by itself, that
-    has to happen first.
+    ``blocking`` returns the dependents that an object waits for. The owner can be removed if it has no such dependents.
+    It can also be removed to break a deadlock, when it is part of an ownership cycle and all reachable dependents are
+    waiting too.
     """
     uid = owner.metadata.uid
     seen = {uid}
@@ -167,9 +167,9 @@ class GarbageCollector(Controller):
             self.queue.add(key)
 
     def _forget(self, kind: Kind, obj: ApiObject, successor: ApiObject | None) -> None:
-        """Forget the references of ``obj``, and queue the owners that it no longer refers to: they may be waiting.
+        """Remove an object's owner references from the graph, and queue any former owners that may be waiting for it.
 
-        ``successor`` is the current version of the object, or None if it was deleted.
+        ``successor`` is the object's new version, or None if the object was deleted.
         """
         key = f"{kind.resource}|{meta.key(obj)}"
         current_references = successor.metadata.ownerReferences if successor is not None else ()
@@ -195,7 +195,7 @@ class GarbageCollector(Controller):
         return kind, self.env.informer(kind.message).get(name) if kind else None
 
     async def sync(self, key: str) -> None:
-        """Handle one object as an owner and as a dependent."""
+        """Process an object's orphan or foreground deletion, or delete the object if its owners are gone."""
         kind, obj = self._lookup(key)
         if kind is None or obj is None:
             return
@@ -216,7 +216,7 @@ class GarbageCollector(Controller):
             await self._drop_references(kind, obj, verdict.drop)
 
     async def _owner(self, obj: ApiObject, reference: OwnerReference) -> ApiObject | None:
-        """The owner in the cache, or else on the server, because it may be too new for the cache."""
+        """Look up an owner in the cache, and then on the server. Return None if the owner does not exist."""
         key = self._uids.get(reference.uid)
         if key is not None:
             return self._lookup(key)[1]

@@ -17,7 +17,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 QUARANTINE_S = 40.0
-"""How long a node must be missing before its pods are deleted, seconds: it may only be registering again."""
+"""The seconds for which a node must be missing before its pods are deleted, in case the node re-registers."""
 
 FINISHED_MAX = 12_500
 """How many finished pods are kept in the whole cluster."""
@@ -41,9 +41,10 @@ def plan_garbage(
     finished_max: int = FINISHED_MAX,
     off: Collection[str] = (),
 ) -> list[Garbage]:
-    """Plan which pods to delete now. ``missing``: names of nodes that have been gone for ``QUARANTINE_S``.
+    """Return the pods to delete now.
 
-    ``off``: names of nodes that are out of service.
+    ``nodes`` has the names of the existing nodes, ``missing`` the nodes that have been absent for the quarantine
+    period, and ``off`` the nodes that are out of service.
     """
     garbage: list[Garbage] = []
     finished: list[core.Pod] = []
@@ -70,11 +71,11 @@ def is_out_of_service(node: core.Node | None) -> bool:
 
 
 FINISHED_S = 1.0
-"""How long to wait for more pods to finish, since each sweep checks all pods, seconds."""
+"""The seconds to wait after a pod finishes, so that a single scan of all pods can cover several completions."""
 
 
 class PodGCController(Controller):
-    """Checks all pods when a node is removed, when a pod that no kubelet will stop is deleted, or when one finishes."""
+    """Deletes pods on missing nodes, terminating pods that no kubelet will remove, and excess finished pods."""
 
     name = "podgc"
     workers = 1
