@@ -1,4 +1,6 @@
-"""Fill in Kubernetes' defaults for fields that a manifest omits. Pure and idempotent; changes objects in place.
+"""Fill in Kubernetes' defaults for fields that a manifest omits.
+
+The functions change objects in place, and are idempotent.
 
 Source: the API reference's "Defaults to", kubernetes/pkg/apis/*/v1/defaults.go.
 """

@@ -121,7 +121,7 @@ def configuration_of(obj: ApiObject, document: dict[str, Any]) -> dict[str, Any]
 
 
 def applied_text(configuration: dict[str, Any]) -> str:
-    """Serialize the last-applied annotation exactly as kubectl does, so that users can switch between ctl and kubectl."""
+    """Serialize the last-applied annotation exactly as kubectl does, so that users can mix ctl and kubectl."""
     return json_text(configuration) + "\n"
 
 

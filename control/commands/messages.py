@@ -31,7 +31,7 @@ def format_api_error(err: errors.ApiError) -> str:
 
 
 def _field_errors(err: errors.Invalid) -> str:
-    """Format validation errors like kubectl, for example ``The Pod "x" is invalid: spec.containers: Required value``."""
+    """Format validation errors like kubectl, such as ``The Pod "x" is invalid: spec.containers: Required value``."""
     details = err.details
     causes = [cause for cause in details.causes if cause.field]
     if not causes:

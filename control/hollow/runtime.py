@@ -56,7 +56,7 @@ class HollowRuntime:
         return cri.StatusResponse()
 
     async def call(self, name: str, request: object, timeout_s: float | None = None) -> None:
-        """Ignore a CRI call. The kubelet uses this method only to set the pod CIDR, which a hollow node already knows."""
+        """Ignore a CRI call. The only expected call sets the pod CIDR, which a hollow node already knows."""
 
     async def observe(self, uid: str) -> PodRuntime:
         """The sandboxes and containers of a pod."""

@@ -94,7 +94,7 @@ class Budget:
 
 @cache
 def _time_scale() -> float:
-    """Return the factor by which to extend the time limits, so that slow hosts accept the same objects as fast hosts."""
+    """Return the factor that extends the time limits, so that slow hosts accept the same objects as fast hosts."""
     return max(1.0, min(repeat("sum(n for n in range(10_000))", number=1, timer=time.thread_time)) / 0.0004)
 
 

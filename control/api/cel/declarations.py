@@ -99,7 +99,7 @@ DEVICE = object_of(
 
 
 def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str, Type]:
-    """Return the types of the built-in variables, such as ``object``, that an admission policy's expressions can use."""
+    """Return the types of the built-in variables, such as ``object``, that a policy's expressions can use."""
     return ADMISSION | {"object": object_, "oldObject": object_} | ({"params": params} if spec.paramKind.kind else {})
 
 

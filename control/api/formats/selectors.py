@@ -176,7 +176,7 @@ def parse_fields(text: str) -> FieldSelector:
 
 
 def required_value(field_selector: str, field: str) -> str:
-    """Return the value that a field selector requires for ``field``, or "" if there is no such term or parsing fails."""
+    """Return the value that a field selector requires for ``field``, or "" if it is unconstrained or parsing fails."""
     try:
         return parse_fields(field_selector).required(field) or ""
     except SelectorError:

@@ -37,7 +37,7 @@ def workload_kinds(kinds: Kinds) -> list[Kind]:
 
 
 def images_of(obj: Any) -> set[str]:
-    """Return the images used by a workload's containers and volumes, or listed in its ``knarr.dev/images`` annotation."""
+    """Return the images in a workload's containers, image volumes and ``knarr.dev/images`` annotation."""
     return _in_spec(obj).union(obj.metadata.annotations.get(NAMED_IMAGES, "").split())
 
 

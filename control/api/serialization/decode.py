@@ -126,7 +126,7 @@ class _Decoder:
                 self._member(target, fields, str(key), data[key], path)
 
     def _fill_schema(self, target: JSONSchemaProps, fields: Fields, data: dict[str, JSON], path: str) -> None:
-        """Decode a CRD schema. Deeply nested subschemas are stored as JSON text, to stay within protobuf's depth limit."""
+        """Decode a CRD schema. Deeply nested subschemas are stored as JSON text, because protobuf limits nesting."""
         self.schemas += 1
         for key, value in data.items():
             self._member(target, fields, str(key), value, path)
