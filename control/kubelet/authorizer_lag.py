@@ -1,6 +1,7 @@
-"""Retries the requests that Kubernetes denies until it has noticed that a pod is on this node.
+"""Retries requests that the API server denies because it does not yet know that a pod is on this node.
 
-Its Node authorizer and NodeRestriction learn of the pod by a watch, as the kubelet does, and may be the slower ones.
+Kubernetes' Node authorizer and NodeRestriction plugin learn about new pods from a watch, so they can lag behind the
+kubelet.
 """
 
 import asyncio
@@ -13,11 +14,11 @@ T = TypeVar("T")
 
 DELAYS_S = (0.05, 0.15, 0.3, 0.5, 1.0)
 SYMPTOMS = ("no relationship found between node", "bound to a pod scheduled on a different node")
-"""Parts of Kubernetes' messages. Its Status has no cause that tells these denials from permanent ones."""
+"""Message fragments that identify a temporary denial. The API's Status object has no field for this."""
 
 
 async def when_authorized(request: Callable[[], Awaitable[T]]) -> T:
-    """The result of a request for something that a pod of this node refers to. Raises ApiError."""
+    """Run an API request, retrying briefly while the authorizer does not yet know the pod's node. Raises ApiError."""
     for delay_s in DELAYS_S:
         try:
             return await request()

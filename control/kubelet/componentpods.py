@@ -1,8 +1,8 @@
-"""Shows components of the host, such as the API server, as pods in kube-system (``--components``).
+"""Shows cluster components that run as host processes, such as the API server, as pods in kube-system.
 
-Such a pod has no worker and no container: its state and its log are those of the component's process. The kubelet
-creates mirror pods for the control plane, as with kubeadm. Any other pod may name a component by its image, as those of
-the Deployment coredns do. Deleting a pod never stops a component.
+Such a pod has no container. Its status and log come from the component's process. The kubelet creates mirror pods for
+the control plane, as in a kubeadm cluster. Other pods, such as the coredns pods, refer to a component by a special
+image name. Deleting a pod never stops a component. The flag ``--components`` enables this feature.
 """
 
 import asyncio
@@ -32,7 +32,11 @@ RETRY_S = 0.5
 
 
 class ComponentPods:
-    """``list_pods`` returns all pods of the node."""
+    """Watches host processes such as the API server, and keeps the pods that represent them up to date.
+
+    One task per component watches its process, and a single loop writes the changes to the API server. ``list_pods``
+    returns all pods on the node.
+    """
 
     def __init__(
         self, client: Client, node: Node, records: Sequence[ComponentRecord], list_pods: Callable[[], list[core.Pod]]
@@ -43,15 +47,17 @@ class ComponentPods:
         self._records = {record.name: record for record in records}
         own = [static_pod(record) for record in records if record.mirror and record.node == node.name]
         self._statics = {meta.key(pod): pod for pod in own}
+        # The process of each component, by name. A missing key means that the component has not been checked yet, so
+        # its pod's status is left alone. None means that it is stopped, and a Run means that it is running.
         self._runs: dict[str, Run | None] = {}
         self._changed = asyncio.Event()
 
     def record_of(self, pod: core.Pod | None) -> ComponentRecord | None:
-        """The component that a pod stands for, if any."""
+        """Return the cluster component that a pod represents, or None for an ordinary pod."""
         return self._records.get(component_of(pod)) if pod is not None else None
 
     def wake(self) -> None:
-        """A component or its pod has changed."""
+        """Request a sync because a component or its pod has changed."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -69,13 +75,14 @@ class ComponentPods:
                     self.wake()
 
     async def _sync(self) -> bool:
-        """Returns whether all writes have succeeded. An admission webhook may refuse one pod, and admit the others."""
+        """Update the pods of all components, and return whether every write succeeded."""
         pods = {meta.key(pod): pod for pod in self._list_pods() if self.record_of(pod)}
         is_complete = True
         for key in sorted({*pods, *self._statics}):
             try:
                 await self._sync_pod(pods.get(key), self._statics.get(key))
             except errors.ApiError as err:
+                # Continue, because an admission webhook may reject one pod and admit the others.
                 log.info("cannot write the pod of a component, will retry", extra={"pod": key, "cause": err.message})
                 is_complete = False
         return is_complete
@@ -95,15 +102,20 @@ class ComponentPods:
                 await self._client.update_status(changed)
 
     async def _watch(self, record: ComponentRecord) -> None:
-        """Follow the processes of one component. It polls only while none is running."""
+        """Track a component's process across restarts. The pid file is polled only while the component is stopped."""
         while True:
+            # A missing or stale pid file is normal for a stopped component. The error is not logged, because it would
+            # recur at every poll, and the pod's status already shows ComponentStopped.
             with suppress(OSError, ValueError, KeyError):
                 await self._follow_process(record)
             self._report(record, None)
             await asyncio.sleep(RETRY_S)
 
     async def _follow_process(self, record: ComponentRecord) -> None:
-        """Report the process of the pid file until it exits. Raises OSError, ValueError or KeyError without one."""
+        """Report a component's process as running, and wait for the process to exit.
+
+        Raises OSError, ValueError or KeyError if the pid file is unreadable or the process does not exist.
+        """
         stored = json.loads(await asyncio.to_thread(Path(record.pid_file).read_text))
         pidfd = compat.pidfd_open(stored["pid"])
         try:
@@ -123,6 +135,8 @@ class ComponentPods:
         while not await _accepts_connections(record.address):
             self._report(record, run)
             await asyncio.sleep(RETRY_S)
+        # Readiness is not checked again, so a running component needs no polling. Its exit is noticed through the
+        # pidfd, but a component that hangs stays Ready.
         self._report(record, replace(run, is_ready=True))
 
     def _report(self, record: ComponentRecord, run: Run | None) -> None:

@@ -19,7 +19,10 @@ RESPONSE_S = 3.0
 DETECT_S = 1.0
 """How long to wait for a response in a protocol other than the requested one."""
 RESET_S = 0.1
-"""How long to watch a connection to a Service. The proxy accepts it first, and resets it if it reaches no pod."""
+"""How long to wait for a reset after connecting to a Service.
+
+The service proxy accepts every connection first, and resets the connection if no pod is reachable.
+"""
 PROTOCOLS = ("https", "http", "h2", "h2c")
 DRAIN_S = 1.0
 """How long to read the rest of a response. A server logs an error if the client leaves before that is sent."""
@@ -29,19 +32,19 @@ SETTINGS = b"\x04\x00\x00\x00\x00\x00"
 STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})")
 BAD_REQUEST = 400
 WANTS_TLS = re.compile(rb"HTTPS (server|port)|SSL-enabled|requires TLS")
-"""What Go, nginx, Apache and Tomcat respond to a plaintext request on a TLS port."""
+"""Matches the error pages that Go, nginx, Apache and Tomcat send for a plaintext request on a TLS port."""
 TLS_ALERT = b"\x15\x03"
 
 
 class Attempt(NamedTuple):
-    """``alternatives`` are the protocols that the server's reaction points to."""
+    """The result of one connection attempt, and the other protocols that are worth trying next."""
 
     response: pb.ProbeResponse
     alternatives: tuple[str, ...] = ()
 
 
 async def probe(address: str, request: pb.ProbeRequest) -> pb.ProbeResponse:
-    """Connect to ``request.port`` at an IP address, and send a request if ``request`` names a protocol."""
+    """Connect to ``request.port`` at an IP address. If ``request.protocol`` is set, also send a test request."""
     first = await _attempt(address, request, request.protocol, RESPONSE_S)
     untried = [*first.alternatives]
     tried = {request.protocol}
@@ -84,7 +87,7 @@ async def _attempt(address: str, request: pb.ProbeRequest, protocol: str, timeou
 
 
 def _classify(received: bytes, protocol: str) -> Attempt:
-    """What a server's response to a request in ``protocol`` shows. Pure."""
+    """Work out which protocol a server speaks from the bytes that it sent in response to a request."""
     http1, http2 = ("https", "h2") if protocol in ("https", "h2") else ("http", "h2c")
     if received[3:9] == SETTINGS:
         return Attempt(pb.ProbeResponse(protocol=http2))

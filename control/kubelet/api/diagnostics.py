@@ -55,7 +55,10 @@ RPCS: dict[str, tuple[type[Message], Callable[[Kubelet, Any], Awaitable[Message]
 
 
 def parse_request(rpc: str, text: str) -> Message:
-    """The request of an HTTP query. Raises FileNotFoundError for an unknown RPC, and ValueError."""
+    """Decode a hex-encoded protobuf request.
+
+    Raises FileNotFoundError for an unknown RPC, and ValueError for malformed data.
+    """
     if rpc not in RPCS:
         raise FileNotFoundError("404 page not found")
     try:

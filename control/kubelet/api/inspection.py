@@ -17,7 +17,7 @@ from knarr.protos.knarr import pods_pb2
 
 
 async def inspect(runtime: Runtime, pod: core.Pod, container: Container, with_files: bool) -> pb.InspectResponse:
-    """See ``InspectResponse``. Raises RuntimeCallError."""
+    """Return details of a container's image, environment variables and files. Raises RuntimeCallError."""
     spec = next((c for c in (*pod.spec.containers, *pod.spec.initContainers) if c.name == container.name), None)
     response = pb.InspectResponse(user_ids=PRIVILEGES.uids if PRIVILEGES.is_confined else 0)
     if spec is None:

@@ -17,7 +17,7 @@ CHUNK_BYTES = 256 << 10
 
 
 def open_log(path: str, root: Path = ROOT) -> BinaryIO | str:
-    """The file at ``path``, or if it is a directory the HTML page that lists it. Raises OSError."""
+    """Open the log file at ``path``, or return an HTML listing if the path is a directory. Raises OSError."""
     top = os.open(root, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         # Without O_NONBLOCK, opening a pipe would wait for its writer.
@@ -36,13 +36,13 @@ def open_log(path: str, root: Path = ROOT) -> BinaryIO | str:
 
 
 def listing(names: Iterable[str]) -> str:
-    """The page of a directory, with a link to each of ``names``. Pure."""
+    """Return an HTML directory listing with a link for each name."""
     links = [f'<a href="{quote(name)}">{html.escape(name)}</a>\n' for name in sorted(names)]
     return f"<pre>\n{''.join(links)}</pre>\n"
 
 
 async def chunks(file: BinaryIO) -> AsyncGenerator[bytes, None]:
-    """The content of a file, which is closed afterwards."""
+    """Yield a file's content in chunks, and then close the file."""
     with file:
         while data := await asyncio.to_thread(file.read, CHUNK_BYTES):
             yield data

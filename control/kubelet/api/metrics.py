@@ -1,4 +1,4 @@
-"""The kubelet's Prometheus metrics, with Kubernetes' names. Pure, except for the metrics of this process."""
+"""Renders the kubelet's Prometheus metrics, under the same names as in Kubernetes."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -23,7 +23,7 @@ VOLUME_GAUGES = {
 
 
 def resources(summary: Mapping[str, Any]) -> str:
-    """``/metrics/resource``, which metrics-server reads: CPU time and memory, from ``/stats/summary``."""
+    """Render ``/metrics/resource``, the CPU and memory metrics that metrics-server reads."""
     text = Text()
     _usage(text, "node", "the node", summary["node"], {})
     for pod in summary["pods"]:
@@ -61,7 +61,10 @@ def _at_ms(text: str) -> int:
 def containers(
     descriptors: Iterable[cri.MetricDescriptor], pods: Iterable[cri.PodSandboxMetrics], machine: tuple[float, int]
 ) -> str:
-    """``/metrics/cadvisor``: what the runtime measures, under cadvisor's names. ``machine``: cores, bytes of memory."""
+    """Render ``/metrics/cadvisor`` from the runtime's metrics.
+
+    ``machine`` holds the number of CPU cores and the memory size in bytes.
+    """
     text = Text()
     known = {descriptor.name: descriptor for descriptor in descriptors}
     text.gauge("machine_cpu_cores", "Number of logical CPU cores.", machine[0])
@@ -77,7 +80,7 @@ def containers(
 
 
 def probes(workers: Iterable[PodWorker]) -> str:
-    """``/metrics/probes``: how often each probe had which result."""
+    """Render ``/metrics/probes``, which counts the results of each container probe."""
     text = Text()
     for worker in workers:
         if (pod := worker.subject.pod) is None:
@@ -90,7 +93,7 @@ def probes(workers: Iterable[PodWorker]) -> str:
 
 
 def kubelet_metrics(node: str, workers: Iterable[PodWorker], volumes: Iterable[VolumeUsage] = ()) -> str:
-    """``/metrics``: the kubelet itself, and the volumes of claims."""
+    """Render ``/metrics``, which covers the kubelet itself and the usage of persistent volumes."""
     text = Text()
     states = Counter[str]()
     pods = 0

@@ -50,10 +50,14 @@ MAPPED_ERRORS: tuple[type[Exception], ...] = tuple(STATUS_CODES)
 
 
 class NodeService(node_pb2_grpc.NodeServicer):
-    """See the proto. ``secure``: only clients with a certificate of system:masters (the apiserver) may call."""
+    """The kubelet's gRPC service, which is defined in node.proto.
+
+    If ``secure`` is true, callers need a client certificate of the group system:masters, as the API server has. Other
+    nodes may only download images.
+    """
 
     def __init__(self, kubelet: Kubelet, http: Http, secure: bool, servers: Path | None = None) -> None:
-        """``servers``: the file with the API servers."""
+        """``servers`` is the file that stores the addresses of the API servers."""
         self.kubelet = kubelet
         self.http = http
         self.secure = secure
@@ -140,7 +144,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             await _abort(context, err)
 
     async def Stats(self, request: node_pb2.StatsRequest, context: grpc.aio.ServicerContext) -> node_pb2.StatsResponse:
-        """Usage of node and pods."""
+        """Return the CPU and memory usage of the node and its pods."""
         await self._authorize(context)
         try:
             return await self.stats.read(self.kubelet.reporter.machine.simulated)
@@ -149,12 +153,12 @@ class NodeService(node_pb2_grpc.NodeServicer):
             raise
 
     async def Spans(self, request: node_pb2.SpansRequest, context: grpc.aio.ServicerContext) -> node_pb2.SpansResponse:
-        """The last calls to the runtime for one pod."""
+        """Return the timings of the recent runtime calls for one pod."""
         await self._authorize(context)
         return node_pb2.SpansResponse(spans=self.runtime.spans.of(request.uid))
 
     async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> Message:
-        """The sockets that listen in a container's network."""
+        """Return the listening sockets in a container's network namespace."""
         return await self._diagnose("Sockets", request, context)
 
     async def Probe(self, request: node_pb2.ProbeRequest, context: grpc.aio.ServicerContext) -> Message:
@@ -162,11 +166,11 @@ class NodeService(node_pb2_grpc.NodeServicer):
         return await self._diagnose("Probe", request, context)
 
     async def Inspect(self, request: node_pb2.InspectRequest, context: grpc.aio.ServicerContext) -> Message:
-        """What the newest instance of a container was created from."""
+        """Return details of a container's image, environment variables and files."""
         return await self._diagnose("Inspect", request, context)
 
     async def Callers(self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext) -> Message:
-        """The clients that have recently connected to the given addresses."""
+        """Return the clients that have recently connected to the given addresses."""
         return await self._diagnose("Callers", request, context)
 
     async def _diagnose(self, rpc: str, request: Message, context: grpc.aio.ServicerContext) -> Message:
@@ -182,7 +186,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
     async def Image(
         self, request: node_pb2.ImageRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[node_pb2.ImageChunk]:
-        """Stream an archive with an image of this node, for another node."""
+        """Stream a local image to another node as an archive."""
         await self._authorize(context, MASTERS, NODES)
         try:
             async for data in export_image(self.runtime, request.reference):
@@ -198,7 +202,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         return node_pb2.MovedResponse()
 
     async def _authorize(self, context: grpc.aio.ServicerContext, *groups: str) -> None:
-        """Abort the call unless the client is in one of ``groups``, by default that of the apiserver."""
+        """Abort the call unless the client belongs to one of ``groups``. The default group is system:masters."""
         if self.secure and not {*(groups or (MASTERS,))}.intersection(_organizations(context)):
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, "only the apiserver may call the node API")
 
@@ -235,7 +239,7 @@ def _attach_request(start: pb.AttachStart, container_id: str) -> cri.AttachReque
 
 
 def _channels(start: pb.ExecStart | pb.AttachStart) -> dict[str, bool]:
-    """The streams to open: stdout unless only others were requested. With a terminal stderr is part of stdout."""
+    """Return which standard streams to open. The default is stdout. With a terminal, stderr is merged into stdout."""
     return {
         "tty": start.tty,
         "stdin": start.stdin,

@@ -43,7 +43,7 @@ CODES: dict[type[Exception], int] = {
     RuntimeCallError: 500,
     OSError: 500,
 }
-"""The HTTP status of each exception; the first matching class applies."""
+"""The HTTP status for each exception class. The first matching class applies."""
 
 Handler = Callable[[web.BaseRequest, list[str]], Awaitable[web.StreamResponse]]
 
@@ -80,7 +80,7 @@ class NodeApi:
         }
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """See aiohttp's Server."""
+        """Authorize a request, dispatch it to its handler, and turn exceptions into HTTP errors."""
         try:
             await self._admit(request)
             first, *rest = request.path.strip("/").split("/")
@@ -144,7 +144,7 @@ class NodeApi:
         return await self._open(request, "PortForward", cri_request)
 
     async def _open(self, request: web.BaseRequest, rpc: str, cri_request: Message) -> web.StreamResponse:
-        """Connect the client with the stream that the runtime offers for it."""
+        """Ask the runtime for a streaming URL, and tunnel the client's connection to that URL."""
         if not wants_upgrade(request):
             raise ValueError("this is a stream: Upgrade request required")
         response = await self._runtime.call(rpc, cri_request)  # type: ignore[call-overload]  # the rpc varies
@@ -171,15 +171,17 @@ class NodeApi:
             raise TargetNotReady(str(err)) from err
 
     def _worker(self, namespace: str, pod: str, container: str = "") -> PodWorker:
-        """The pod, which must have ``container`` if one is named. Raises TargetNotFound."""
+        """Return the pod's worker. Raises TargetNotFound if the pod or the given container does not exist."""
         worker = targets.worker_of(self._kubelet, namespace, pod)
         if container and worker.subject.spec(container) is None:
             raise TargetNotFound(f'container "{container}" not found in pod "{pod}"')
         return worker
 
     def _running_container_id(self, rest: list[str]) -> str:
-        """The id of the running container at ``NAMESPACE/POD[/UID]/CONTAINER``. Raises TargetNotFound,
-        TargetNotReady."""
+        """Return the ID of the running container for the URL path ``NAMESPACE/POD[/UID]/CONTAINER``.
+
+        Raises TargetNotFound or TargetNotReady.
+        """
         namespace, pod, *uid, container = _names(rest, len(rest) if len(rest) in (3, 4) else 3)
         worker = self._worker(namespace, pod, container)
         if uid and uid[0] != worker.uid:
@@ -259,7 +261,7 @@ class NodeApi:
 
 
 def log_request(query: Mapping[str, str], target: stream.ContainerRef) -> stream.LogRequest:
-    """The part of a log that the query of ``/containerLogs`` requests (PodLogOptions). Pure. Raises ValueError."""
+    """Parse the query parameters of ``/containerLogs`` (PodLogOptions). Raises ValueError."""
 
     def number(name: str) -> int:
         text = query.get(name) or "0"
@@ -290,14 +292,14 @@ def log_request(query: Mapping[str, str], target: stream.ContainerRef) -> stream
 
 
 def _names(rest: list[str], count: int) -> list[str]:
-    """The names in a path. Raises FileNotFoundError unless there are ``count``."""
+    """Return the URL path segments. Raises FileNotFoundError unless there are exactly ``count`` non-empty segments."""
     if len(rest) != count or not all(rest):
         raise FileNotFoundError("404 page not found")
     return rest
 
 
 def _channels(query: Mapping[str, str]) -> dict[str, bool]:
-    """The streams to open, from the query. Raises ValueError if there are none."""
+    """Return which standard streams the query requests. Raises ValueError if no stream is requested."""
     names = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
     channels = {channel: query.get(name, "") in ("1", "true") for channel, name in names.items()}
     channels["stderr"] = channels["stderr"] and not channels["tty"]  # a terminal has one output

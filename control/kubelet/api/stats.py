@@ -1,4 +1,4 @@
-"""Usage of the node and its pods, from the runtime's container stats and /proc. ``rate_nano_cores`` is pure."""
+"""Computes the CPU and memory usage of the node and its pods from the runtime's statistics and /proc."""
 
 import time
 from collections.abc import Collection, Mapping
@@ -20,7 +20,7 @@ class Sample:
 
 
 def rate_nano_cores(before: Sample | None, after: Sample) -> int:
-    """CPU use between two samples, in billionths of a core; 0 when there is no interval."""
+    """Return the CPU usage between two samples in nanocores, or 0 if the samples cannot be compared."""
     if before is None or after.at_ns <= before.at_ns or after.cpu_ns < before.cpu_ns:
         return 0
     return (after.cpu_ns - before.cpu_ns) * 1_000_000_000 // (after.at_ns - before.at_ns)
@@ -35,9 +35,10 @@ class Stats:
         self._node_before: CpuTimes | None = read_cpu()
 
     async def read(self, simulated: Collection[str] = ()) -> pb.StatsResponse:
-        """The current usage. Rates are the runtime's own if it reports them, or else since the last call.
+        """Return the current CPU and memory usage of the node and its pods.
 
-        ``simulated``: see ``Machine``.
+        If the runtime reports no CPU rate, the rate is averaged since the previous call. For each resource in
+        ``simulated`` ("cpu" or "memory"), the node's usage is the sum over its pods instead of the host's usage.
         """
         listing = await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())
         response = pb.StatsResponse(node=self._node())

@@ -1,6 +1,6 @@
-"""The Summary API, ``/stats/summary``: the resource usage of the node and its pods. ``build`` is pure.
+"""Implements the Summary API (``/stats/summary``), which reports the resource usage of the node and its pods.
 
-Source: Kubernetes' package k8s.io/kubelet/pkg/apis/stats/v1alpha1, which defines the field names.
+The field names come from Kubernetes' package k8s.io/kubelet/pkg/apis/stats/v1alpha1.
 """
 
 import os
@@ -34,9 +34,9 @@ class HostUsage:
     at_ns: int
     cpu_ns: int
     memory: tuple[int, int]
-    """(available, total), bytes."""
+    """The available and the total memory, in bytes."""
     processes: tuple[int, int]
-    """(free, maximum)."""
+    """The number of free process IDs, and the maximum number of process IDs."""
     disk: os.statvfs_result | None = None
     devices: tuple[procfs.Device, ...] = ()
     rss_bytes: int = 0
@@ -56,7 +56,7 @@ class Measurements:
 
 
 class SummaryProvider:
-    """Collects summaries. If the runtime reports no CPU usage rate, it is computed since the last summary."""
+    """Collects the data for ``/stats/summary``. It keeps the previous CPU samples to compute usage rates."""
 
     def __init__(self, kubelet: Kubelet) -> None:
         self._kubelet = kubelet
@@ -65,7 +65,7 @@ class SummaryProvider:
         self.volumes = VolumeStats()
 
     async def read(self) -> Fields:
-        """The summary now. Raises RuntimeCallError."""
+        """Return the current usage summary. Raises RuntimeCallError."""
         containers = (await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())).stats
         try:
             pods = [*(await self._runtime.call("ListPodSandboxStats", cri.ListPodSandboxStatsRequest())).stats]
@@ -109,14 +109,17 @@ class SummaryProvider:
 
 
 def samples_of(measured: Measurements) -> dict[str, Sample]:
-    """The CPU time of the node and of each container, by id."""
+    """Return the cumulative CPU times of the node and of each container, keyed by "node" or the container ID."""
     stats = {container.attributes.id: container.cpu for container in measured.containers}
     samples = {key: Sample(cpu.usage_core_nano_seconds.value, cpu.timestamp) for key, cpu in stats.items()}
     return {**samples, NODE: Sample(measured.machine.cpu_ns, measured.machine.at_ns)}
 
 
 def build(measured: Measurements, rates: Mapping[str, int]) -> Fields:
-    """The summary. ``rates``: the CPU usage of the node and containers, in nanocores."""
+    """Build the JSON document of ``/stats/summary``.
+
+    ``rates`` holds the CPU usage of the node and each container, in nanocores.
+    """
     pods: dict[str, Fields] = {}
     for stats in sorted(measured.containers, key=lambda container: container.attributes.metadata.name):
         labels = stats.attributes.labels
@@ -164,7 +167,7 @@ def _node(machine: HostUsage, rates: Mapping[str, int]) -> Fields:
 
 
 def disk_fields(disk: os.statvfs_result) -> Fields:
-    """The usage of a file system. Fields that are 0 are included, because alerts depend on them."""
+    """Return the space and inode usage of a file system. Zero values are included, because alerts depend on them."""
     return {
         "availableBytes": disk.f_bavail * disk.f_frsize,
         "capacityBytes": disk.f_blocks * disk.f_frsize,
@@ -218,7 +221,7 @@ def _container(stats: cri.ContainerStats, rates: Mapping[str, int], started: Map
 
 
 def _sum(containers: list[Fields], part: str) -> Fields:
-    """The usage of a pod: the sum over its containers."""
+    """Add up the CPU or memory statistics of a pod's containers."""
     parts = [container[part] for container in containers]
     names = [name for name in parts[0] if name not in ("time", "availableBytes")]
     return {
@@ -228,7 +231,7 @@ def _sum(containers: list[Fields], part: str) -> Fields:
 
 
 def _sandbox(stats: cri.PodSandboxStats) -> Fields:
-    """The runtime's statistics of a pod as a whole."""
+    """Return a pod's process count and network statistics."""
     fields: Fields = {"process_stats": {"process_count": stats.linux.process.process_count.value}}
     network = stats.linux.network
     if network.HasField("default_interface"):

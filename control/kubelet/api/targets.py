@@ -1,4 +1,4 @@
-"""Finds the pod and container that a client of the node API names, and reads their logs."""
+"""Looks up the pod and container that a kubelet API request refers to, and reads container logs."""
 
 import time
 from collections.abc import AsyncGenerator
@@ -27,11 +27,11 @@ class TargetNotReady(Exception):
 
 
 class NotVisible(Exception):
-    """The runtime or the kernel does not reveal what the call asks for."""
+    """The requested information is not available from the runtime or the kernel."""
 
 
 def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
-    """The worker of a pod. Raises TargetNotFound."""
+    """Return the worker that manages a pod. Raises TargetNotFound."""
     if component_log(kubelet, namespace, name):
         raise TargetNotFound(f'pod "{name}" stands for a process of the host: it has a log, but no container')
     worker = kubelet.find(namespace, name)
@@ -41,8 +41,10 @@ def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
 
 
 def instance(worker: PodWorker, name: str, previous: bool) -> Container:
-    """The newest instance of a container that was started, or with ``previous`` the one in its ``lastState``. Raises
-    TargetNotFound, TargetNotReady."""
+    """Return the most recently started instance of a container.
+
+    If ``previous`` is true, return the instance that ``lastState`` describes. Raises TargetNotFound or TargetNotReady.
+    """
     name = _container_name(worker, name)
     runtime = worker.subject.runtime
     instances = started_instances(runtime, name) if runtime is not None else []
@@ -59,14 +61,14 @@ def instance(worker: PodWorker, name: str, previous: bool) -> Container:
 
 
 def _status_of(worker: PodWorker, name: str) -> core.ContainerStatus:
-    """The reported status of a container; an empty one if there is none yet."""
+    """Return a container's reported status, or an empty status if nothing has been reported yet."""
     status = worker.subject.pod.status if worker.subject.pod is not None else core.PodStatus()
     reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
     return next((entry for entry in reported if entry.name == name), core.ContainerStatus())
 
 
 def running(worker: PodWorker, name: str) -> Container:
-    """The running instance of a container. Raises TargetNotFound, TargetNotReady."""
+    """Return the running instance of a container. Raises TargetNotFound or TargetNotReady."""
     container = instance(worker, name, previous=False)
     if not container.running:
         raise TargetNotReady(f'container "{container.name}" in pod "{worker.subject.name}" is not running')
@@ -74,7 +76,7 @@ def running(worker: PodWorker, name: str) -> Container:
 
 
 def sandbox(worker: PodWorker) -> str:
-    """The id of the pod's ready sandbox. Raises TargetNotReady."""
+    """Return the ID of the pod's ready sandbox. Raises TargetNotReady."""
     current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
     if current is None:
         raise TargetNotReady(f"pod {worker.subject.key} is not running")
@@ -82,7 +84,7 @@ def sandbox(worker: PodWorker) -> str:
 
 
 def address(worker: PodWorker) -> str:
-    """The IP address of the pod's own network. Raises TargetNotReady."""
+    """Return the pod's IP address. Raises TargetNotReady if the pod has no address of its own."""
     current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
     if current is None or not current.ips:
         raise TargetNotReady(f"pod {worker.subject.key} has no address of its own")
@@ -90,9 +92,9 @@ def address(worker: PodWorker) -> str:
 
 
 def open_log(kubelet: Kubelet, request: pb.LogRequest, position: Position) -> AsyncGenerator[bytes, None]:
-    """The part of a container's log that ``request`` selects. ``position`` tracks how far it has been read.
+    """Return a stream of the requested part of a container's log.
 
-    Raises TargetNotFound, TargetNotReady.
+    ``position`` is updated as the log is read. Raises TargetNotFound or TargetNotReady.
     """
     target = request.target
     query = Query(
@@ -113,7 +115,9 @@ def open_log(kubelet: Kubelet, request: pb.LogRequest, position: Position) -> As
 
 
 def component_log(kubelet: Kubelet, namespace: str, name: str) -> Path | None:
-    """The log of the component of the host for which a pod stands; None for an ordinary pod."""
+    """Return the log file of the host process (such as the API server) that a pod represents, or None for an ordinary
+    pod.
+    """
     record = kubelet.components.record_of(kubelet.pods.get(f"{namespace}/{name}"))
     return Path(record.log) if record else None
 
@@ -126,7 +130,10 @@ async def _unless_missing(chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator
 
 
 def _find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
-    """A container's log, and its id if the runtime still has it. Raises TargetNotFound, TargetNotReady."""
+    """Return a container's log path and ID.
+
+    The ID is empty if the container has been removed from the runtime. Raises TargetNotFound or TargetNotReady.
+    """
     name = _container_name(worker, name)
     try:
         container = instance(worker, name, previous)
@@ -141,9 +148,9 @@ def _find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
 
 
 def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
-    """The log of an exited container that only the pod's status still lists, as after ``ctl down`` and ``up``.
+    """Return the log file of a container that is gone from the runtime but still appears in the pod's status.
 
-    Raises TargetNotFound if the log is gone, too.
+    This happens after a cluster restart. Raises TargetNotFound if the log file is gone too.
     """
     pod = worker.subject.pod
     status = _status_of(worker, name)

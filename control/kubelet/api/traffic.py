@@ -20,7 +20,7 @@ CALLERS_MAX = 50
 
 
 async def process_of(runtime: Runtime, container_id: str) -> int:
-    """The pid of a container, which knarr's runtime and containerd report in the verbose status; otherwise 0."""
+    """Return the pid of a container's main process, or 0 if the runtime does not report the pid."""
     response = await runtime.call(
         "ContainerStatus", cri.ContainerStatusRequest(container_id=container_id, verbose=True)
     )
@@ -28,7 +28,7 @@ async def process_of(runtime: Runtime, container_id: str) -> int:
 
 
 def sockets(pid: int) -> list[pb.Socket]:
-    """The sockets that listen in the network of a process. Raises OSError if the process is gone."""
+    """Return the listening sockets in a process's network namespace. Raises OSError if the process is gone."""
     return [
         pb.Socket(protocol=name, address=server.address, port=server.port)
         for name, protocol in PROTOCOLS.items()
@@ -37,9 +37,9 @@ def sockets(pid: int) -> list[pb.Socket]:
 
 
 def callers(request: pb.CallersRequest) -> list[pb.Caller]:
-    """The most frequent clients of a service. The kernel tracks a connection for two minutes after it is closed.
+    """Return the most frequent recent clients of a Service, from the kernel's connection tracking.
 
-    Raises OSError.
+    The kernel remembers a closed connection for two minutes. Raises OSError.
     """
     addresses = {int(IPv4Address(address)) for address in request.addresses if ":" not in address}
     with Netlink(NETLINK_NETFILTER) as kernel:

@@ -17,7 +17,7 @@ WAIT_S = 2.0
 
 @dataclass(frozen=True)
 class VolumeUsage:
-    """The file system of one volume of a pod."""
+    """The disk usage of one of a pod's persistent volumes."""
 
     pod_uid: str
     volume: str
@@ -34,7 +34,7 @@ class VolumeStats:
         """The threads that are still waiting for a file system, by path. No second thread is started for a path."""
 
     async def read(self, workers: Iterable[PodWorker]) -> list[VolumeUsage]:
-        """The usage of the claims of all active pods."""
+        """Return the disk usage of the persistent volumes of all active pods."""
         claims = [claim for worker in workers if worker.is_active for claim in _claims(worker)]
         disks = await asyncio.to_thread(self._measure, {path for path, _ in claims})
         return [VolumeUsage(*names, disks[path]) for path, names in claims if path in disks]
@@ -58,7 +58,7 @@ class VolumeStats:
 
 
 def _claims(worker: PodWorker) -> Iterator[tuple[str, tuple[str, str, str, str]]]:
-    """The path of each mounted claim of a pod, with the names of a ``VolumeUsage``."""
+    """Yield ``(path, (pod UID, volume name, namespace, claim name))`` for each mounted claim of a pod."""
     pod = worker.subject.pod
     paths = worker.subject.volume_paths
     assert pod is not None
