@@ -32,14 +32,14 @@ EVICTION_HARD = {
 
 
 SHARED_EVICTION_BYTES, SHARED_IMAGES_BYTES = 1 << 30, 10 << 30
-"""With ``--shared-machine`` pods are evicted, and images removed, only if less than this is free."""
+"""The free disk space below which pods may be evicted and images removed, when ``--shared-machine`` is set."""
 CONFIG = "config.yaml"
 """The configuration file in --root-dir that is read by default, as with kubeadm."""
 
 
 @dataclass(frozen=True)
 class LogPolicy:
-    """When the logs of running containers are rotated, and how many files each may have, the current one included."""
+    """Settings for container log rotation. ``files_max`` includes the current log file."""
 
     bytes_max: int = 10 << 20
     files_max: int = 5
@@ -49,20 +49,20 @@ class LogPolicy:
 
 @dataclass(frozen=True)
 class ImagePolicy:
-    """When unused images are removed: with the disk ``high_percent`` full, until it is ``low_percent`` full."""
+    """Settings for image garbage collection, which starts at ``high_percent`` disk usage and stops at ``low_percent``."""
 
     high_percent: int = 85
     low_percent: int = 80
     age_min_s: float = 120.0
     age_max_s: float = 0.0
-    """Images that were unused for this long are always removed; 0: never."""
+    """How long an image may stay unused before it is removed. 0 disables this limit."""
     spare_bytes: int = 0
-    """With this much free space no image is removed for a full disk; 0: only the percentages count."""
+    """The amount of free disk space that is enough, whatever the percentage in use. 0 disables this rule."""
 
 
 @dataclass(frozen=True)
 class ContainerGCPolicy:
-    """How many exited containers are kept: per container of a pod, and in total (-1: no limit)."""
+    """Limits on how many exited containers are kept. A limit of -1 means unlimited."""
 
     per_container: int = 1
     total: int = -1
@@ -71,7 +71,7 @@ class ContainerGCPolicy:
 
 @dataclass(frozen=True)
 class EvictionPolicy:
-    """When pods are evicted. ``grace_s_max``: the longest grace period of a pod that a soft threshold evicts."""
+    """Settings for pod eviction. ``grace_s_max`` caps a pod's termination grace period in a soft eviction."""
 
     thresholds: tuple[Threshold, ...] = ()
     transition_s: float = 300.0
@@ -80,7 +80,7 @@ class EvictionPolicy:
 
 @dataclass(frozen=True)
 class Settings:
-    """All settings of housekeeping."""
+    """The kubelet's settings for logs, garbage collection, eviction, static pods and sysctls."""
 
     logs: LogPolicy = LogPolicy()
     images: ImagePolicy = ImagePolicy()
@@ -91,7 +91,7 @@ class Settings:
     unsafe_sysctls: tuple[str, ...] = ()
     """The sysctls that pods may set in addition to the safe ones: names, or prefixes with ``*``."""
     unused: tuple[str, ...] = ()
-    """Settings of the file that have no effect here."""
+    """The fields in the configuration file that this kubelet ignores."""
 
 
 DEFAULTS = Settings()
@@ -118,13 +118,13 @@ def _boolean(value: object) -> bool:
 
 
 def _string_list(value: object) -> tuple[str, ...]:
-    """A list in the file, or a flag's comma-separated text."""
+    """Parse a list of strings from a YAML list or from comma-separated text."""
     words = value if isinstance(value, list) else str(value).split(",")
     return tuple(filter(None, (str(word).strip() for word in words)))
 
 
 def _pairs(separator: str) -> Callable[[Any], dict[str, str]]:
-    """A reader for a mapping in the file or a flag's text: ``memory.available<100Mi,nodefs.available<10%``."""
+    """Return a parser that accepts a YAML mapping or text such as ``memory.available<100Mi,nodefs.available<10%``."""
 
     def read(value: object) -> dict[str, str]:
         if isinstance(value, Mapping):
@@ -257,7 +257,7 @@ TABLE = (
 
 
 def add_housekeeping_flags(parser: argparse.ArgumentParser) -> None:
-    """``--config``, and a flag for each setting that has one in Kubernetes."""
+    """Add ``--config`` and the flags for log rotation, garbage collection and eviction."""
     group = parser.add_argument_group(
         "housekeeping", "logs, images and eviction, with the flags of Kubernetes' kubelet"
     )
@@ -283,12 +283,12 @@ def add_housekeeping_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def read_settings(args: argparse.Namespace) -> Settings:
-    """The settings of the flags and the file they name. Raises SettingError, OSError."""
+    """Read the settings from the command line and the configuration file. Raises SettingError or OSError."""
     return settings_of(_file(args), _flags(args), args.shared_machine)
 
 
 def effective_configuration(args: argparse.Namespace) -> dict[str, Any]:
-    """The settings as the fields of a KubeletConfiguration, defaults included. Raises SettingError, OSError."""
+    """Return the effective settings as KubeletConfiguration fields. Raises SettingError or OSError."""
     fields = _file(args)
     flags = _flags(args)
     named = [setting for setting in TABLE if setting.field]
@@ -300,13 +300,13 @@ def effective_configuration(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _flags(args: argparse.Namespace) -> dict[str, str]:
-    """The housekeeping flags that are set, by name."""
+    """Return the settings that were given on the command line, by flag name."""
     flags = {setting.flag: getattr(args, setting.flag.replace("-", "_"), None) for setting in TABLE if setting.flag}
     return {flag: text for flag, text in flags.items() if text is not None}
 
 
 def _file(args: argparse.Namespace) -> dict[str, Any]:
-    """The fields of the configuration file, if there is one."""
+    """Read the configuration file, or return an empty dict if there is no file."""
     path: Path | None = args.config
     if path is None and (default := args.root_dir / CONFIG).exists():
         path = default
@@ -317,7 +317,7 @@ def _file(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def parse_configuration(text: str, name: str = "the configuration") -> dict[str, Any]:
-    """The fields of a KubeletConfiguration in YAML or JSON. Raises SettingError."""
+    """Parse a KubeletConfiguration in YAML or JSON, and return its fields. Raises SettingError."""
 
     def warn(message: str) -> None:
         log.warning("the configuration loses a value", extra={"path": name, "cause": message})
@@ -337,9 +337,9 @@ def parse_configuration(text: str, name: str = "the configuration") -> dict[str,
 
 
 def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: bool = False) -> Settings:
-    """The settings from a file's fields and from flags, both by name. Pure. Raises SettingError.
+    """Combine configuration file fields and command-line flags into validated settings. Raises SettingError.
 
-    ``is_shared``: see ``--shared-machine``.
+    ``is_shared`` selects more lenient disk thresholds, for a disk that other programs also use.
     """
     value = {setting.field or setting.flag: _value(setting, fields, flags) for setting in TABLE}
     hard = value["evictionHard"]
@@ -380,7 +380,7 @@ def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: 
 
 
 def _cap_for_shared_disk(threshold: Threshold) -> Threshold:
-    """Cap a threshold that is a percentage of the disk, which means little on a disk that other programs also fill."""
+    """Cap a hard disk space threshold at 1 GiB, because a percentage means little on a disk that other programs fill."""
     if not threshold.is_hard or threshold.signal not in ("nodefs.available", "imagefs.available"):
         return threshold
     return replace(threshold, amount=replace(threshold.amount, most=SHARED_EVICTION_BYTES))

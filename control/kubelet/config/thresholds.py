@@ -16,7 +16,7 @@ PIDS = "PIDPressure"
 
 
 class SettingError(ValueError):
-    """An invalid setting; the message names it and states what is expected."""
+    """A setting is invalid. The message says which setting, and what is expected."""
 
 
 @dataclass(frozen=True)
@@ -36,28 +36,28 @@ SIGNALS = {
     "imagefs.inodesFree": Signal(DISK, "inodes", "decimal"),
     "pid.available": Signal(PIDS, "pids", "decimal"),
 }
-"""In the order in which shortages are relieved: memory first, since it runs out the fastest."""
+"""The eviction signals, in the order in which they are handled. Memory is first because it runs out fastest."""
 
 
 @dataclass(frozen=True)
 class Amount:
-    """An absolute amount or a fraction of the capacity, capped at ``most`` unless that is 0."""
+    """An absolute quantity or a fraction of the capacity. A nonzero ``most`` is an upper limit."""
 
     value: Fraction
     is_share: bool = False
     most: int = 0
 
     def of(self, capacity: int) -> int:
-        """The amount for a given capacity, in bytes, inodes or processes."""
+        """Return the absolute amount for a given capacity, in bytes, inodes or processes."""
         amount = int(self.value * capacity) if self.is_share else int(self.value)
         return min(amount, self.most) if self.most else amount
 
 
 @dataclass(frozen=True)
 class Threshold:
-    """Met if less than ``amount`` is left of what ``signal`` measures. ``grace_s`` 0: a hard threshold.
+    """An eviction threshold, such as ``memory.available<100Mi``.
 
-    ``reclaim``: how much more than ``amount`` must be free before the shortage counts as relieved.
+    A hard threshold has a ``grace_s`` of 0. ``reclaim`` is the extra amount that must be freed before eviction stops.
     """
 
     signal: str
@@ -67,17 +67,14 @@ class Threshold:
 
     @property
     def is_hard(self) -> bool:
-        """True if it evicts pods immediately, regardless of their own grace periods."""
+        """Whether the threshold evicts pods immediately, ignoring their grace periods."""
         return self.grace_s == 0
 
 
 def parse_thresholds(
     hard: Mapping[str, str], soft: Mapping[str, str], graces: Mapping[str, str], reclaims: Mapping[str, str]
 ) -> tuple[Threshold, ...]:
-    """The thresholds of evictionHard, evictionSoft, evictionSoftGracePeriod and evictionMinimumReclaim, each by signal.
-
-    Raises SettingError.
-    """
+    """Parse evictionHard, evictionSoft, evictionSoftGracePeriod and evictionMinimumReclaim. Raises SettingError."""
     periods = {signal: _grace(signal, text) for signal, text in graces.items()}
     if missing := [signal for signal in soft if signal not in periods]:
         raise SettingError(f"evictionSoft: {missing[0]} has no grace period: add it to evictionSoftGracePeriod")
@@ -90,7 +87,7 @@ def parse_thresholds(
 
 
 def _statements(setting: str, texts: Mapping[str, str]) -> list[Threshold]:
-    """The thresholds of one setting. 0% and 100% turn a signal off."""
+    """Parse the thresholds of evictionHard or evictionSoft. A value of 0% or 100% disables a threshold."""
     for signal in texts:
         _require_signal(setting, signal)
     enabled = ((signal, text) for signal, text in texts.items() if text not in ("0%", "100%"))

@@ -1,7 +1,7 @@
-"""The images that the test kit has built, which pods run whatever their ``imagePullPolicy`` is.
+"""Recognizes images that knarr's test kit has built. Pods use these images regardless of ``imagePullPolicy``.
 
-On knarr's API server a MutatingAdmissionPolicy changes the pods. Kubernetes has that only from 1.36, so on its API
-server the test kit lists the images in a ConfigMap instead (``knarr.ctl.testkit.pull_policy``).
+On knarr's API server, a MutatingAdmissionPolicy changes the pods' pull policy. Kubernetes supports such policies only
+from 1.36, so there the test kit lists the images in a ConfigMap (see ``knarr.ctl.testkit.pull_policy``).
 """
 
 from knarr.control.api.pods.images import BUILT_LIST_NAME, LIST_NAMESPACE
@@ -10,7 +10,7 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 
 async def is_built_by_test(client: Client, image: str) -> bool:
-    """Whether the list has this image."""
+    """Return whether the test kit's ConfigMap lists the image as locally built."""
     # Only knarr's API server speaks gRPC, and there the admission policy has already changed the pod.
     if not client.is_http:
         return False

@@ -1,6 +1,6 @@
-"""Removes the cgroup of a deleted pod: runtimes create it as parent of the containers' cgroups, but never remove it.
+"""Removes the cgroup of a deleted pod, which container runtimes create but never remove.
 
-Only empty directories are removed (rmdir), so a cgroup that is still in use, by this pod or another, stays.
+Only rmdir is used, so a cgroup that is still in use is left alone.
 """
 
 import os
@@ -16,9 +16,7 @@ def hierarchies() -> list[Path]:
 
 
 def remove(parent: str, roots: Iterable[Path]) -> None:
-    """Remove cgroup ``parent`` (``/kubepods/burstable/pod...``) below every root, with empty children and empty
-    ancestors.
-    """
+    """Remove a pod's cgroup from every hierarchy, along with its empty children and empty ancestors."""
     for root in roots:
         directory = root / parent.lstrip("/")
         for child, _, _ in os.walk(directory, topdown=False):  # skips what the runtime removes meanwhile

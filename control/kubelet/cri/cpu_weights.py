@@ -22,7 +22,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 class CpuWeights:
-    """The weights below the cgroup ``root``, in those of ``hierarchies`` that have the CPU controller."""
+    """Sets the CPU weights of the pod cgroups and QoS class cgroups below ``root``."""
 
     def __init__(self, root: str, hierarchies: Sequence[Path]) -> None:
         self._root = root
@@ -32,13 +32,11 @@ class CpuWeights:
         """The millicores of each active Burstable pod, by uid."""
 
     def assign(self, pod: core.Pod, milli_cpu: int) -> None:
-        """Set the weights of a pod and its class. Raises OSError.
-
-        Both are written each time: the runtime creates the cgroups with a container, and removes them when empty.
-        """
+        """Set the CPU weights of a pod's cgroup and of its QoS class. Raises OSError."""
         qos_class = qos.qos_class(pod)
         if qos_class == "Burstable":
             self._burstable[pod.metadata.uid] = milli_cpu
+        # Always write both weights, because the runtime may have removed and recreated the cgroups.
         self._write(qos.cgroup_parent(pod, root=self._root), milli_cpu)
         if qos_class in qos.TIERS:
             self._write_class(qos_class)

@@ -28,14 +28,17 @@ BACKOFF_INITIAL_S = 10.0
 BACKOFF_MAX_S = 300.0
 
 RecordEvent = Callable[[str, str, str], None]
-"""(event type, reason, message)"""
+"""A callback that records a Kubernetes event, given its type, reason and message."""
 
 
 Fetch = Callable[[str], Awaitable[str]]
 
 
 class ImagePullError(Exception):
-    """The image is not available now. ``reason``: the container's waiting reason. ``retry_at``: when to try again."""
+    """An image is not available.
+
+    ``reason`` is the container's waiting reason, and ``retry_at`` is the time of the next attempt.
+    """
 
     def __init__(self, reason: str, message: str, retry_at: float) -> None:
         super().__init__(message)
@@ -46,13 +49,13 @@ class ImagePullError(Exception):
 
 @dataclass(frozen=True)
 class Image:
-    """An image on the node: its reference for CreateContainer, and its user (uid, name, or None if unset)."""
+    """An image on the node. ``user`` is the image's default user ID or name, if it has one."""
 
     ref: str
     user: str | int | None = None
     size_bytes: int = 0
     was_present: bool = False
-    """Whether it was neither pulled nor copied for this request."""
+    """Whether the image was already on the node, so that no pull or copy was needed."""
 
 
 @dataclass
@@ -67,7 +70,10 @@ Backoffs = dict[str, _Backoff]
 
 
 def pull_policy(spec: core.Container) -> str:
-    """imagePullPolicy, or Kubernetes' default: Always for tag latest or no tag, else IfNotPresent."""
+    """Return a container's imagePullPolicy.
+
+    The default is Always if the tag is "latest" or missing, and IfNotPresent otherwise.
+    """
     if spec.imagePullPolicy:
         return spec.imagePullPolicy
     name = spec.image.rpartition("/")[2]
@@ -76,11 +82,11 @@ def pull_policy(spec: core.Container) -> str:
 
 
 class Images:
-    """The images of one runtime. ``now`` is the clock, seconds since the epoch.
+    """Makes images available on the node according to each container's pull policy.
 
-    ``fetch`` copies an image from another node and returns that node's name, or "" if none has it. With ``records``,
-    an image that is private to other pods counts as missing. An image for which ``is_pinned`` is true is not pulled
-    if it is present, even with the policy Always.
+    ``fetch`` copies an image from another node and returns that node's name, or "" on failure. ``records`` prevents
+    pods from using private images without credentials. ``is_pinned`` selects images for which the policy Always is
+    treated as IfNotPresent.
     """
 
     def __init__(
@@ -106,10 +112,10 @@ class Images:
         backoffs: Backoffs,
         is_prefetched: Callable[[], bool] = lambda: False,
     ) -> Image:
-        """The image of ``spec``, pulled as its policy requires.
+        """Return a container's image, pulling it if the pull policy requires that.
 
-        If ``is_prefetched``, an event has reported the image, so none says that it is already present.
-        Raises ImagePullError, or RuntimeCallError if the runtime is down.
+        The "already present" event is omitted if ``is_prefetched()`` is true. Raises ImagePullError, or
+        RuntimeCallError if the runtime is down.
         """
         image = await self._find_or_pull(spec, auths, record_event, backoffs)
         if image.was_present and not is_prefetched():
@@ -150,7 +156,7 @@ class Images:
                 _record_present(spec.image, record_event)
 
     async def _inspect(self, name: str, auths: Sequence[cri.AuthConfig], record_event: RecordEvent) -> Image | None:
-        """Like ``_find``, but raises ImagePullError if the runtime rejects the name."""
+        """Look up an image on the node. Raises ImagePullError if the image name is invalid."""
         try:
             return await self._find(name, auths)
         except RuntimeCallError as err:
@@ -169,7 +175,7 @@ class Images:
         return response.image if response.HasField("image") else None
 
     async def _find(self, name: str, auths: Sequence[cri.AuthConfig]) -> Image | None:
-        """The image, if it is on the node and a pod with these credentials may use it."""
+        """Return an image if it is on the node and the given credentials permit its use, or else None."""
         image = await self._status(name)
         if image is None or (self._records is not None and not self._records.allows(name, image, auths)):
             return None
@@ -178,7 +184,7 @@ class Images:
     async def _find_in_cluster(
         self, name: str, auths: Sequence[cri.AuthConfig], record_event: RecordEvent
     ) -> Image | None:
-        """The image, copied from another node if this one lacks it. The caller holds the image's lock."""
+        """Find an image locally, or else copy it from another node. The caller must hold the image's lock."""
         if (present := await self._find(name, auths)) is not None:
             return replace(present, was_present=True)
         node = await self._fetch(name) if self._fetch is not None else ""
@@ -196,10 +202,11 @@ class Images:
         requested_at: float,
         backoffs: Backoffs,
     ) -> Image:
-        """Pull an image whose lock the caller holds; ``requested_at`` is when the caller began to wait for the lock.
+        """Pull an image, and record the usual events. The caller must hold the image's lock.
 
-        With IfNotPresent another container may have pulled the image in the meantime.
+        ``requested_at`` is the time at which the caller began to wait for the lock.
         """
+        # Another container may have pulled the image during the wait for the lock.
         if policy == "IfNotPresent" and (present := await self._find_in_cluster(name, auths, record_event)):
             return present
         backoff = backoffs.get(name)

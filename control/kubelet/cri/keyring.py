@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 
 def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConfig]:
-    """The credentials for ``image`` in secrets of type dockerconfigjson or dockercfg, in the order to try them."""
+    """Return the credentials in the pull secrets that match ``image``, with the most specific first."""
     repository = repository_of(image)
     matching = [
         (scope_of(server), auth)
@@ -32,7 +32,7 @@ def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConf
 
 
 def scope_of(server: str) -> str:
-    """The registry or repository prefix that an entry of a pull secret applies to: ``host[:port][/path]``."""
+    """Normalize the server name in a pull secret to ``host[:port][/path]``."""
     host, slash, path = server.strip().removeprefix("https://").removeprefix("http://").partition("/")
     if path.startswith(("v1/", "v2/")) or path in ("v1", "v2"):
         path = path[3:]
@@ -41,7 +41,7 @@ def scope_of(server: str) -> str:
 
 
 def matches(scope: str, repository: str) -> bool:
-    """True if an entry applies to a repository: host parts match, ports are equal, and its path is a prefix."""
+    """Return whether a pull secret's ``host[:port][/path]`` pattern matches an image repository."""
     scope_host, _, scope_path = scope.partition("/")
     host, _, path = repository.lower().partition("/")
     pattern, _, scope_port = scope_host.partition(":")
@@ -57,12 +57,12 @@ def matches(scope: str, repository: str) -> bool:
 
 
 def _is_named(scope: str, image: str) -> bool:
-    """True if an image's name begins with the entry's host, which has neither dot nor port, as in some networks."""
+    """Return whether ``scope`` is a bare host name, such as "registry", and the image name starts with that host."""
     return not any(c in scope for c in ".:/*") and image.startswith(f"{scope}/")
 
 
 def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
-    """The credentials by server. Malformed entries are left out with a warning in the log."""
+    """Return a pull secret's credentials by server. Malformed entries are logged and skipped."""
     try:
         if ".dockerconfigjson" in secret.data:
             entries = json.loads(secret.data[".dockerconfigjson"]).get("auths") or {}

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 RESPONSE_TIMEOUT_S = 5.0
-"""How long a node may take to respond whether it has an image, seconds."""
+"""How many seconds to wait for another node to respond to an image request."""
 
 
 class NotShared(Exception):
@@ -32,7 +32,7 @@ class NotShared(Exception):
 
 
 async def export_image(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
-    """An archive with an image of this node. Raises NotShared, RuntimeCallError."""
+    """Stream a locally built or loaded image as an archive. Raises NotShared or RuntimeCallError."""
     response = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
     if not response.HasField("image") or response.image.repo_digests:
         raise NotShared(f'image "{name}" was not built or loaded on this node')
@@ -41,7 +41,7 @@ async def export_image(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
 
 
 class PeerImages:
-    """Fetches images for the node ``own`` from the other nodes of the cluster."""
+    """Copies images from the other nodes of the cluster. ``own`` is the name of this node."""
 
     def __init__(self, client: Client, runtime: Runtime, own: str, tls: TLS | None) -> None:
         self._client = client
@@ -50,7 +50,7 @@ class PeerImages:
         self._tls = tls
 
     async def fetch(self, name: str) -> str:
-        """Copy an image from the first node that has it, and return the node's name; empty if none has."""
+        """Copy an image from another node. Return that node's name, or "" if no node could supply the image."""
         try:
             nodes = (await self._client.list(core.Node)).items
         except errors.ApiError:

@@ -15,10 +15,10 @@ from knarr.control.kubelet.decisions.state import POD_UID
 log = logging.getLogger(__name__)
 
 RELIST_S = 1.0
-"""Interval between two lists of a runtime without events, seconds."""
+"""How often to list all containers if the runtime sends no events, in seconds."""
 
 BACKSTOP_S = 30.0
-"""Interval between two lists while events arrive, seconds."""
+"""How often to list all containers in case an event was lost, in seconds."""
 
 RETRY_S = 0.1
 RETRY_MAX_S = 1.0

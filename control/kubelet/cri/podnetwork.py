@@ -29,9 +29,9 @@ LOAD_S, POLL_S = 5.0, 0.05
 
 
 def configuration(pod_cidr: str, records: str, has_iptables: bool, mtu: int = 0) -> dict[str, Any]:
-    """The CNI configuration for a range of addresses. Pure.
+    """Return the CNI configuration for a pod CIDR.
 
-    ``records`` is the directory in which the plugin stores its allocations. ``mtu`` 0 is the kernel's default.
+    ``records`` is the directory in which IP allocations are stored. An ``mtu`` of 0 selects the kernel's default.
     """
     ranges = [[{"subnet": pod_cidr}]]
     ipam = {"type": "host-local", "dataDir": records, "ranges": ranges, "routes": [{"dst": "0.0.0.0/0"}]}
@@ -43,20 +43,25 @@ def configuration(pod_cidr: str, records: str, has_iptables: bool, mtu: int = 0)
 
 
 def is_ready(status: cri.StatusResponse) -> bool:
-    """Whether the runtime has a network for pods."""
+    """Return whether the runtime reports the condition NetworkReady."""
     return any(condition.type == "NetworkReady" and condition.status for condition in status.status.conditions)
 
 
 class PodNetwork:
-    """Writes a configuration for the runtime if it needs one. ``records``: a directory of the kubelet."""
+    """Writes a CNI configuration for a runtime that lacks one.
+
+    IP allocations are stored in the directory ``records``.
+    """
 
     def __init__(self, runtime: Runtime, records: Path) -> None:
         self._runtime = runtime
         self._records = records
 
     async def provide(self, pod_cidr: str) -> None:
-        """Write the configuration for a range of addresses, and wait until it is in use. Raises RuntimeCallError,
-        OSError."""
+        """Write the CNI configuration if needed, and wait for the runtime to load it.
+
+        Raises RuntimeCallError or OSError.
+        """
         status = await self._status()
         directory = containerd.cni_conf_dir(status.info)
         if directory is None or (is_ready(status) and not (directory / containerd.NETWORK).exists()):
@@ -83,7 +88,10 @@ class PodNetwork:
 
 
 async def uses_systemd(runtime: Runtime) -> bool:
-    """Whether containerd expects systemd cgroup names. Before version 2.0 it only reports that in its settings."""
+    """Return whether containerd's settings select the systemd cgroup driver.
+
+    Versions before 2.0 report the driver nowhere else.
+    """
     try:
         response = await runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
     except RuntimeCallError:

@@ -29,7 +29,7 @@ PULLING = ".pulling"
 
 
 class PullRecords:
-    """The records in ``directory``. All methods raise OSError."""
+    """Stores on disk which credentials were used to pull each image. All methods may raise OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -55,11 +55,11 @@ class PullRecords:
         replace_file(self._pull_intent_path(name), repository_of(name), 0o600, durable=True)
 
     def is_pulling(self, name: str) -> bool:
-        """Whether a pull of ``name`` has begun whose result is not recorded."""
+        """Return whether a pull of the image has started but has no recorded result yet."""
         return self._pull_intent_path(name).exists()
 
     def end(self, name: str) -> None:
-        """Undo ``begin``: the pull failed, or its result is recorded."""
+        """Remove the marker file for a pull in progress."""
         if self.is_pulling(name):
             remove_durably(self._pull_intent_path(name))
 
@@ -80,7 +80,7 @@ class PullRecords:
         self.end(name)
 
     def image_ids(self) -> set[str]:
-        """The images that have a record, by the hexadecimal part of their IDs."""
+        """Return the IDs of all recorded images, without the ``sha256:`` prefix."""
         return {path.stem for suffix in (PRIVATE, PUBLIC) for path in self._directory.glob(f"*{suffix}")}
 
     def forget(self, image_ids: Collection[str]) -> None:

@@ -39,15 +39,16 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 CALL_TIMEOUT_S = 120.0
-"""Limit of a call that should be quick, seconds (Kubernetes' runtime request timeout is two minutes)."""
+"""The default timeout of a CRI call, in seconds. Kubernetes uses the same value."""
 BUFFER_BYTES = 4 << 20
 """How much of a stream, such as an image, is buffered for a slow reader."""
 
 
 class RuntimeCallError(Exception):
-    """A CRI call failed; the text is the runtime's. Observe the pod again before a retry.
+    """A CRI call failed. Callers should read the pod's state again before they retry.
 
-    ``missing``: the sandbox, container or image does not exist. ``unavailable``: the runtime did not respond.
+    ``missing`` is true if the sandbox, container or image does not exist. ``unavailable`` is true if the runtime did
+    not respond.
     """
 
     def __init__(self, call: str, code: grpc.StatusCode, detail: str) -> None:
@@ -79,10 +80,10 @@ class PodIdentity:
 
 
 class Runtime:
-    """A CRI runtime at ``endpoint`` (``unix:///...``). Every method raises RuntimeCallError.
+    """A client for the CRI runtime at ``endpoint``. Failed calls raise RuntimeCallError.
 
-    ``owner``: the value of the annotation ``OWNER`` on this kubelet's pods, if the runtime is shared with other
-    kubelets. Changes to their pods are not reported.
+    If several kubelets share the runtime, ``owner`` is the annotation value that marks this kubelet's pods. Changes to
+    other pods are not reported.
     """
 
     def __init__(self, endpoint: str, owner: str = "") -> None:
@@ -102,7 +103,7 @@ class Runtime:
         await self._channel.close()
 
     async def _call(self, name: str, request: "Message", timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
-        """Call rpc ``name`` of ImageService, knarr's Pods or RuntimeService. ``timeout_s`` None: no limit."""
+        """Call one of the runtime's RPCs by name. A timeout of None means no time limit."""
         stub: Any = next((stub for stub in (self._images, self._pods) if hasattr(stub, name)), self._runtime)
         try:
             with self.spans.measured(name, request) as metadata:
@@ -113,7 +114,7 @@ class Runtime:
     call = cast("RuntimeCall", _call)  # the name of the rpc determines the types of its request and response
 
     async def save(self, request: images_pb2.SaveRequest) -> AsyncIterator[images_pb2.Chunk]:
-        """An archive with images, in chunks. Only knarr's runtime implements this."""
+        """Export images as an archive, in chunks. Only knarr's runtime supports this call."""
         stream = self._own.Save(request)
         try:
             async for chunk in stream:
@@ -133,14 +134,17 @@ class Runtime:
             raise _wrap_error("Load", err) from err
 
     async def keep_images(self, images: Iterable[str], prune: int) -> None:
-        """Protect exactly these images from pruning. Only knarr's runtime implements this and :meth:`prunes`."""
+        """Set the list of images that pruning must keep. Only knarr's runtime supports this call."""
         try:
             await self._own.Keep(images_pb2.KeepRequest(images=images, prune=prune), timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError as err:
             raise _wrap_error("Keep", err) from err
 
     async def prunes(self) -> AsyncGenerator[int, None]:
-        """The number of each prune that waits for :meth:`keep_images`."""
+        """Yield a sequence number each time the runtime is about to prune images.
+
+        The caller responds with :meth:`keep_images`.
+        """
         stream = self._own.WatchPrunes(images_pb2.WatchPrunesRequest())
         try:
             async for prune in stream:
@@ -161,7 +165,6 @@ class Runtime:
                 raise RuntimeCallError("Load", grpc.StatusCode.UNKNOWN, str(err)) from err
 
     async def version(self) -> cri.VersionResponse:
-        """Name and version of the runtime."""
         return await self.call("Version", cri.VersionRequest(version="v1"), 5.0)
 
     async def status(self) -> cri.StatusResponse:
@@ -169,7 +172,7 @@ class Runtime:
         return await self.call("Status", cri.StatusRequest(), 10.0)
 
     async def systemd_cgroups(self) -> bool:
-        """True if the runtime takes systemd slices as cgroup parents. Without RuntimeConfig it takes cgroupfs paths."""
+        """Return whether the runtime reports that it uses the systemd cgroup driver."""
         try:
             response = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
         except RuntimeCallUnimplemented:
@@ -177,13 +180,16 @@ class Runtime:
         return response.HasField("linux") and response.linux.cgroup_driver == cri.SYSTEMD
 
     async def pods(self) -> dict[str, PodIdentity]:
-        """Every pod with a sandbox, by uid."""
+        """Return all pods that have a sandbox, by UID."""
         response = await self.call("ListPodSandbox", cri.ListPodSandboxRequest())
         metadata = (item.metadata for item in response.items if item.metadata.uid)
         return {meta.uid: PodIdentity(meta.uid, meta.name, meta.namespace) for meta in metadata}
 
     async def fingerprint(self) -> dict[str, int]:
-        """A hash per pod uid of the states of its sandboxes and containers: a cheap way to find changed pods."""
+        """Return a hash of each pod's sandbox and container states, by pod UID.
+
+        Comparing hashes reveals changed pods.
+        """
         sandboxes, containers = await asyncio.gather(
             self.call("ListPodSandbox", cri.ListPodSandboxRequest()),
             self.call("ListContainers", cri.ListContainersRequest()),
@@ -199,7 +205,7 @@ class Runtime:
         return {uid: hash(frozenset(known)) for uid, known in states.items()}
 
     async def observe(self, uid: str) -> PodRuntime:
-        """The sandboxes and containers of pod ``uid``."""
+        """Read the current state of a pod's sandboxes and containers."""
         labels = {POD_UID: uid}
         sandboxes, containers = await asyncio.gather(
             self.call("ListPodSandbox", cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(label_selector=labels))),
@@ -246,7 +252,10 @@ class Runtime:
             self._exited.pop(container_id, None)
 
     async def events(self) -> AsyncIterator[cri.ContainerEventResponse]:
-        """Container events as they happen, until the stream ends. Raises RuntimeCallUnimplemented if there are none."""
+        """Yield container events until the stream ends.
+
+        Raises RuntimeCallUnimplemented if the runtime does not support events.
+        """
         stream = self._runtime.GetContainerEvents(cri.GetEventsRequest())
         try:
             async for event in stream:

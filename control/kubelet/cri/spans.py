@@ -22,7 +22,7 @@ CALLS_MAX = 4096
 """How many calls are recorded, for all pods together."""
 
 pod_uid: ContextVar[str] = ContextVar("pod_uid", default="")
-"""The pod for which the current task works."""
+"""The UID of the pod that the current asyncio task is working on."""
 
 READ_ONLY = ("List", "Status", "Stats", "Info")
 """Prefixes or suffixes of read-only calls. They are frequent, and not recorded."""
@@ -38,7 +38,7 @@ class _Call(NamedTuple):
 
 
 class Spans:
-    """The recent calls of one kubelet."""
+    """A bounded history of the kubelet's runtime calls and their durations."""
 
     def __init__(self) -> None:
         self._calls: deque[_Call] = deque(maxlen=CALLS_MAX)
@@ -46,7 +46,10 @@ class Spans:
 
     @contextmanager
     def measured(self, name: str, request: "Message") -> Iterator[Sequence[tuple[str, str]]]:
-        """Record the call that the block makes, if it is for a pod. Yields the metadata to send."""
+        """Time the runtime call in the ``with`` block, and yield its gRPC tracing metadata.
+
+        Only calls that change something for a pod are recorded.
+        """
         uid = pod_uid.get()
         if not uid or name.startswith(READ_ONLY) or name.endswith(READ_ONLY):
             yield ()
@@ -83,7 +86,7 @@ def _metadata(uid: str, number: int) -> Sequence[tuple[str, str]]:
 
 
 def _detail(request: Any) -> str:
-    """The image or container that a request names."""
+    """Return the name of the image, container or sandbox in a CRI request, or an empty string."""
     fields = request.DESCRIPTOR.fields_by_name
     if "image" in fields:
         return str(request.image.image)

@@ -1,8 +1,8 @@
-"""Reports the images of the cluster's workloads to the runtime, so that pruning keeps them.
+"""Reports the images that the cluster's workloads use to the runtime, so that pruning keeps them.
 
-The runtime stores the list for the time when no kubelet runs. It gets a new one after each change, when the kubelet
-stops, and whenever it is about to prune, so a workload is protected from the moment of its creation.
-Kubernetes' API server has no such list. There it is a ConfigMap (``knarr.control.addons``), which lags by a moment.
+The runtime stores the list, for use while no kubelet is running. The kubelet sends the list after each change, at
+shutdown, and before each prune, so a workload is protected as soon as it is created. With Kubernetes' API server, the
+list comes from a ConfigMap (see ``knarr.control.addons``), which lags slightly.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ log = logging.getLogger(__name__)
 
 RETRY_S = 2.0
 FORBIDDEN_RETRY_S = 60.0
-"""A cluster that 'ctl up' has not created never lets the node read the list."""
+"""The retry delay after a Forbidden error. It is long because clusters not created by ``ctl up`` never grant access."""
 LAST_REPORT_S = 1.0
-"""How long a stopping kubelet tries to send the list."""
+"""How long the kubelet may spend at shutdown on reporting the images in use."""
 
 
 class WorkloadImages:
-    """Passes the list from the API server to the runtime. The runtime must be knarr's own."""
+    """Forwards the list of images in use from the API server to knarr's container runtime."""
 
     def __init__(self, client: Client, runtime: Runtime) -> None:
         self._client = client

@@ -1,4 +1,4 @@
-"""The actions that a plan consists of. The executor performs them."""
+"""The actions that the kubelet can plan for a pod. Two actions with the same ``key`` never run at the same time."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from knarr.control.kubelet.decisions.state import Limits
 
 @dataclass(frozen=True)
 class RunSandbox:
-    """Start sandbox ``attempt``, after stopping the dead sandboxes in ``replaces``."""
+    """Start a new pod sandbox, after stopping the dead sandboxes in ``replaces``."""
 
     attempt: int
     replaces: tuple[str, ...] = ()
@@ -32,7 +32,7 @@ class PullImage:
 
 @dataclass(frozen=True)
 class StartContainer:
-    """Create and start instance ``attempt`` of container ``name``. ``created``: its id, if it only needs starting."""
+    """Create and start a container. If the container already exists, ``created`` is its ID and it is only started."""
 
     name: str
     attempt: int
@@ -43,7 +43,6 @@ class StartContainer:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("start", self.name)
 
 
@@ -57,7 +56,6 @@ class ResizeContainer:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("resize", self.id)
 
 
@@ -70,16 +68,16 @@ class ResizePod:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("resize", self.id)
 
 
 @dataclass(frozen=True)
 class StopContainer:
-    """Signal container ``id`` to stop, and kill it after ``grace_s`` seconds. ``reason`` is the Killing event's text.
+    """Signal a container to stop, and kill it after ``grace_s`` seconds.
 
-    ``order``: the grace period of the pod's deletion; -1 if the pod is not being deleted. ``after``: ids of the
-    containers that stop between its preStop hook and its signal. ``is_replaced``: it restarts under any policy.
+    ``reason`` is the message of the Killing event. ``order`` is the pod's deletion grace period, or -1 if the pod is
+    not being deleted. ``after`` lists the containers that must stop before the signal is sent. If ``is_replaced`` is
+    true, the container restarts regardless of the restart policy.
     """
 
     id: str
@@ -92,7 +90,7 @@ class StopContainer:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """Contains ``order``: a stop with a shorter grace period may run while the first stop is still in progress."""
+        # The grace period is included, so that a stop with a shorter one can overtake a stop in progress.
         return ("stop", self.id, str(self.order))
 
 
@@ -104,7 +102,6 @@ class RemoveContainer:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("remove", self.id)
 
 
@@ -116,7 +113,6 @@ class StopSandbox:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("stop", self.id)
 
 
@@ -128,17 +124,15 @@ class RemoveSandbox:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("remove", self.id)
 
 
 @dataclass(frozen=True)
 class FinishPod:
-    """Delete the pod's object from the API: the runtime has nothing left of the deleted pod."""
+    """Delete the Pod object from the API server, once its containers and sandboxes are gone."""
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("finish",)
 
 

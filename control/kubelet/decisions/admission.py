@@ -1,7 +1,7 @@
-"""Pod admission: whether the node can run a new pod, which may have been bound directly or from stale data. Pure.
+"""Decides whether the node can run a new pod. The scheduler may have been bypassed, or may have used stale data.
 
-Reasons and messages are the Kubernetes kubelet's. Controllers replace a rejected pod, whereas a pod that waited for a
-host port in use would wait forever.
+The reasons and messages match Kubernetes' kubelet. Rejection lets a controller replace the pod, which could otherwise
+wait forever, for example for a host port. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -27,7 +27,7 @@ class Rejection(NamedTuple):
 
 
 def check_supported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection | None:
-    """Why the node rejects ``pod`` regardless of free resources, or None. ``unsafe_sysctls``: the allowed patterns."""
+    """Return a rejection if the pod needs another operating system or a forbidden sysctl, or else None."""
     if pod.metadata.labels.get(OS_LABEL, "linux") != "linux":
         message = f"Failed to admit pod as the `{OS_LABEL}` label doesn't match node label"
         return Rejection("PodOSSelectorNodeLabelDoesNotMatch", message)
@@ -48,7 +48,7 @@ def check_supported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection
 
 
 def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> Rejection | None:
-    """Why the node rejects ``pod``, or None. ``others``: the pods that the node already has to run.
+    """Return a rejection if the pod does not fit beside the node's other pods, or else None.
 
     Critical pods are never rejected for lack of resources.
     """
@@ -83,7 +83,7 @@ def _shortage(pod: core.Pod, node: NodeInfo, allocatable: Mapping[str, str]) -> 
 
 
 def resize_refusal(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> PendingResize | None:
-    """Why the node cannot allocate the resources in a running pod's spec now, or None."""
+    """Return the reason why a running pod cannot be resized now, or None if the new resources fit."""
     # If the pod would not fit on an empty node, it is pointless to wait for other pods to leave.
     if (refusal := rejection(pod, (), allocatable)) is not None:
         return PendingResize("Infeasible", refusal.message)

@@ -1,4 +1,4 @@
-"""The mirror pod of a component of the host, and the status of each pod that stands for a component. Pure."""
+"""Builds the specs and statuses of the pods that represent host processes, such as the API server."""
 
 import hashlib
 from dataclasses import dataclass
@@ -19,7 +19,7 @@ class Run:
 
 
 def component_of(pod: core.Pod) -> str:
-    """The name of the component that a pod claims to stand for; empty for an ordinary pod."""
+    """Return the name of the cluster component that a pod's image refers to, or "" for an ordinary pod."""
     if pod.metadata.namespace != NAMESPACE or len(pod.spec.containers) != 1:
         return ""
     image: str = pod.spec.containers[0].image
@@ -27,7 +27,7 @@ def component_of(pod: core.Pod) -> str:
 
 
 def static_pod(record: ComponentRecord) -> core.Pod:
-    """The pod that kubeadm would have for a component. Its uid changes with the command line."""
+    """Return a kubeadm-style static pod for a control plane component. The pod's UID changes with the command line."""
     digest = hashlib.sha256(repr(record).encode()).hexdigest()[:32]
     metadata = {
         "name": f"{record.mirror}-{record.node}",
@@ -53,7 +53,10 @@ def static_pod(record: ComponentRecord) -> core.Pod:
 
 
 def with_status(pod: core.Pod, run: Run | None, node_ip: str) -> core.Pod:
-    """A copy of the pod with the state of its component, which is None while no process runs. It reads the clock."""
+    """Return a copy of the pod whose status reflects a component's process.
+
+    ``run`` is None if the component is stopped.
+    """
     result: core.Pod = meta.copy_of(pod)
     status = result.status
     status.phase = "Running"
