@@ -52,8 +52,7 @@ class Environment:
         self._tasks: asyncio.TaskGroup | None = None
 
     def informer(self, cls: type[T]) -> Informer[T]:
-        """The shared informer of a kind, with the index "namespace". It runs as long as the environment, or until
-        ``forget``."""
+        """Return the shared informer for a kind, creating it if necessary. Every informer has a "namespace" index."""
         if cls not in self._informers:
             self._informers[cls] = SharedInformer(self.client, cls)
             self._informers[cls].add_index("namespace", lambda obj: [obj.metadata.namespace])
@@ -119,7 +118,7 @@ class Controller(ABC):
 
     @abstractmethod
     async def sync(self, key: str) -> None:
-        """Make the cluster match what object ``key`` specifies. Raises ApiError to be called again after a back-off."""
+        """Reconcile the object with the given key. If this raises ApiError, it is retried with backoff."""
 
     async def drop_finalizer(self, obj: ApiObject, finalizer: str) -> None:
         """Remove ``finalizer`` from an object that has it. Raises ApiError."""
@@ -131,10 +130,9 @@ class Controller(ABC):
     async def write_owners(
         self, obj: ApiObject, owners: Iterable[OwnerReference], finalizers: Iterable[str] = ()
     ) -> None:
-        """Write the owner references, conditional on the resource version: another controller may adopt the object
-        first.
+        """Replace an object's owner references, and add ``finalizers`` to it.
 
-        ``finalizers`` are added to those of the object.
+        The write is conditional on the resourceVersion, because another controller may adopt the object first.
         """
         all_finalizers = list(dict.fromkeys([*obj.metadata.finalizers, *finalizers]))
         version = obj.metadata.resourceVersion

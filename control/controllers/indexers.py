@@ -28,7 +28,7 @@ def _by_stem(obj: ApiObject) -> list[str]:
 
 
 def list_selected(informer: Informer[Any], namespace: str, selector: Selector) -> list[Any]:
-    """The objects of a namespace that a selector matches, by key. Only those with its rarest label are checked."""
+    """Return the objects in a namespace that match a selector, sorted by key."""
     if selector.nothing:
         return []
     informer.add_index("label", _by_label)
@@ -42,13 +42,13 @@ def list_selected(informer: Informer[Any], namespace: str, selector: Selector) -
 
 
 def list_controlled(informer: Informer[T], owner: ApiObject) -> list[T]:
-    """The objects whose controller is ``owner``, by key."""
+    """Return the objects that ``owner`` controls, sorted by key."""
     informer.add_index("controller", _by_controller)
     return informer.by_index("controller", f"{owner.metadata.namespace}/{owner.metadata.uid}")
 
 
 def list_claimable(informer: Informer[T], owner: ApiObject, selector: Selector) -> list[T]:
-    """The objects that ``owner`` controls, or may adopt, by key."""
+    """Return the objects that ``owner`` controls or may adopt, sorted by key."""
     free = [
         obj for obj in list_selected(informer, owner.metadata.namespace, selector) if meta.controller_of(obj) is None
     ]
@@ -56,7 +56,7 @@ def list_claimable(informer: Informer[T], owner: ApiObject, selector: Selector) 
 
 
 def list_by_stem(informer: Informer[Any], namespace: str, stem: str) -> list[Any]:
-    """The objects whose name is ``stem``, a dash and one more word, by key."""
+    """Return the objects named ``STEM-SUFFIX``, such as ``web-0`` for the stem ``web``. The suffix has no dashes."""
     informer.add_index("stem", _by_stem)
     return informer.by_index("stem", f"{namespace}/{stem}")
 
@@ -67,10 +67,10 @@ def _merge(parts: Iterable[list[Any]]) -> list[Any]:
 
 
 class SelectorIndex(Generic[T]):
-    """Finds the objects whose selector matches given labels, such as the services of a pod.
+    """Finds the objects whose selector matches given labels, such as the Services that select a pod.
 
-    The index stores each object under the labels for which its selector requires one value. A search therefore takes
-    one lookup for each distinct set of such label keys, of which a cluster has few.
+    Each object is indexed by the ``key=value`` terms of its selector. A search needs one lookup per distinct
+    combination of label keys, and most clusters have only a few combinations.
     """
 
     def __init__(self, informer: Informer[T], selector_of: Callable[[T], Selector]) -> None:

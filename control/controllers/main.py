@@ -48,7 +48,7 @@ LEASE = "kube-controller-manager"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The flags of ``controllers``."""
+    """Add the controller manager's flags to ``parser``."""
     add_client_flags(parser)
     parser.add_argument(
         "--listen", default="127.0.0.1:10257", help="address of the health service and of /metrics (plaintext)"
@@ -102,11 +102,11 @@ SELECTABLE: dict[str, tuple[Callable[[Environment], Controller], ...]] = {
     "resourceclaim": (ResourceClaimController,),
     "garbage-collector": (GarbageCollector,),
 }
-"""The controllers that need neither flags nor knarr's nodes, under kube-controller-manager's names."""
+"""The controllers that can run without extra flags or knarr nodes, keyed by their kube-controller-manager names."""
 
 
 def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
-    """All controllers."""
+    """Create all controllers that the flags enable."""
     return [
         *(create(env) for group in SELECTABLE.values() for create in group),
         ServiceLBController(env, args.load_balancer_cidr),
@@ -132,7 +132,7 @@ def _ca_files(args: argparse.Namespace) -> tuple[Path, Path]:
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Campaign for leadership and, while leading, run every controller. Until canceled."""
+    """Take part in leader election until canceled, and run all controllers while this process is the leader."""
     async with client_of(args, "kube-controller-manager") as client:
         elector = LeaderElector(client, LEASE, identity_of(args.listen))
         leading: list[Controller] = []

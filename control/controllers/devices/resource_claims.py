@@ -12,11 +12,11 @@ from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsume
 log = logging.getLogger(__name__)
 
 POD, CLAIM = "pod ", "claim "
-"""The prefixes that distinguish the two kinds of keys in the queue."""
+"""The prefixes that distinguish pods from ResourceClaims in the work queue."""
 
 
 def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> ResourceClaim:
-    """The claim that a pod gets from a template. ``name`` is the name of the claim in the pod's spec. Pure."""
+    """Build a pod's ResourceClaim from a template. ``name`` is the claim's name in the pod spec."""
     claim = ResourceClaim()
     claim.metadata.CopyFrom(template.spec.metadata)
     claim.metadata.generateName = f"{pod.metadata.name}-{name}-"
@@ -31,7 +31,7 @@ def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> Reso
 
 
 class ResourceClaimController(Controller):
-    """Reconciles the pods that claim devices, and every claim."""
+    """Creates ResourceClaims for pods from templates, and releases claims that are no longer used."""
 
     name = "resource-claim"
 
@@ -85,7 +85,7 @@ class ResourceClaimController(Controller):
         )
 
     async def _claim(self, pod: core.Pod, pod_claim: core.PodResourceClaim) -> str:
-        """The name of a claim for the pod. A claim that was created before a controller restart is reused."""
+        """Create the pod's ResourceClaim unless it already exists, and return the claim's name."""
         page = await self.client.list(ResourceClaim, pod.metadata.namespace)
         for claim in page.items:
             is_owned = any(owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
@@ -105,7 +105,7 @@ class ResourceClaimController(Controller):
         return created.metadata.name
 
     async def _check(self, claim: ResourceClaim) -> None:
-        """Deallocate the devices when no pod uses them any more. A claim from a template is deleted with its pod."""
+        """Release a claim's devices if no pod uses them. Delete a generated claim once its pod has finished."""
         consumers = [user for user in claim.status.reservedFor if await self._uses(claim.metadata.namespace, user)]
         if len(consumers) < len(claim.status.reservedFor):
             changed: ResourceClaim = meta.copy_of(claim)

@@ -27,7 +27,7 @@ class CronJobController(Controller):
         self.owners = env.informer(batch.CronJob)
         self.jobs = env.informer(batch.Job)
         self._deleted: deque[str] = deque(maxlen=DELETED_MAX)
-        """The uids of the jobs that this controller deleted last. They are not reported as missing."""
+        """The UIDs of Jobs that this controller recently deleted, which must not be reported as missing."""
         self.owners.add_handler(self.enqueue_object)
         self.jobs.add_handler(self._job_changed)
 
@@ -38,7 +38,7 @@ class CronJobController(Controller):
             self.queue.add(f"{job.metadata.namespace}/{controller.name}")
 
     async def sync(self, key: str) -> None:
-        """See Controller.sync."""
+        """Create and delete the Jobs of CronJob ``key``, and update its status."""
         owner = self.owners.get(key)
         if owner is None:
             return
@@ -54,7 +54,7 @@ class CronJobController(Controller):
             self.queue.add_after(key, actions.requeue_after_s)
 
     async def _jobs_of(self, owner: batch.CronJob) -> list[batch.Job]:
-        """The jobs that ``owner`` controls. An active job missing from the cache is fetched: the cache may be stale."""
+        """Return the CronJob's Jobs. Active Jobs that are missing from the cache are fetched from the server."""
         jobs = list_controlled(self.jobs, owner)
         known = {job.metadata.uid for job in jobs}
         for reference in (reference for reference in owner.status.active if reference.uid not in known):

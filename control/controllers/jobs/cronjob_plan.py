@@ -19,7 +19,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 DUE_AT = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 MANUAL = "cronjob.kubernetes.io/instantiate"
-"""Annotation of a job that a user created manually from the CronJob. Only the history limits count it."""
+"""The annotation of a Job that was created manually from a CronJob. Such Jobs do not count as active."""
 
 ZONE_PREFIX = re.compile(r"(?:CRON_)?TZ=(\S+) +")
 
@@ -49,7 +49,7 @@ TOO_MANY_MISSED = Event(
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one CronJob, in this order."""
+    """The actions for one CronJob, in the order in which they are carried out."""
 
     delete: Sequence[batch.Job]
     create: batch.Job | None
@@ -59,7 +59,7 @@ class Actions:
 
 
 def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, deleted: Container[str] = ()) -> Actions:
-    """Plan the next actions for ``owner``, which controls ``jobs``. ``deleted``: uids of jobs that it has deleted."""
+    """Plan the next actions for a CronJob. ``deleted`` contains the UIDs of Jobs that the controller itself deleted."""
     active = [job for job in jobs if not finished_condition(job) and MANUAL not in job.metadata.annotations]
     delete = [*_surplus(jobs, "Complete", owner.spec.successfulJobsHistoryLimit)]
     delete += _surplus(jobs, "Failed", owner.spec.failedJobsHistoryLimit)
@@ -86,13 +86,11 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
 
 
 def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None, list[Event]]:
-    """The schedule, or None if no job is to start; and the warnings about it.
-
-    Validation does not rule these out: the controller's host may lack a time zone, and an API server keeps old objects.
-    """
+    """Return the parsed schedule and any warning events. The schedule is None if it is suspended or invalid."""
     text = spec.schedule
     zone = spec.timeZone
     warnings = []
+    # Validation does not prevent these errors. This host may lack the time zone, or the object may be an old one.
     try:
         if zone:
             cron.zone_of(zone)
@@ -117,7 +115,7 @@ def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None
 
 
 def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int | None, list[Event]]:
-    """The latest scheduled time that has not run and is not too late, and the events to record about missed ones."""
+    """Return the scheduled time for which to start a Job now, or None, together with events about missed runs."""
     since: float = owner.status.lastScheduleTime.seconds or owner.metadata.creationTimestamp.seconds
     due = schedule.last_between(since, now)
     if owner.spec.HasField("startingDeadlineSeconds"):
@@ -134,7 +132,7 @@ def _job_name(owner: batch.CronJob, due: int) -> str:
 
 
 def new_job(owner: batch.CronJob, due: int) -> batch.Job:
-    """The job that was due at the Unix time ``due``."""
+    """Build the Job for the run scheduled at Unix time ``due``."""
     template = owner.spec.jobTemplate
     job = batch.Job(spec=template.spec)
     job.metadata.name = _job_name(owner, due)
@@ -146,7 +144,7 @@ def new_job(owner: batch.CronJob, due: int) -> batch.Job:
 
 
 def _local_time(owner: batch.CronJob, seconds: int) -> str:
-    """RFC 3339, in the CronJob's time zone."""
+    """Format a Unix time as RFC 3339 in the CronJob's time zone."""
     if not owner.spec.timeZone:
         return times.format_seconds(seconds)
     return datetime.fromtimestamp(seconds, cron.zone_of(owner.spec.timeZone)).isoformat().replace("+00:00", "Z")

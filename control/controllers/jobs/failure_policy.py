@@ -9,11 +9,14 @@ from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
 BACKOFF_S, BACKOFF_MAX_S = 10.0, 600.0
-"""Seconds from a pod's failure to its replacement: the first and the longest. It doubles with each failure in a row."""
+"""The initial and maximum delay in seconds before a failed pod is replaced.
+
+Each consecutive failure doubles the delay.
+"""
 
 FAILURES = "batch.kubernetes.io/job-index-failure-count"
 IGNORED_FAILURES = "batch.kubernetes.io/job-index-ignored-failure-count"
-"""Annotations of an index's pod: how many pods failed before it, and how many more the failure policy ignored."""
+"""The pod annotation that counts earlier failures of the same completion index that the failure policy ignored."""
 
 
 class PolicyMatch(NamedTuple):
@@ -79,7 +82,7 @@ def backoff_left(pods: Sequence[core.Pod], now: float) -> float:
 
 
 def backoff_left_of_index(failed: core.Pod, now: float) -> float:
-    """Like ``backoff_left``, for one index of a job with a limit per index. ``failed`` is the pod to replace."""
+    """Return the seconds until ``failed`` may be replaced, in a Job with ``backoffLimitPerIndex``."""
     return _remaining_delay(failures_before(failed) + _count(failed, IGNORED_FAILURES) + 1, finished_at(failed), now)
 
 

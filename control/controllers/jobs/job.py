@@ -1,4 +1,4 @@
-"""The Job controller (the loop around ``job_plan.py``), and one that releases pods whose job is gone."""
+"""The Job controller, and a controller that removes the Job tracking finalizer from orphaned pods."""
 
 import asyncio
 import logging
@@ -16,14 +16,14 @@ log = logging.getLogger(__name__)
 
 
 class JobController(PodOwner):
-    """batch/v1 Job."""
+    """Creates and deletes the pods of Jobs, and updates the Jobs' status."""
 
     name = "job"
     kind = batch.Job
     finalizers = (TRACKING,)
 
     async def sync(self, key: str) -> None:
-        """See Controller.sync."""
+        """Reconcile the pods and status of Job ``key``, or delete the Job if its TTL has expired."""
         job = self.owners.get(key)
         if job is None or not is_managed(job):
             return
@@ -124,7 +124,7 @@ class OrphanedPodController(Controller):
 
 
 async def remove_tracking_finalizer(client: Client, pod: core.Pod, version: str = "") -> None:
-    """Remove the finalizer from a pod that has been counted, or never will be. ``version`` is a precondition."""
+    """Remove the Job tracking finalizer from a pod. ``version`` is an optional resourceVersion precondition."""
     patch = {"metadata": {"uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [TRACKING]}}
     if version:
         patch["metadata"]["resourceVersion"] = version

@@ -1,7 +1,7 @@
-"""The Job reconciler: runs pods until enough of them have succeeded. Pure.
+"""Plan the pod changes and status updates that bring a Job to completion.
 
-A job is decided when a rule determines its success or failure (condition SuccessCriteriaMet or FailureTarget). It is
-finished (Complete or Failed) when its last pod has terminated and is counted (``tracking.py``).
+A Job ends in two stages. Once its outcome is known, it gets the SuccessCriteriaMet or FailureTarget condition. Once all
+its pods have terminated and been counted (see ``tracking.py``), it gets the Complete or Failed condition.
 """
 
 from collections.abc import Iterable, Sequence
@@ -48,7 +48,7 @@ GENERATED_NAME_MAX = 58
 
 
 class Verdict(NamedTuple):
-    """The result of a decided job. ``type`` is the condition that reports it."""
+    """The outcome of a Job. ``type`` is the condition SuccessCriteriaMet or FailureTarget."""
 
     type: str
     reason: str
@@ -62,7 +62,7 @@ class Verdict(NamedTuple):
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one Job: remove the finalizer from ``free``, create and delete pods, write ``status``."""
+    """The planned changes for one Job. ``free`` lists the pods whose tracking finalizer is to be removed."""
 
     claim: Claim
     free: Sequence[core.Pod] = ()
@@ -74,10 +74,9 @@ class Actions:
 
 
 def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
-    """Plan the next actions for a ``job`` that has not finished.
+    """Plan the next actions for an unfinished Job.
 
-    ``pods`` are those of its namespace. ``settled``: the cache shows every earlier creation and deletion. Until then,
-    nothing is created or deleted.
+    Pods are created or deleted only if ``settled`` is true, which means that the cache reflects all earlier requests.
     """
     claimed = claim(job, pods)
     if claimed.adopt:
@@ -108,12 +107,12 @@ def is_managed(job: batch.Job) -> bool:
 
 
 def finished_condition(job: batch.Job) -> str:
-    """``Complete`` or ``Failed`` once the job has finished, otherwise ""."""
+    """Return "Complete" or "Failed" if the Job has finished, or else an empty string."""
     return next((end for end in ("Complete", "Failed") if meta.condition_is(job.status.conditions, end)), "")
 
 
 def expires_in(job: batch.Job, now: float) -> float | None:
-    """Seconds until a finished job is to be deleted, 0 or less when it has expired; None if it has no TTL."""
+    """Return the seconds until a finished Job's TTL expires, which may be negative. Return None if there is no TTL."""
     end = meta.find_condition(job.status.conditions, finished_condition(job))
     if end is None or not job.spec.HasField("ttlSecondsAfterFinished"):
         return None
@@ -124,7 +123,7 @@ def expires_in(job: batch.Job, now: float) -> float | None:
 
 
 def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict | None:
-    """The verdict in the job's conditions, or else that of the first matching rule; None while the job is undecided."""
+    """Return whether and why the Job has succeeded or failed, or None if the outcome is still open."""
     spec = job.spec
     if (known := decisive_condition(job)) is not None:
         return Verdict(known.type, known.reason, known.message)
@@ -151,7 +150,7 @@ def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict |
 
 
 def _restarts_too_often(job: batch.Job, tally: Tally) -> bool:
-    """Whether the pods have restarted too often. Pods that restart in place do not fail, so their restarts count."""
+    """Return whether container restarts have reached the backoff limit, for a Job with restart policy OnFailure."""
     if job.spec.template.spec.restartPolicy != "OnFailure":
         return False
     states = [pod.status for pod in tally.active]
@@ -160,7 +159,9 @@ def _restarts_too_often(job: batch.Job, tally: Tally) -> bool:
 
 
 def _deadline_left(job: batch.Job, now: float) -> float | None:
-    """Seconds that the job may still be active, counted from its start or resumption; None if there is no limit."""
+    """Return the seconds until ``activeDeadlineSeconds`` expires, or None if there is no deadline or the Job is
+    suspended.
+    """
     if not job.spec.HasField("activeDeadlineSeconds") or job.spec.suspend:
         return None
     started = job.status.startTime.seconds if job.status.HasField("startTime") else now
@@ -183,7 +184,7 @@ def _is_met(rule: batch.SuccessPolicyRule, completed: indexes.Indexes) -> bool:
 
 
 def _desired_active(job: batch.Job, tally: Tally) -> int:
-    """How many pods should run. Without a number of completions, none is started after the first success."""
+    """Return how many pods should be running. If ``completions`` is unset, no pod is added after the first success."""
     if job.spec.suspend:
         return 0
     if not job.spec.HasField("completions"):
@@ -192,7 +193,7 @@ def _desired_active(job: batch.Job, tally: Tally) -> int:
 
 
 def _pods_to_delete(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
-    """Active pods to delete: those that cannot be counted, then the surplus pods that are cheapest to lose."""
+    """Return the active pods that are untracked, have an invalid or duplicate index, or exceed the desired count."""
     useful: list[core.Pod] = []
     obsolete: list[core.Pod] = []
     seen: set[int] = set()
@@ -206,7 +207,7 @@ def _pods_to_delete(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
 def _pods_to_create(
     job: batch.Job, tally: Tally, predecessors: dict[int, core.Pod], now: float
 ) -> tuple[Sequence[core.Pod], float | None]:
-    """The pods to create now, and the seconds until others may replace failed ones (None: none wait)."""
+    """Return the pods to create now, and the seconds until the next backoff ends (None if there is no backoff)."""
     terminating = tally.ending if waits_for_termination(job) else ()
     missing = min(_desired_active(job, tally) - len(tally.active) - len(terminating), BURST)
     if missing <= 0:
@@ -226,7 +227,7 @@ def _pods_to_create(
 def _skipped_backoffs(
     job: batch.Job, free: Sequence[core.Pod], create: Sequence[core.Pod], predecessors: dict[int, core.Pod], now: float
 ) -> Iterable[tuple[Leniency, str]]:
-    """The pods and indexes for whose back-off Kubernetes would wait."""
+    """Yield a portability warning for each pod or index where Kubernetes would wait for a backoff but knarr does not."""
     if job.spec.HasField("backoffLimitPerIndex"):
         highest = max(indexes_of(create), default=0)
         for index, pod in predecessors.items():
@@ -239,9 +240,9 @@ def _skipped_backoffs(
 
 
 def _predecessors(job: batch.Job, tally: Tally) -> dict[int, core.Pod]:
-    """The last failed pod of each index that waits for a new pod, if the job has a back-off limit per index.
+    """Return the latest failed pod of each index that needs a replacement, if ``backoffLimitPerIndex`` is set.
 
-    The failed pod is kept until then, because its annotations record how often the index has failed.
+    These pods must be kept until they are replaced, because their annotations hold the index's failure count.
     """
     if not job.spec.HasField("backoffLimitPerIndex"):
         return {}
@@ -254,7 +255,7 @@ def _predecessors(job: batch.Job, tally: Tally) -> dict[int, core.Pod]:
 
 
 def new_pod(job: batch.Job, index: int | None = None, predecessor: core.Pod | None = None) -> core.Pod:
-    """A new pod of the job. In an Indexed job it is for ``index``, and replaces ``predecessor`` if that failed."""
+    """Build a pod for the Job. In an Indexed Job, ``predecessor`` is the failed pod that previously ran ``index``."""
     pod = pod_from(job, job.spec.template)
     pod.metadata.finalizers.append(TRACKING)
     if index is None:

@@ -1,9 +1,12 @@
-"""Job tracking: counts each pod exactly once, even if the pod is deleted or the controller is killed. Pure.
+"""Count each of a Job's pods exactly once, even if the pod is deleted or the controller restarts.
 
-A pod has the finalizer ``TRACKING`` until its termination is counted, in three steps. Its uid is written to the status
-(``uncountedTerminatedPods``; for the success of an index, ``completedIndexes`` is enough). Then the finalizer is
-removed. Then the uid is removed from the status and the counter is incremented. Each step only needs what the previous
-one has written.
+Every pod starts with a tracking finalizer. When the pod terminates, the controller takes three steps:
+
+1. It adds the pod's UID to ``status.uncountedTerminatedPods``, or a succeeded index to ``status.completedIndexes``.
+2. It removes the finalizer.
+3. It removes the UID from the status and increments the counter.
+
+Each step depends only on what the previous step stored. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Iterable, MutableSequence, Sequence
@@ -20,23 +23,24 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 TRACKING = "batch.kubernetes.io/job-tracking"
 INDEX = "batch.kubernetes.io/job-completion-index"
-"""Label and annotation of an Indexed job's pod."""
+"""The label and annotation that hold a pod's completion index in an Indexed Job."""
 
 DECIDED = ("SuccessCriteriaMet", "FailureTarget")
 
 UNCOUNTED_MAX = 500
-"""The maximum number of uids in each list of a status."""
+"""The maximum number of UIDs in each list of ``status.uncountedTerminatedPods``."""
 
 INDEXES_MAX = 2**31
 
 
 @dataclass(frozen=True)
 class Tally:
-    """The state of a job's pods.
+    """A Job's pods, grouped by state. The totals also include pods that no longer exist.
 
-    ``ending``: deleted, but containers may still run. ``succeeded`` and ``failed``: terminated, and still with the
-    finalizer. ``ignored``: uids of pods in ``failed`` that the failure policy does not count. The totals cover all
-    pods that ever existed.
+    Attributes:
+        ending: the pods that are terminating.
+        succeeded, failed: the succeeded and failed pods that still have the tracking finalizer.
+        ignored: the UIDs of the failed pods that the pod failure policy ignores.
     """
 
     pods: Sequence[core.Pod]
@@ -52,7 +56,7 @@ class Tally:
 
 
 def tally_of(job: batch.Job, pods: Sequence[core.Pod]) -> Tally:
-    """Sort and count the job's pods."""
+    """Group the Job's pods by state and count them."""
     uncounted = job.status.uncountedTerminatedPods
     tracked = [pod for pod in pods if is_tracked(pod) and has_valid_index(job, pod)]
     failed = [pod for pod in tracked if pod.metadata.uid in uncounted.failed or has_failed(job, pod)]
@@ -80,7 +84,7 @@ def _uids(pods: Iterable[core.Pod]) -> list[str]:
 
 
 def _merge_indexes(job: batch.Job, text: str, pods: Iterable[core.Pod] = ()) -> Indexes:
-    """The indexes listed in ``text``, which is from the status, and those of ``pods``."""
+    """Combine an index list from the Job's status, such as "1,3-5", with the completion indexes of ``pods``."""
     if not is_indexed(job):
         return ()
     recorded = indexes.below(indexes.parse(text, INDEXES_MAX), job.spec.completions)
@@ -88,7 +92,7 @@ def _merge_indexes(job: batch.Job, text: str, pods: Iterable[core.Pod] = ()) -> 
 
 
 def decisive_condition(job: batch.Job) -> batch.JobCondition | None:
-    """The condition that records whether the job has succeeded or failed, although pods may still be terminating."""
+    """Return the Job's SuccessCriteriaMet or FailureTarget condition, or None if neither is true."""
     conditions = job.status.conditions
     return next(
         (condition for condition in conditions if condition.type in DECIDED and condition.status == "True"), None
@@ -96,12 +100,12 @@ def decisive_condition(job: batch.Job) -> batch.JobCondition | None:
 
 
 def is_indexed(job: batch.Job) -> bool:
-    """Whether each pod has an index of its own."""
+    """Return whether the Job's completion mode is Indexed."""
     return bool(job.spec.completionMode == "Indexed")
 
 
 def is_tracked(pod: core.Pod) -> bool:
-    """Whether the pod is still to be counted."""
+    """Return whether the pod still has the Job tracking finalizer."""
     return TRACKING in pod.metadata.finalizers
 
 
@@ -111,12 +115,12 @@ def index_of(pod: core.Pod) -> int | None:
 
 
 def indexes_of(pods: Iterable[core.Pod]) -> set[int]:
-    """The indexes of the pods that have one."""
+    """Return the completion indexes of the pods."""
     return {index for index in map(index_of, pods) if index is not None}
 
 
 def has_valid_index(job: batch.Job, pod: core.Pod) -> bool:
-    """False for a pod whose index the job does not have."""
+    """Return whether the pod's completion index is in range. This is always true for a non-indexed Job."""
     return not is_indexed(job) or index_of(pod) in range(job.spec.completions)
 
 
@@ -146,7 +150,7 @@ def _fails_index(job: batch.Job, pod: core.Pod) -> bool:
 
 
 def releasable_pods(job: batch.Job, tally: Tally) -> Iterable[core.Pod]:
-    """Pods whose finalizer can be removed: the stored status records their termination, or does not need to."""
+    """Yield the pods whose tracking finalizer can be removed, because their result is already stored or does not count."""
     uncounted = job.status.uncountedTerminatedPods
     done = {*uncounted.succeeded, *uncounted.failed, *tally.ignored}
     completed = _merge_indexes(job, job.status.completedIndexes)
@@ -175,7 +179,10 @@ def record(job: batch.Job, tally: Tally, status: batch.JobStatus) -> None:
 
 
 def _update_uncounted(uids: MutableSequence[str], tracked: Collection[str], terminated: Iterable[str]) -> int:
-    """Update one list of uncounted pods. Returns how many have left it and are to be counted."""
+    """Add terminated pods to a list of uncounted UIDs, and remove pods without the finalizer.
+
+    Return the number removed.
+    """
     remaining = [uid for uid in uids if uid in tracked]
     removed = len(uids) - len(remaining)
     uids[:] = [*remaining, *(uid for uid in terminated if uid not in remaining)][:UNCOUNTED_MAX]

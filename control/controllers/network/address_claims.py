@@ -1,7 +1,7 @@
-"""Claims on load balancer addresses, so that two controllers that both act as leader never assign an address twice.
+"""Reserve load balancer addresses, so that an address is never assigned twice even if two leaders overlap.
 
-A claim is an IPAddress object named after the address, and the API server keeps names unique. It refers to the
-service, and ``ctl get ipaddresses`` shows it. The API server deletes it together with the service.
+A reservation (a "claim") is an IPAddress object named after the address, which works because object names are unique.
+The object refers to its Service, and the API server deletes it together with that Service.
 """
 
 import logging
@@ -18,18 +18,18 @@ log = logging.getLogger(__name__)
 MANAGED_BY_LABEL = "ipaddress.kubernetes.io/managed-by"
 CONTROLLER_NAME = "load-balancer-controller"
 GRACE_S = 60.0
-"""How long a service may have a claim on an address that its status does not show, seconds."""
+"""The seconds for which an address stays reserved for a Service before it must appear in the Service's status."""
 
 
 class AddressClaims:
-    """The claims of one controller."""
+    """Reserves load balancer addresses by creating IPAddress objects."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._held: dict[str, str] = {}
 
     async def take(self, service: core.Service, address: str) -> bool:
-        """Claim ``address`` for a service. False if it belongs to another. Raises ApiError."""
+        """Reserve ``address`` for a Service. Return False if it is already taken. Raises ApiError."""
         if self._held.get(service.metadata.uid) == address:
             return True
         parent = {"resource": "services", "namespace": service.metadata.namespace, "name": service.metadata.name}
@@ -57,7 +57,10 @@ class AddressClaims:
             return
 
     async def _is_free(self, desired: IPAddress) -> bool:
-        """Whether the ``desired`` claim already exists, or has replaced a claim that its service no longer uses."""
+        """Try to take over an existing IPAddress.
+
+        Return True if it already matches ``desired``, or was stale and is now replaced.
+        """
         name = desired.metadata.name
         try:
             claim = await self._client.get(IPAddress, name)

@@ -15,14 +15,14 @@ log = logging.getLogger(__name__)
 
 HEADLESS = "service.kubernetes.io/headless"
 MANAGED_BY, MANAGER = "endpoints.kubernetes.io/managed-by", "endpoint-controller"
-"""The label of Endpoints that this controller created. Others belong to the user."""
+"""The label key and value that mark Endpoints as created by this controller."""
 
 
 def desired_subsets(service: core.Service, pods: Iterable[core.Pod]) -> list[core.EndpointSubset]:
-    """The subsets of ``service``: pods with equal port numbers share one. Sorted: equal input gives equal output.
+    """Build a Service's endpoint subsets, grouping pods by their ports, in a deterministic order.
 
-    Unless the service publishes them, terminating pods are left out and unready ones are listed as not ready. A pod
-    that has none of the service's target ports is left out.
+    Unless ``publishNotReadyAddresses`` is set, terminating pods are omitted and unready pods are listed as not ready.
+    Pods that have none of the Service's target ports are omitted.
     """
     groups: dict[Ports, list[core.Pod]] = {}
     for pod in pods:
@@ -66,9 +66,9 @@ def desired_endpoints(service: core.Service, pods: Iterable[core.Pod]) -> core.E
 
 
 class EndpointsController(Controller):
-    """Keeps one Endpoints object per service with a selector; removes it with the service.
+    """Maintains an Endpoints object for each Service that has a selector.
 
-    Endpoints that a user created are also removed with their service, but stay if there never was one.
+    When a Service is deleted, its Endpoints are deleted too, even if a user created them.
     """
 
     name = "endpoints"
