@@ -1,4 +1,4 @@
-"""The portability controller: records an event for a pod that depends on a leniency of knarr's nodes."""
+"""The portability controller, which warns about pods that work on knarr but may fail on other clusters."""
 
 from collections.abc import Iterator
 
@@ -17,13 +17,13 @@ from knarr.protos.k8s import networking_v1_pb2 as networking
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 POLICY_DELAY_S = 0.5
-"""A policy that denies everything is often applied just before those with the exceptions."""
+"""The delay before checking NetworkPolicies, because a deny-all policy is often applied just before its exceptions."""
 
 Findings = Iterator[tuple[Leniency, str]]
 
 
 class PortabilityController(Controller):
-    """Checks a pod when it gets a node or other labels, and when the network of its namespace changes."""
+    """Checks a pod's portability when it is scheduled or relabeled, or its namespace's network objects change."""
 
     name = "portability"
     workers = 1
@@ -57,7 +57,7 @@ class PortabilityController(Controller):
                 self.queue.add_after(meta.key(pod), POLICY_DELAY_S)
 
     async def sync(self, key: str) -> None:
-        """Record the events of pod ``key``."""
+        """Record a warning event for each portability problem of pod ``key``."""
         pod = self.pods.get(key)
         is_preassigned = key in self._preassigned
         self._preassigned.discard(key)

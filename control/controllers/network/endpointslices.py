@@ -26,8 +26,7 @@ HEADLESS = "service.kubernetes.io/headless"
 ZONE = "topology.kubernetes.io/zone"
 ENDPOINTS_MAX = 100
 TOPOLOGY_AWARE = ("PreferClose", "PreferSameZone", "PreferSameNode")
-"""Values of ``spec.trafficDistribution`` with which proxies prefer pods in their own zone. With the last one, they also
-prefer pods on their own node."""
+"""The values of ``spec.trafficDistribution`` for which endpoints get topology hints."""
 
 
 @dataclass
@@ -68,7 +67,7 @@ def endpoint_of(service: core.Service, pod: core.Pod, zone: str = "") -> discove
 def plan_slices(
     service: core.Service, pods: Iterable[core.Pod], slices: Sequence[discovery.EndpointSlice], zones: dict[str, str]
 ) -> Plan:
-    """Plan the writes after which the slices of ``service`` list its serving pods. ``zones``: node name to zone."""
+    """Plan the EndpointSlice writes for a Service's current pods. ``zones`` maps node names to zones."""
     desired: dict[tuple[str, Ports], dict[str, discovery.Endpoint]] = {}
     for pod in sorted((pod for pod in pods if serves(pod)), key=lambda p: p.metadata.name):
         family = "IPv6" if ":" in pod.status.podIP else "IPv4"
@@ -86,7 +85,7 @@ def plan_slices(
 
 
 def _reuse(plan: Plan) -> Plan:
-    """Overwrite slices instead of creating some and deleting others, so that no client sees both or neither."""
+    """Merge pairs of slice deletions and creations into updates, so that clients see each replacement atomically."""
     for old in list(plan.delete):
         new = next((candidate for candidate in plan.create if candidate.addressType == old.addressType), None)
         if new is not None:
@@ -112,9 +111,10 @@ def _plan_group(
     slices: list[discovery.EndpointSlice],
     plan: Plan,
 ) -> None:
-    """Keep each endpoint in its slice, remove old ones, and fill new ones into slices with space, then into new slices.
+    """Plan the slices for one address family and set of ports.
 
-    If ``desired`` is None, there should be no slice; if it is empty, one slice without endpoints.
+    Existing endpoints stay in their slices, and new endpoints fill free space before new slices are created. If
+    ``desired`` is None, all slices are deleted. If it is empty, one empty slice remains.
     """
     unplaced = dict(desired or {})
     contents: list[list[discovery.Endpoint]] = []

@@ -22,11 +22,11 @@ from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Secret, Service
 
 KEY = "gateways"
-"""The only key of the queue: a change to one object can affect the status of any other."""
+"""The single work queue key. All Gateway API objects are reconciled together, because they affect each other."""
 
 
 def desired_service(gateway: Gateway) -> dict[str, Any]:
-    """The Service of a Gateway, as a manifest. It has no selector, because the proxy of each node responds. Pure."""
+    """Build the manifest of a Gateway's Service. It has no selector, because each node's proxy handles the traffic."""
     namespace, name = meta.split_key(gateway.service_key)
     infrastructure = gateway.spec.get("infrastructure", {})
     labels = {
@@ -50,7 +50,7 @@ def desired_service(gateway: Gateway) -> dict[str, Any]:
 
 
 class GatewayController(Controller):
-    """Reconciles all Gateway API objects at once. It is also their ``references.Cluster``."""
+    """Reconciles all Gateway API objects together. It also implements the ``references.Cluster`` lookup interface."""
 
     name = "gateway"
     workers = 1
@@ -69,11 +69,11 @@ class GatewayController(Controller):
         """The last manifest that was applied to each Service, and the resulting resource version."""
 
     def list(self, resource: str) -> Iterable[Any]:
-        """See ``references.Cluster``."""
+        """Return the cached objects of a Gateway API resource."""
         return self._custom.list(resource)
 
     def get(self, resource: str, key: str) -> Any | None:
-        """See ``references.Cluster``."""
+        """Return a cached Service, Secret or Namespace, or None."""
         return self._built_in[resource].get(key)
 
     async def run(self) -> None:
@@ -159,9 +159,10 @@ class GatewayController(Controller):
         return service
 
     async def _delete_unused_services(self, gateways: Sequence[Gateway]) -> None:
-        """Delete the Services of Gateways that have moved to another class, or whose CRD is gone.
+        """Delete the Services of Gateways that have moved to another class or no longer exist.
 
-        The garbage collector cannot do the latter. A Gateway that is only rejected keeps its Service and its address.
+        The garbage collector would miss these Services if the Gateway CRD was removed. A rejected Gateway keeps its
+        Service and address.
         """
         keys = {gateway.service_key for gateway in gateways}
         self._applied = {key: applied for key, applied in self._applied.items() if key in keys}

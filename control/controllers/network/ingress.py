@@ -1,4 +1,4 @@
-"""The ingress status controller: reports the address of a service that it creates for the first ingress."""
+"""The Ingress status controller, which creates one shared LoadBalancer Service and reports its address in each Ingress."""
 
 from knarr.control.api import meta
 from knarr.control.api.networking.ingress import (

@@ -27,10 +27,10 @@ class Assignment:
 
 
 def plan_address(service: core.Service, taken: Iterable[str], network: Network) -> Assignment:
-    """Which address ``service`` gets. ``taken``: those of other services.
+    """Choose a Service's load balancer address, avoiding the addresses in ``taken``.
 
-    It gets the address that it requests (spec.loadBalancerIP). Otherwise it keeps its current address if that is still
-    in the range, or gets the first free one.
+    ``spec.loadBalancerIP`` is used if it is set. Otherwise the Service keeps its current address if possible, or gets
+    the first free address in ``network``.
     """
     if service.spec.type != "LoadBalancer" or meta.is_deleting(service):
         return Assignment(None)
@@ -46,13 +46,11 @@ def plan_address(service: core.Service, taken: Iterable[str], network: Network) 
 
 
 def other_manager(service: core.Service, network: Network) -> str:
-    """Return the field manager of another controller that has set the Service's address, or "" if there is none. Pure.
-
-    An address outside ``network`` is no proof by itself, because knarr's range may have changed.
-    """
+    """Return the field manager of another controller that set the Service's address, or "" if there is none."""
     entries = service.status.loadBalancer.ingress
     if not entries or (len(entries) == 1 and _is_in_network(entries[0].ip, network)):
         return ""
+    # An address outside the network is not sufficient evidence, because knarr's range may have changed.
     writers = (entry.manager for entry in service.metadata.managedFields if b'"f:ingress"' in entry.fieldsV1.Raw)
     return next((manager for manager in writers if manager not in OWN_MANAGERS), "")
 
@@ -84,7 +82,7 @@ class ServiceLBController(Controller):
     workers = 1
 
     def __init__(self, env: Environment, cidr: str, is_alone: bool = False) -> None:
-        """``is_alone``: the cluster never has a second one, so addresses need no claims."""
+        """Create the controller. Set ``is_alone`` if no second instance can exist, to skip reserving addresses."""
         super().__init__(env)
         self.network = ipaddress.ip_network(cidr)
         self.services = env.informer(core.Service)
@@ -125,8 +123,7 @@ class ServiceLBController(Controller):
                 self.queue.add(meta.key(service))
 
     async def sync(self, key: str) -> None:
-        """Assign or release the address of service ``key``. A service with ``spec.loadBalancerClass`` is another
-        controller's."""
+        """Assign or release the address of Service ``key``. Services with a ``loadBalancerClass`` are ignored."""
         service = self.services.get(key)
         if service is None or service.spec.loadBalancerClass or not _load_balancer_index(service):
             return

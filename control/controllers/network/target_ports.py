@@ -4,7 +4,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import intstr_pb2
 
 Ports = tuple[tuple[str, str, int, str], ...]
-"""(name, protocol, port number, application protocol), sorted."""
+"""A sorted tuple of (name, protocol, port number, application protocol) entries."""
 
 
 def serves(pod: core.Pod) -> bool:
@@ -13,7 +13,7 @@ def serves(pod: core.Pod) -> bool:
 
 
 def ports_of(service: core.Service, pod: core.Pod) -> Ports:
-    """The service's ports as numbers in this pod; a named target port that the pod does not have is left out."""
+    """Resolve the Service's target ports for a pod, omitting named ports that the pod does not have."""
     ports = []
     for port in service.spec.ports:
         number = target_port(port, pod)
@@ -23,8 +23,9 @@ def ports_of(service: core.Service, pod: core.Pod) -> Ports:
 
 
 def target_port(port: core.ServicePort, pod: core.Pod) -> int | None:
-    """The number of a port's target in ``pod``: its targetPort, by number or by container port name; else its port."""
+    """Resolve a Service port to a port number in ``pod``. Return None if a named target port does not exist."""
     target: intstr_pb2.IntOrString = port.targetPort
+    # An IntOrString of type 1 holds a string.
     if target.type == 1:
         return _named_port(target.strVal, port.protocol or "TCP", pod)
     return target.intVal or port.port

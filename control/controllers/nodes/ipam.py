@@ -1,7 +1,7 @@
-"""The node IPAM controller: allocates a unique pod CIDR to each node. ``free_range`` is pure.
+"""The node IPAM controller, which gives each node a unique ``spec.podCIDR``.
 
-The range is written to the node's ``spec.podCIDR``, which the kubelet passes to the container runtime. Allocation is
-round-robin, as in Kubernetes, because the pods of a deleted node stay endpoints for a while and its host may return.
+Ranges are allocated round-robin, as in Kubernetes. A deleted node's range is not reused immediately, because its pods
+remain in endpoints for a while and its host may come back.
 """
 
 import logging
@@ -23,8 +23,10 @@ PREFIX_LENGTH = 24
 
 
 def free_range(cluster: IPv4Network, taken: Iterable[str]) -> str | None:
-    """The range of the cluster's network that follows the highest of ``taken``, or else the first that overlaps none of
-    them. None if there is none left."""
+    """Return the next free pod CIDR after the highest in ``taken``, wrapping around.
+
+    Return None if no range is free.
+    """
     length = max(PREFIX_LENGTH, cluster.prefixlen)
     used = {number for cidr in taken for number in _numbers(cidr, length)}
     candidates = _numbers(str(cluster), length)
@@ -35,14 +37,16 @@ def free_range(cluster: IPv4Network, taken: Iterable[str]) -> str | None:
 
 @lru_cache(8192)
 def _numbers(cidr: str, length: int) -> range:
-    """The networks of the prefix length ``length`` that overlap ``cidr``, as numbers: the bits of their prefix."""
+    """Return the subnets with prefix length ``length`` that overlap ``cidr``, each identified by its prefix as an
+    integer.
+    """
     network = IPv4Network(cidr)
     first, last = int(network.network_address), int(network.broadcast_address)
     return range(first >> 32 - length, (last >> 32 - length) + 1)
 
 
 def natural_sort_key(name: str) -> tuple[tuple[int, str], ...]:
-    """A sort key that puts node-2 before node-10. The nodes of one host got their ranges in this order."""
+    """Return a sort key that puts node-2 before node-10."""
     return tuple((int(part), "") if part.isdigit() else (0, part) for part in re.split(r"(\d+)", name))
 
 
@@ -59,7 +63,7 @@ class NodeIPAMController(Controller):
         self._nodes.add_handler(self._on_change)
         self._allocated: dict[str, str] = {}
         self._released: dict[str, None] = {}
-        """The ranges of deleted nodes, the oldest first. A node gets one of them only if no other is left."""
+        """The CIDRs of deleted nodes, oldest first. They are reused only when no other range is free."""
         self._is_full = False
         """Whether the ranges are exhausted, and no node has been deleted since."""
 
@@ -77,6 +81,7 @@ class NodeIPAMController(Controller):
             return
         nodes = {node.metadata.name: node for node in self._nodes.list()}
         waiting = [name for name, node in nodes.items() if not node.spec.podCIDR and name not in self._allocated]
+        # The nodes of one host got their ranges in this order.
         for name in sorted(waiting, key=natural_sort_key):
             taken = [node.spec.podCIDR for node in nodes.values() if node.spec.podCIDR]
             cidr = self._next([*taken, *self._allocated.values()])

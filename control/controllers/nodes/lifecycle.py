@@ -1,8 +1,8 @@
-"""The node lifecycle controller: marks nodes that stop reporting as Unknown, taints them and evicts their pods.
+"""The node lifecycle controller, which marks unresponsive nodes as Unknown, taints them and evicts their pods.
 
-A node reports through its Lease, or else through its status. What counts is when this controller last saw either
-change, so the clocks of other hosts do not matter. Times are Kubernetes' defaults: a node is silent after 40 s, and
-pods without a toleration of their own are evicted after 5 min. ``assess`` and ``evictions`` are pure.
+A node sends heartbeats through its Lease or its status. The controller times them with its own clock, so clock
+differences between hosts do not matter. By default, a node is unresponsive after 40 s, and pods without their own
+toleration are evicted after 5 minutes.
 """
 
 import logging
@@ -39,7 +39,7 @@ CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
 @dataclass(frozen=True)
 class Assessment:
-    """How a node should be marked, and when to check it again (seconds from now, None for never)."""
+    """A node's health, the taints that it should have, and the seconds until it should be checked again."""
 
     silent: bool
     taints: tuple[tuple[str, str], ...] = ()
@@ -48,7 +48,7 @@ class Assessment:
 
 
 def assess(node: core.Node, last_seen: float, now: float, grace_s: float = GRACE_S) -> Assessment:
-    """Assess ``node``, which last reported at ``last_seen``. The taints (key, effect) replace ``MANAGED_TAINTS``."""
+    """Determine a node's health and its (key, effect) taints from its conditions and last heartbeat time."""
     silent = now - last_seen >= grace_s
     ready = "Unknown" if silent else _ready(node)
     key = {"False": NOT_READY, "Unknown": UNREACHABLE}.get(ready)
@@ -65,9 +65,9 @@ def _ready(node: core.Node) -> str:
 
 
 def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Node | None:
-    """A copy of ``node`` whose taints among ``MANAGED_TAINTS`` are exactly ``desired``; None if they already are.
+    """Return a copy of ``node`` with its condition-related taints set to ``desired``, or None if nothing changes.
 
-    Other taints stay. Each NoExecute taint gets a timeAdded, from which the tolerationSeconds of pods are counted.
+    Other taints are kept. Every NoExecute taint gets a ``timeAdded``, from which ``tolerationSeconds`` is measured.
     """
     others = [taint for taint in node.spec.taints if taint.key not in MANAGED_TAINTS]
     managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in MANAGED_TAINTS}
@@ -113,10 +113,10 @@ class Evictions:
 def evictions(
     taints: Sequence[core.Taint], pods: Iterable[core.Pod], now: float, timeout_s: float = EVICTION_TIMEOUT_S
 ) -> Evictions:
-    """Plan the evictions from a node with ``taints``.
+    """Plan which pods to evict from a node with the given taints.
 
-    A pod that tolerates a NoExecute taint for a time stays that long from timeAdded, or from its arrival on the node.
-    Any other is evicted immediately, or after ``timeout_s`` for the taints of a silent or unready node.
+    A pod's ``tolerationSeconds`` start when the taint was added or the pod was scheduled, whichever is later. A pod
+    without a toleration is evicted immediately, except that not-ready and unreachable taints allow ``timeout_s``.
     """
     active = [taint for taint in taints if taint.effect == "NoExecute"]
     due: list[core.Pod] = []
@@ -133,7 +133,7 @@ def evictions(
 
 
 def _deadline(pod: core.Pod, taint: core.Taint, now: float, timeout_s: float) -> float | None:
-    """When ``taint`` evicts ``pod``; None for never."""
+    """Return the time at which ``taint`` evicts ``pod``, or None if the pod tolerates it forever."""
     matching = [toleration for toleration in pod.spec.tolerations if tolerates(toleration, taint)]
     since = float(taint.timeAdded.seconds) if taint.HasField("timeAdded") else now
     if not matching:
@@ -149,7 +149,7 @@ def _eviction_fields(pod: core.Pod) -> tuple[str, Sequence[core.Toleration]]:
 
 
 class NodeController(Controller):
-    """Watches nodes and their leases; one key per node."""
+    """Monitors node heartbeats, taints unhealthy nodes and evicts their pods."""
 
     name = "node"
 
@@ -178,7 +178,7 @@ class NodeController(Controller):
             self.queue.add(new.metadata.name)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
-        """Queue the pod's node if it has a NoExecute taint: the pod may be new there, or have other tolerations."""
+        """Queue a node with a NoExecute taint when a pod is assigned to it or changes its tolerations."""
         if new is not None and new.spec.nodeName and (old is None or _eviction_fields(old) != _eviction_fields(new)):
             node = self.nodes.get(new.spec.nodeName)
             if node is not None and any(taint.effect == "NoExecute" for taint in node.spec.taints):
@@ -235,7 +235,7 @@ class NodeController(Controller):
         return await self.client.update_status(changed)
 
     async def _mark_pods(self, pods: Iterable[core.Pod]) -> None:
-        """Mark the pods of a node that is not ready as not ready, so that they are removed from endpoints."""
+        """Set the pods' Ready condition to False, so that they are removed from endpoints."""
         for pod in pods:
             if not meta.pod_is_ready(pod):
                 continue

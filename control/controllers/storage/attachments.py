@@ -28,12 +28,12 @@ from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
 log = logging.getLogger(__name__)
 
 MAX_WAIT_FOR_UNMOUNT_S = 360.0
-"""How long a node that is not ready may keep a volume that it does not need, seconds. As in Kubernetes."""
+"""The seconds after which an unneeded volume is forcibly detached from an unready node, as in Kubernetes."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """The actions for one node. Volumes are identified by their PersistentVolume name, attachments by their own."""
+    """The volumes to attach to and detach from one node."""
 
     attach: tuple[VolumeAttachment, ...] = ()
     detach: tuple[str, ...] = ()
@@ -42,7 +42,7 @@ class Plan:
     refused: dict[str, str] = field(default_factory=dict)
     """Volumes that are attached to another node, with the name of that node."""
     attached: tuple[str, ...] = ()
-    """The volumes that the node can mount now, by the names in its status."""
+    """The attached volumes to list in the node's ``status.volumesAttached``."""
 
 
 def plan(
@@ -51,9 +51,10 @@ def plan(
     attachments: Iterable[VolumeAttachment],
     mounted: Collection[str],
 ) -> Plan:
-    """Compare the volumes that the pods of ``node`` need with its attachments and those of the volumes.
+    """Plan which volumes to attach to a node and which to detach.
 
-    ``desired`` maps attachment names to volumes. ``mounted`` holds the volumes in use, as named in the node's status.
+    ``desired`` maps attachment names to the volumes that the node's pods need. ``attachments`` must also include those
+    volumes' attachments on other nodes. ``mounted`` is the node's ``status.volumesInUse``.
     """
     all_attachments = list(attachments)
     on_node = {
@@ -113,9 +114,9 @@ class AttachmentController(Controller):
         self.drivers.add_handler(lambda old, new: self._enqueue_all_nodes())
         self.attachments.add_handler(self._attachment_changed)
         self._refused: defaultdict[str, set[str]] = defaultdict(set)
-        """The nodes that wait for a volume, by its name."""
+        """For each volume name, the nodes that are waiting for the volume to be detached elsewhere."""
         self._overdue: dict[str, float] = {}
-        """Attachments whose node keeps a volume that it does not need, with the time at which that began."""
+        """For each unneeded attachment on an unready node, the time at which the wait for unmounting began."""
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         for node in {node for pod in (old, new) if pod is not None for node in _node_with_claims(pod)}:
@@ -178,7 +179,7 @@ class AttachmentController(Controller):
         return self.pods.by_index("storage", node)
 
     def _users(self, node: str) -> dict[str, tuple[core.PersistentVolume, core.Pod]]:
-        """The volumes that must be attached to a node, each with a pod that needs it, by attachment."""
+        """Return a (volume, pod that uses it) pair for each attachment that the node needs, by attachment name."""
         users = {}
         for pod in self._pods_on(node):
             for name in claims.used_by(pod):

@@ -24,7 +24,7 @@ NORMAL_REASONS = ("WaitForFirstConsumer", "ExternalProvisioning", "FailedBinding
 
 @dataclass(frozen=True)
 class Plan:
-    """The volume to bind, if there is one; otherwise the claim's phase and the event that reports what is missing."""
+    """The volume to bind to a claim, or else the claim's phase and an event that explains why it cannot be bound."""
 
     volume: core.PersistentVolume | None = None
     phase: str = "Bound"
@@ -38,7 +38,7 @@ def plan(
     storage_class: StorageClass | None,
     reaches: Callable[[core.PersistentVolume], bool],
 ) -> Plan:
-    """Plan the binding of ``claim``. ``reaches``: whether the node selected for its first pod can mount a volume."""
+    """Plan how to bind a claim. ``reaches(volume)`` returns whether the claim's selected node can mount a volume."""
     if claim.spec.volumeName:
         return _plan_for_named_volume(
             claim, next((v for v in volumes if v.metadata.name == claim.spec.volumeName), None)
@@ -79,7 +79,7 @@ def _plan_without_volume(name: str, storage_class: StorageClass | None) -> Plan:
 
 
 class ClaimController(Controller):
-    """Binds every PersistentVolumeClaim, and releases a deleted one when no pod uses it any more."""
+    """Binds PersistentVolumeClaims, and removes a deleted claim's protection finalizer once no pod uses the claim."""
 
     name = "persistentvolume"
 
@@ -132,7 +132,7 @@ class ClaimController(Controller):
             log.debug("claim or volume was deleted meanwhile", extra={"claim": key})
 
     def _check_data_source(self, claim: core.PersistentVolumeClaim, actions: Plan) -> Plan:
-        """``actions``, or the reason why the claim's volume cannot be populated."""
+        """Return ``actions``, or a ProvisioningFailed plan if the claim's data source cannot be used."""
         storage_class = self.classes.get(claim.spec.storageClassName)
         if actions.volume is not None or claim.spec.volumeName or not claims.has_data_source(claim):
             return actions
@@ -148,7 +148,9 @@ class ClaimController(Controller):
         return actions
 
     def _candidates(self, claim: core.PersistentVolumeClaim) -> list[core.PersistentVolume]:
-        """The volume that the claim names, or else those that are reserved for it or free."""
+        """Return the volume in ``spec.volumeName`` if that is set, or else all volumes that are free or reserved for
+        the claim.
+        """
         if claim.spec.volumeName:
             return [*filter(None, [self.volumes.get(claim.spec.volumeName)])]
         return [*self.volumes.by_index("claim", meta.key(claim)), *self.volumes.by_index("claim", "")]

@@ -8,7 +8,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def claim_for(pod: core.Pod, volume: core.Volume) -> core.PersistentVolumeClaim:
-    """The claim of an ephemeral volume. Pure."""
+    """Build the PersistentVolumeClaim for a generic ephemeral volume."""
     template = volume.volumeSource.ephemeral.volumeClaimTemplate
     claim = core.PersistentVolumeClaim(spec=template.spec)
     claim.metadata.name, claim.metadata.namespace = claims.name_for(pod, volume), pod.metadata.namespace
