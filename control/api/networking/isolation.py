@@ -285,7 +285,9 @@ def _spans(port: NetworkPolicyPort, pod: Pod) -> Spans:
         return ((0, PORT_MAX),)
     if not _is_named(port):
         return ((port.port.intVal, port.endPort or port.port.intVal),)
-    declared = (container_port for container in pod.spec.containers for container_port in container.ports)
+    # As with a Service's targetPort, the port may belong to a sidecar, but not to an ordinary init container.
+    sidecars = (container for container in pod.spec.initContainers if container.restartPolicy == "Always")
+    declared = (container_port for container in (*pod.spec.containers, *sidecars) for container_port in container.ports)
     return tuple(
         (container_port.containerPort, container_port.containerPort)
         for container_port in declared

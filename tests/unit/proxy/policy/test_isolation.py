@@ -216,3 +216,16 @@ def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
         0,
         1,
     ]
+
+
+def test_named_ports_are_found_in_sidecars_but_not_in_other_init_containers():
+    rule = {"ports": [{"protocol": "TCP", "port": name} for name in ("metrics", "setup")]}
+    spec = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "ingress": [rule], "egress": [rule]}
+    head = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": "a"}}
+    server, client = map(from_json, PODS[:2])
+    server.spec.initContainers.add(name="sidecar", restartPolicy="Always").ports.add(name="metrics", containerPort=9090)
+    server.spec.initContainers.add(name="init").ports.add(name="setup", containerPort=9091)
+    isolation = isolate([from_json({**head, "spec": spec})], [server, client], map(from_json, NAMESPACES), [])
+    target, source = (ranges.number(pod.status.podIP) for pod in (server, client))
+    assert not ranges.contains(isolation.denied_clients(target, "TCP", 9090), source)
+    assert ranges.contains(isolation.denied_clients(target, "TCP", 9091), source)
