@@ -89,7 +89,8 @@ class Queue:
         entry.attempts += 1
         entry.refused_by = frozenset(refused_by)
         failures = entry.attempts - (IMMEDIATE_RETRIES if entry.refused_by else 0)
-        entry.ready_at = now + (min(BACKOFF_INITIAL_S * 2 ** (failures - 1), BACKOFF_MAX_S) if failures > 0 else 0)
+        doublings = min(failures - 1, 32)  # an unbounded power of two would eventually overflow a float
+        entry.ready_at = now + (min(BACKOFF_INITIAL_S * 2**doublings, BACKOFF_MAX_S) if failures > 0 else 0)
         # If a relevant change happened during the attempt, retry after the back-off instead of waiting for another
         # change.
         missed = self._missed.pop(key, set())

@@ -88,3 +88,12 @@ def test_changed_pod_is_tried_at_once_and_removed_pod_never() -> None:
     queue.remove("gone")
     assert keys(queue, 1000.0) == ["changed"]
     assert len(queue) == 1
+
+
+def test_back_off_stays_at_ten_seconds_after_thousands_of_attempts() -> None:
+    queue = Queue()
+    queue.add("p", 0, 0.0)
+    for now in range(0, 20_000, 10):
+        assert keys(queue, now) == ["p"]
+        queue.rest("p", (), now)
+    assert queue.next_at() == 20_000
