@@ -159,9 +159,10 @@ def _unspecified_resources(quota: core.ResourceQuota, obj: ApiObject) -> list[st
     if not isinstance(obj, core.Pod) or has_pod_level(obj):
         return []
     missing = []
+    containers = (*obj.spec.initContainers, *obj.spec.containers)
     for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_SPECIFIED):
         part = "limits" if name.startswith("limits.") else "requests"
-        container_names = [c.name for c in obj.spec.containers if _unit(name) not in getattr(c.resources, part)]
+        container_names = sorted(c.name for c in containers if _unit(name) not in getattr(c.resources, part))
         missing += [f"{name} for: {','.join(container_names)}"] if container_names else []
     return missing
 

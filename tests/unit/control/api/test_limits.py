@@ -204,3 +204,9 @@ def test_a_quota_limits_the_devices_of_a_class() -> None:
     assert f"requested: {entry}=3, used: {entry}=3" in quotas.violation(quota, three, quotas.usage_of(three))
     all_devices = claim({"name": "x", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}})
     assert f"requested: {entry}=32" in quotas.violation(quota, all_devices, [])
+
+
+def test_init_containers_must_specify_the_resources_that_a_quota_tracks() -> None:
+    web = pod(CPU, initContainers=[{"name": "setup", "image": "i"}])
+    message = quotas.violation(quota({"requests.cpu": "1"}), web, [])
+    assert message == "failed quota: demo: must specify requests.cpu for: setup"
