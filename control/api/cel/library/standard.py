@@ -56,7 +56,9 @@ def quotient(one: int, other: int) -> int:
 def _remainder(one: int, other: int) -> int:
     if not other:
         raise ValueError("modulus by zero")
-    return one - other * check_int64(quotient(one, other))
+    if one == INT_MIN and other == -1:
+        raise ValueError("integer overflow")
+    return one - other * quotient(one, other)
 
 
 def _within(limit: Callable[[int], int], compute: Callable[[int, int], int]) -> Callable[[int, int], int]:

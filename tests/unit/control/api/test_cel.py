@@ -269,3 +269,9 @@ def test_random_expressions_evaluate_or_fail_cleanly() -> None:
 def test_a_device_selector_is_checked_when_it_is_written(text: str, message: str) -> None:
     causes = validate(DeviceClass(metadata={"name": "a"}, spec={"selectors": [{"cel": {"expression": text}}]}))
     assert [message in cause.message for cause in causes] == ([True] if message else [])
+
+
+def test_the_remainder_of_a_large_unsigned_integer_does_not_overflow():
+    assert evaluate("18446744073709551615u % 1u", {}) == 0
+    with pytest.raises(ExpressionError, match="integer overflow"):
+        evaluate("-9223372036854775808 % -1", {})
