@@ -248,15 +248,16 @@ def _volume_types(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
 
 def _non_root(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    pod_default = spec.securityContext.runAsNonRoot
+    def allows_root(context: core.SecurityContext | core.PodSecurityContext) -> bool:
+        return context.HasField("runAsNonRoot") and not context.runAsNonRoot
 
-    def can_run_as_root(container: core.Container | core.EphemeralContainerCommon) -> bool:
-        context = container.securityContext
-        return not (context.runAsNonRoot if context.HasField("runAsNonRoot") else pod_default)
-
-    if bad := [container for container in containers if can_run_as_root(container)]:
-        subjects = f"pod or {_format_names(bad)}" if not pod_default else _format_names(bad)
-        yield f"runAsNonRoot != true ({subjects} must set securityContext.runAsNonRoot=true)"
+    bad = [container for container in containers if allows_root(container.securityContext)]
+    unset = [container for container in containers if not container.securityContext.HasField("runAsNonRoot")]
+    subjects = [*(["pod"] if allows_root(spec.securityContext) else []), *([_format_names(bad)] if bad else [])]
+    if subjects:
+        yield f"runAsNonRoot != true ({' and '.join(subjects)} must not set securityContext.runAsNonRoot=false)"
+    elif unset and not spec.securityContext.runAsNonRoot:
+        yield f"runAsNonRoot != true (pod or {_format_names(unset)} must set securityContext.runAsNonRoot=true)"
 
 
 def _root_user(spec: core.PodSpec, containers: Containers) -> Iterator[str]:

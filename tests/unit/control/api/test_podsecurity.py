@@ -144,3 +144,10 @@ def test_each_control_applies_to_every_kind_of_container(level: str, container: 
     for field in ("containers", "initContainers", "ephemeralContainers"):
         pod = from_json({"apiVersion": "v1", "kind": "Pod", "spec": {field: [changed], **spec}})
         assert len(violations(pod.spec, Standard(level), {})) == 1, field
+
+
+def test_restricted_forbids_an_explicit_run_as_non_root_false() -> None:
+    root = {"runAsNonRoot": False}
+    message = "runAsNonRoot != true ({} must not set securityContext.runAsNonRoot=false)"
+    assert check_level("restricted", SAFE, securityContext=root) == [message.format("pod")]
+    assert check_level("restricted", SAFE | root, securityContext=root) == [message.format('pod and container "c"')]
