@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from knarr.control.api.describers.common import Lines, events, head, quantities, table, timestamp
 from knarr.control.api.formats import quantity
+from knarr.control.api.pods.resources import pod_limits, pod_requests
 from knarr.control.api.printers.common import NONE, UNSET, age, join_or_none
 from knarr.control.api.printers.core import node_roles
 
@@ -118,9 +119,8 @@ def _pods(pods: Sequence[core.Pod], allocatable: Mapping[str, Quantity], now_s: 
 
 def pod_total(pod: core.Pod, resource: str, field: str) -> Fraction:
     """Return a pod's total request or limit for a resource. ``field`` is "requests" or "limits"."""
-    amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.containers]
-    init_amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.initContainers]
-    return max([sum(amounts, Fraction(0)), *init_amounts])
+    amounts = pod_requests(pod) if field == "requests" else pod_limits(pod)
+    return Fraction(amounts.get(resource, 0), 1000 if resource == "cpu" else 1)
 
 
 def _share(value: Fraction, resource: str, allocatable: Mapping[str, Quantity]) -> str:
