@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 
 class VolumeController(Controller):
-    """Writes the phase of every PersistentVolume, and releases a deleted one when it is no longer bound to a claim."""
+    """Updates the phase of PersistentVolumes, and removes the protection finalizer from deleted, unbound volumes."""
 
     name = "volume"
 

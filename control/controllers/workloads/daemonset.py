@@ -32,7 +32,7 @@ class DaemonSetController(RevisionedOwner):
                 self.queue.add(meta.key(owner))
 
     async def sync(self, key: str) -> None:
-        """See Controller.sync."""
+        """Reconcile the pods, revisions and status of DaemonSet ``key``."""
         owner = self.owners.get(key)
         if owner is None or meta.is_deleting(owner):
             return

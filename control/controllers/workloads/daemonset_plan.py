@@ -26,7 +26,7 @@ TOLERATED = (
 )
 """Taints that the pods of a DaemonSet always tolerate."""
 NO_NETWORK = ("node.kubernetes.io/network-unavailable", "NoSchedule")
-"""Also tolerated by pods that use the host network."""
+"""A taint that DaemonSet pods tolerate if they use the host network."""
 
 BURST = 250
 """The maximum number of pods created, and of pods deleted, in one sync."""
@@ -37,7 +37,10 @@ BACKOFF_MAX_S = 900.0
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one DaemonSet. ``failed``: the pods in ``delete`` whose containers have terminated."""
+    """The planned changes for one DaemonSet.
+
+    ``failed`` lists the pods that are deleted because they have terminated.
+    """
 
     claim: Claim
     create: tuple[core.Pod, ...] = ()
@@ -49,9 +52,12 @@ class Actions:
 
 @dataclass
 class DaemonNode:
-    """One node. ``should_run``: it should have a pod. ``may_continue``: an existing pod may keep running.
+    """A node from a DaemonSet's point of view.
 
-    ``pods``: its pods, oldest first, including those being deleted.
+    Attributes:
+        should_run: whether the node should have a pod.
+        may_continue: whether an existing pod may stay on the node.
+        pods: the DaemonSet's pods on the node, including terminating pods.
     """
 
     name: str
@@ -66,21 +72,21 @@ class DaemonNode:
 
 
 class Backoff:
-    """When a node's failed pod may be replaced: immediately, then after 1, 2, 4... seconds, at most 15 minutes.
+    """Delays the replacement of a node's failed pod, with exponential backoff from 1 second to 15 minutes.
 
-    The delay is reset on a node that has had no failure for twice the longest delay.
+    The first replacement is immediate. The backoff resets after 30 minutes without a failure.
     """
 
     def __init__(self) -> None:
         self._last: dict[str, tuple[float, float]] = {}
 
     def wait_s(self, key: str, now: float) -> float:
-        """How long a failed pod must not be replaced yet, seconds."""
+        """Return the seconds until a failed pod may be replaced."""
         since, delay_s = self._last.get(key, (now, 0.0))
         return max(0.0, since + delay_s - now)
 
     def replaced(self, key: str, now: float) -> None:
-        """Record that a failed pod is being replaced: the delay for the next one doubles."""
+        """Record that a failed pod is being replaced, and double the next delay."""
         self._last = {key: last for key, last in self._last.items() if now - last[0] < 2 * BACKOFF_MAX_S}
         _, delay_s = self._last.get(key, (now, BACKOFF_S / 2))
         self._last[key] = (now, min(2 * delay_s, BACKOFF_MAX_S))
@@ -95,13 +101,12 @@ def reconcile(
     now: float,
     held_s: Callable[[str], float] = lambda node: 0.0,
 ) -> Actions:
-    """Plan the next actions for ``owner``.
+    """Plan the next actions for a DaemonSet.
 
     Args:
-        mark: the revision hash label of pods created from its current template.
-        pods: the pods of its namespace.
-        settled: the cache shows every earlier creation and deletion. Until then, nothing is created or deleted.
-        held_s: how long the failed pod of a node must not be replaced yet, seconds.
+        mark: the revision hash of the current pod template.
+        settled: whether the cache reflects all earlier requests. If not, no pod is created or deleted.
+        held_s: a function that returns the seconds until a node's failed pod may be replaced.
     """
     claimed = claim(owner, pods)
     measure = PodChecker(mark, owner.spec.minReadySeconds, now)
@@ -126,7 +131,10 @@ def reconcile(
 
 
 def assess_nodes(owner: apps.DaemonSet, nodes: Iterable[core.Node], owned: Iterable[core.Pod]) -> list[DaemonNode]:
-    """Every node with its pods, and also nodes that no longer exist but are named by a pod."""
+    """Group a DaemonSet's pods by node, and check where pods should run.
+
+    Deleted nodes that still have pods are included.
+    """
     example = core.Pod(spec=owner.spec.template.spec)
     _add_tolerations(example.spec)
     places = {node.metadata.name: _assess_node(example, node) for node in nodes}
@@ -161,7 +169,7 @@ def node_of(pod: core.Pod) -> str:
 
 
 def pod_for(owner: apps.DaemonSet, mark: str, node: str) -> core.Pod:
-    """The pod for ``node``. The scheduler binds it there, and checks that it fits."""
+    """Build the DaemonSet's pod for a node. Node affinity makes the scheduler place the pod there."""
     pod = pod_from(owner, owner.spec.template)
     pod.metadata.labels[HASH_LABEL] = mark
     if generation := owner.metadata.annotations.get("deprecated.daemonset.template.generation"):
@@ -202,7 +210,7 @@ def _sync_nodes(places: Iterable[DaemonNode], measure: PodChecker, surging: bool
 
 
 def _pods_to_keep(running: Sequence[core.Pod], measure: PodChecker) -> list[core.Pod]:
-    """The pods of one node that stay: a new one, and also an old one until the new one is available."""
+    """Return the pods to keep on a node during a surge update. A ready old pod stays until the new pod is available."""
     new = next((pod for pod in running if measure.is_current(pod)), None)
     old = next((pod for pod in running if not measure.is_current(pod)), None)
     if new is not None and old is not None and (measure.is_available(new) or not meta.pod_is_ready(old)):
@@ -219,7 +227,7 @@ def _surge(owner: apps.DaemonSet, places: Iterable[DaemonNode]) -> int:
 def _rolling_update(
     owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
 ) -> tuple[list[str], list[core.Pod]]:
-    """Replace pods of earlier templates: unavailable ones immediately, the others as far as the limits allow."""
+    """Return the nodes that need an updated pod and the outdated pods to delete, within maxSurge or maxUnavailable."""
     eligible = [place for place in places if place.should_run]
     old = [place for place in eligible if place.live and not any(measure.is_current(pod) for pod in place.live)]
     serving = [place for place in old if any(measure.is_available(pod) for pod in place.live)]
@@ -239,7 +247,7 @@ def _rolling_update(
 def _status(
     owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
 ) -> tuple[apps.DaemonSetStatus, float | None]:
-    """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
+    """Return the status, and the seconds until the next pod becomes available, or None if no pod is waiting."""
     desired = sum(place.should_run for place in places)
     first = [place.pods[0] for place in places if place.should_run and place.pods]
     waits = [wait for pod in first if (wait := measure.wait_s(pod)) is not None]

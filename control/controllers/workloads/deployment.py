@@ -102,7 +102,9 @@ class DeploymentController(Controller):
             self.recorder.normal(deployment, "ScalingReplicaSet", message)
 
     async def _handle_name_conflict(self, deployment: apps.Deployment, rs: apps.ReplicaSet) -> None:
-        """Handle a name conflict: a stale cache if it is the deployment's own ReplicaSet, else a hash collision."""
+        """Increment ``collisionCount`` if a ReplicaSet's name is taken, unless the existing ReplicaSet is the desired
+        one.
+        """
         existing = await self.client.get(apps.ReplicaSet, rs.metadata.name, namespace=rs.metadata.namespace)
         if not meta.is_controlled_by(existing, deployment) or newest(deployment, [existing]) is None:
             changed: apps.Deployment = meta.copy_of(deployment)

@@ -1,8 +1,8 @@
-"""The Deployment reconciler: replaces the pods of one template with pods of the next, a few at a time. Pure.
+"""Plan a Deployment's rollout, which gradually replaces old pods with pods of the current template.
 
-A Deployment owns one ReplicaSet per template it has had. ``reconcile`` reads all of them and returns which to create,
-scale and delete. It plans one step, and is called again when that step has had its effect. The bounds are Kubernetes':
-never more than ``replicas + maxSurge`` pods, never fewer than ``replicas - maxUnavailable`` available ones.
+A Deployment owns one ReplicaSet per template. ``reconcile`` plans one step of creating, scaling and deleting
+ReplicaSets, and is called again after that step takes effect. As in Kubernetes, a rolling update keeps at most
+``replicas + maxSurge`` pods, and at least ``replicas - maxUnavailable`` available pods.
 """
 
 import hashlib
@@ -24,10 +24,10 @@ REVISION = "deployment.kubernetes.io/revision"
 DESIRED = "deployment.kubernetes.io/desired-replicas"
 FORMER_REVISIONS = "deployment.kubernetes.io/revision-history"
 FORMER_REVISIONS_MAX = 2000
-"""The length of that annotation above which its oldest numbers are dropped."""
+"""The maximum length of the revision-history annotation. The oldest revision numbers are dropped first."""
 NOT_INHERITED = (REVISION, FORMER_REVISIONS, DESIRED, MAX_REPLICAS, "kubectl.kubernetes.io/last-applied-configuration")
 ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
-"""Kubernetes uses these characters. Without vowels, a hash is unlikely to spell a word."""
+"""The characters of a template hash, as in Kubernetes. Vowels are omitted to avoid spelling words."""
 HASH_LENGTH = 10
 FAILURE = "ReplicaFailure"
 DEADLINE_S = 600
@@ -58,7 +58,7 @@ class Actions:
 
 
 def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now: float) -> Actions:
-    """Plan the next step for ``deployment``. ``owned``: the ReplicaSets that it controls."""
+    """Plan the next step for a Deployment, given the ReplicaSets that it owns."""
     is_deleting = meta.is_deleting(deployment)
     counted = (rs for rs in owned if is_deleting or not meta.is_deleting(rs))
     sets = sorted(counted, key=lambda rs: (revision_of(rs), rs.metadata.name))
@@ -93,7 +93,7 @@ def orphans(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> lis
 
 
 def template_hash(deployment: apps.Deployment) -> str:
-    """A short hash of the deployment's pod template and collision count, which gives another hash after a collision."""
+    """Hash the Deployment's pod template together with its collision count."""
     data = deployment.spec.template.SerializeToString(deterministic=True)
     return short_hash(data + str(deployment.status.collisionCount or "").encode())
 
@@ -121,7 +121,7 @@ def revision_of(rs: apps.ReplicaSet) -> int:
 
 
 def _revision(current: apps.ReplicaSet | None, old: Iterable[apps.ReplicaSet]) -> int:
-    """The current template's revision number: above all others, so that a rollback is a new revision."""
+    """Return the current template's revision number. It is always the highest, so a rollback gets a new number."""
     above = max((revision_of(rs) for rs in old), default=0)
     return revision_of(current) if current is not None and revision_of(current) > above else above + 1
 
@@ -129,7 +129,7 @@ def _revision(current: apps.ReplicaSet | None, old: Iterable[apps.ReplicaSet]) -
 def _new_replica_set(
     deployment: apps.Deployment, old: Sequence[apps.ReplicaSet], revision: int
 ) -> apps.ReplicaSet | None:
-    """The ReplicaSet of a new template. Recreate waits until the old pods are gone."""
+    """Build the ReplicaSet for a new template. With the Recreate strategy, return None while old pods still exist."""
     if _recreates(deployment) and any(map(_has_pods, old)):
         return None
     hash_value = template_hash(deployment)
@@ -162,7 +162,7 @@ def size_annotations(deployment: apps.Deployment) -> dict[str, str]:
 
 
 def _revise(deployment: apps.Deployment, current: apps.ReplicaSet, revision: int) -> apps.ReplicaSet | None:
-    """``current`` with the changes that need no rollout; None if it has them."""
+    """Return ``current`` with updated annotations and ``minReadySeconds``, or None if it is already up to date."""
     revised: apps.ReplicaSet = copy_of(current)
     revised.metadata.annotations.update(_annotations(deployment, revision))
     if 0 < revision_of(current) < revision:
@@ -187,7 +187,7 @@ def _has_pods(rs: apps.ReplicaSet) -> bool:
 
 
 def bounds(deployment: apps.Deployment) -> tuple[int, int, int]:
-    """(replicas, maxSurge, maxUnavailable). The limits are never both 0, because a rollout could not proceed."""
+    """Return (replicas, maxSurge, maxUnavailable) as absolute numbers."""
     desired = deployment.spec.replicas if deployment.spec.HasField("replicas") else 1
     if _recreates(deployment):
         return desired, 0, desired
@@ -212,7 +212,7 @@ def _is_resized(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) ->
 def _resize(
     deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet]
 ) -> Iterable[tuple[apps.ReplicaSet, int]]:
-    """Scale the ReplicaSets that have pods, or else the latest, without advancing the rollout."""
+    """Distribute a changed replica count over the ReplicaSets, without advancing the rollout."""
     desired, surge, _ = bounds(deployment)
     sets = [rs for rs in (*old, current) if rs is not None]
     active = [rs for rs in sets if rs.spec.replicas] or sets[-1:]
@@ -237,7 +237,7 @@ def _is_saturated(rs: apps.ReplicaSet, desired: int) -> bool:
 def _roll_out(
     deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet]
 ) -> Iterable[tuple[apps.ReplicaSet, int]]:
-    """Plan one step: scale up first, and down as far as the available pods allow."""
+    """Yield (ReplicaSet, new size) for the next rollout step, within the surge and availability limits."""
     desired, surge, max_unavailable = bounds(deployment)
     active = [rs for rs in (*old, current) if rs is not None and rs.spec.replicas]
     if _recreates(deployment) and any(map(_has_pods, old)) and active != [current]:
@@ -262,7 +262,7 @@ def _was_resized(rs: apps.ReplicaSet, desired: int) -> bool:
 def _scale_down_old(
     current: apps.ReplicaSet, old: Sequence[apps.ReplicaSet], available_min: int, total: int
 ) -> Iterable[tuple[apps.ReplicaSet, int]]:
-    """Scale down old ReplicaSets, oldest first: unavailable pods go first, available ones within ``available_min``."""
+    """Scale down old ReplicaSets, oldest first, while keeping at least ``available_min`` pods available."""
     unavailable_new = current.spec.replicas - current.status.availableReplicas
     budget = total - available_min - unavailable_new
     spare = current.status.availableReplicas + sum(rs.status.availableReplicas for rs in old) - available_min
@@ -293,9 +293,9 @@ def status_of(
     now: float,
     is_new: bool = False,
 ) -> tuple[apps.DeploymentStatus, float | None]:
-    """The status, and in how many seconds the progress deadline passes (None: it cannot).
+    """Return the Deployment's status, and the seconds until its progress deadline, or None if no deadline applies.
 
-    ``is_new``: ``current`` is about to be created.
+    ``is_new`` is true if the ``current`` ReplicaSet has yet to be created.
     """
     all_sets = [*old, *([current] if current is not None else [])]
     desired, _, max_unavailable = bounds(deployment)
@@ -352,8 +352,11 @@ def _progress(
     is_new: bool,
     now: float,
 ) -> float | None:
-    """Update the condition Progressing; returns the seconds until the deadline. Only a rollout has a deadline: it
-    counts from the last progress or resumption, and a pod that fails after the rollout does not start it again."""
+    """Update the Progressing condition, and return the seconds until the progress deadline, if any.
+
+    The deadline restarts whenever a rollout makes progress or is resumed. It does not apply after the rollout is
+    complete.
+    """
     spec = deployment.spec
     limit = spec.progressDeadlineSeconds if spec.HasField("progressDeadlineSeconds") else DEADLINE_S
     before = meta.find_condition(deployment.status.conditions, PROGRESSING)

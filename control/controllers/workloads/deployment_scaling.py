@@ -10,10 +10,10 @@ MAX_REPLICAS = "deployment.kubernetes.io/max-replicas"
 
 
 def proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> list[int]:
-    """The replicas for the ``active`` ReplicaSets (oldest first), if together they may have ``size``.
+    """Divide ``size`` replicas proportionally among the ``active`` ReplicaSets, which are given oldest first.
 
-    Each keeps its share, so a stuck rollout does not get all of a growing Deployment. The largest is served first and
-    gets what rounding leaves over. Among equals, that is the newest when growing and the oldest when shrinking.
+    The largest ReplicaSet gets any rounding remainder. Ties go to the newest when scaling up, and to the oldest when
+    scaling down.
     """
     sizes = [rs.spec.replicas for rs in active]
     total = sum(sizes)

@@ -18,7 +18,7 @@ from knarr.protos.k8s import policy_v1_pb2 as policy
 log = logging.getLogger(__name__)
 
 DELETION_S = 120
-"""How long an evicted pod counts as gone although it has not been deleted, seconds."""
+"""The seconds for which an evicted pod counts as disrupted while its deletion has not been observed."""
 
 
 UNMANAGED = "Pods without a controller are not counted: to cover them set spec.minAvailable to a number."
@@ -42,9 +42,10 @@ class NoScaleError(Exception):
 def assess(
     budget: policy.PodDisruptionBudget, pods: Sequence[core.Pod], scale_of: ScaleOf, now: float
 ) -> tuple[policy.PodDisruptionBudgetStatus, float | None]:
-    """The status for the budget's ``pods``, and the seconds until an evicted pod that was not deleted counts again.
+    """Return the budget's status, and the seconds until the next ``disruptedPods`` entry expires.
 
-    ``scale_of`` returns None for a pod without a controller, which is not counted as expected. Raises NoScaleError.
+    ``scale_of`` returns the replica count of a pod's controller, or None if the pod has no controller. Raises
+    NoScaleError.
     """
     expected, desired = _expected_counts(budget.spec, pods, scale_of)
     status = policy.PodDisruptionBudgetStatus(
@@ -66,7 +67,7 @@ def assess(
 def _expected_counts(
     spec: policy.PodDisruptionBudgetSpec, pods: Sequence[core.Pod], scale_of: ScaleOf
 ) -> tuple[int, int]:
-    """(expected pods, required healthy pods)."""
+    """Return the expected number of pods, and the number that must be healthy."""
     if _is_number(spec):
         return len(pods), spec.minAvailable.intVal
     scales = {scale.uid: scale.replicas for pod in pods if (scale := scale_of(pod)) is not None}

@@ -26,7 +26,7 @@ class Expectations:
         self._pending: dict[str, _Pending] = {}
 
     def expect(self, key: str, creations: int, deletions: Iterable[str], now: float) -> None:
-        """Call before the requests, with the number of creations and the uids to delete. Replaces earlier ones."""
+        """Record the creations and deletions that are about to be requested, replacing any earlier expectations."""
         self._pending[key] = _Pending(creations, set(deletions), now)
 
     def created(self, key: str, count: int = 1) -> None:

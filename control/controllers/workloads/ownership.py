@@ -22,7 +22,9 @@ def selector_of(owner: Owner) -> Selector:
 
 
 class Claim(NamedTuple):
-    """The pods of one owner. ``adopt``: those of ``owned`` without a controller; ``release``: no longer selected."""
+    """An owner's pods. ``adopt`` lists the pods to add an owner reference to, and ``release`` the pods to remove it
+    from.
+    """
 
     owned: list[core.Pod]
     adopt: list[core.Pod]
@@ -47,12 +49,12 @@ def claim(owner: Owner, pods: Iterable[core.Pod]) -> Claim:
 
 
 def is_active(pod: core.Pod) -> bool:
-    """Whether a pod counts: it has not finished and is not being deleted."""
+    """Return whether a pod is neither finished nor terminating."""
     return not meta.pod_is_finished(pod) and not meta.is_deleting(pod)
 
 
 def available_in(pod: core.Pod, min_ready_s: int, now: float) -> float | None:
-    """Seconds until ``pod`` has been ready for ``min_ready_s`` (0 or less: it has); None if it is not ready."""
+    """Return the seconds until a pod is available (0 or less if it already is), or None if the pod is not ready."""
     since = ready_since(pod)
     if since is None:
         return None
@@ -89,5 +91,5 @@ def slow_start_batches(number: int, first: int = 1) -> Iterable[int]:
 
 
 def scaled_value(value: IntOrString, of: int, rounding: Callable[[float], int] = math.ceil) -> int:
-    """The value of a number, or of a percentage of ``of``."""
+    """Resolve an integer or a percentage to a number. Percentages are relative to the total ``of``."""
     return rounding(int(value.strVal.rstrip("%") or 0) * of / 100) if value.type == 1 else value.intVal

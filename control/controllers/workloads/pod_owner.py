@@ -1,7 +1,6 @@
-"""The base of the controllers that own pods: pod events; adopting, releasing, creating and deleting pods.
+"""The base class of controllers that adopt, release, create and delete pods.
 
-Requests whose effect has not been observed yet are tracked (``expectations.py``); ``settled`` returns whether the cache
-can be trusted.
+Requests that the cache does not reflect yet are tracked as expectations (see ``expectations.py``).
 """
 
 import asyncio
@@ -26,7 +25,7 @@ class PodOwner(Controller):
 
     kind: type[Any]
     finalizers: Sequence[str] = ()
-    """Finalizers that every adopted pod gets, until its owner has counted it."""
+    """The finalizers to add to every adopted pod."""
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
@@ -38,7 +37,7 @@ class PodOwner(Controller):
         self.pods.add_handler(self._pod_changed)
 
     def settled(self, key: str) -> bool:
-        """Whether the cache shows everything that was requested. Until then, nothing may be created or deleted."""
+        """Return whether the cache reflects all pod creations and deletions that were requested for the owner ``key``."""
         is_satisfied = self.expectations.is_satisfied(key, self.env.now())
         if not is_satisfied:
             self.queue.add_after(key, TIMEOUT_S)  # in case the event never comes

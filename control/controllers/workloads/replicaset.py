@@ -18,7 +18,7 @@ class ReplicationBase(PodOwner):
     """Manages the pods of one kind of owner. Subclasses set the kind."""
 
     async def sync(self, key: str) -> None:
-        """See Controller.sync."""
+        """Reconcile the pods and status of the ReplicaSet or ReplicationController ``key``."""
         owner = self.owners.get(key)
         if owner is None:
             return
@@ -65,14 +65,14 @@ class ReplicationBase(PodOwner):
 
 
 class ReplicationManager(ReplicationBase):
-    """core/v1 ReplicationController."""
+    """Manages the pods of ReplicationControllers."""
 
     name = "replication"
     kind = core.ReplicationController
 
 
 class ReplicaSetController(ReplicationBase):
-    """apps/v1 ReplicaSet."""
+    """Manages the pods of ReplicaSets."""
 
     name = "replicaset"
     kind = apps.ReplicaSet

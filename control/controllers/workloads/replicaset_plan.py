@@ -24,7 +24,7 @@ DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one owner. ``counts`` are for its status; ``requeue_after_s`` is when a pod becomes available."""
+    """The planned pod changes and status counts for one ReplicaSet or ReplicationController."""
 
     claim: Claim
     create: int = 0
@@ -45,15 +45,14 @@ class Counts:
 
 
 def desired_replicas(owner: Replicated) -> int:
-    """spec.replicas, 1 if unset."""
+    """Return ``spec.replicas``, which defaults to 1."""
     return owner.spec.replicas if owner.spec.HasField("replicas") else 1
 
 
 def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
-    """Plan the next actions for ``owner``.
+    """Plan the next actions for a ReplicaSet or ReplicationController.
 
-    ``pods`` are those of its namespace. ``settled``: the cache shows every earlier creation and deletion. Until then,
-    nothing is created or deleted.
+    Pods are created or deleted only if ``settled`` is true, which means that the cache reflects all earlier requests.
     """
     claimed = claim(owner, pods)
     active = [pod for pod in claimed.owned if is_active(pod)]
@@ -69,7 +68,7 @@ def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: f
 
 
 def count(owner: Replicated, active: Sequence[core.Pod], now: float) -> tuple[Counts, float | None]:
-    """The status numbers, and in how many seconds the next ready pod becomes available (None: none will)."""
+    """Return the replica counts, and the seconds until the next pod becomes available, or None if no pod is waiting."""
     template_labels = owner.spec.template.metadata.labels.items()
     waits = [wait for pod in active if (wait := available_in(pod, owner.spec.minReadySeconds, now)) is not None]
     counts = Counts(
@@ -87,10 +86,10 @@ def _pods_to_delete(active: Sequence[core.Pod], number: int) -> list[core.Pod]:
 
 
 def deletion_rank(pod: core.Pod, on_same_node: int) -> tuple[object, ...]:
-    """Sort key for deletion: the pod that costs least to lose comes first. Kubernetes' order is:
+    """Return a sort key that orders pods for deletion as Kubernetes does.
 
-    without a node; not running; not ready; lower deletion cost by annotation; more pods on its node; ready for less
-    time; restarted more often; younger.
+    Unscheduled pods come first, then pods that are not running, then unready pods. Ties are broken by lower deletion
+    cost, more pods on the same node, shorter time ready, more restarts, and finally later creation.
     """
     phases = {"Pending": 0, "": 0, "Unknown": 1, "Running": 2}
     since = ready_since(pod)

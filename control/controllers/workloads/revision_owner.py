@@ -30,7 +30,10 @@ class RevisionedOwner(PodOwner):
         self.revisions.add_handler(self._revision_changed)
 
     async def history(self, owner: Revisioned) -> History:
-        """The owner's revisions. Stores that of the current template if it is new. Raises ApiError."""
+        """Return the owner's ControllerRevisions, creating a revision for the current template if needed.
+
+        Raises ApiError.
+        """
         known = list_claimable(self.env.informer(apps.ControllerRevision), owner, selector_of(owner))
         owned = [candidate for candidate in known if meta.is_controlled_by(candidate, owner)]
         if meta.is_deleting(owner):  # a new dependent would delay the deletion
@@ -42,7 +45,7 @@ class RevisionedOwner(PodOwner):
         return history if history.stored else History(await self._write(owner, history.present), True, history.past)
 
     async def forget(self, owner: Revisioned, history: History, in_use: Collection[str]) -> None:
-        """Delete the revisions beyond the history limit. ``in_use``: the names of revisions that pods still use."""
+        """Delete the ControllerRevisions beyond the history limit, except those named in ``in_use``."""
         for revision in revisions_to_delete(owner, history, in_use):
             name, namespace = revision.metadata.name, revision.metadata.namespace
             try:
@@ -64,16 +67,14 @@ class RevisionedOwner(PodOwner):
             log.debug("owner is gone", extra={"owner": meta.key(owner)})
 
     async def _write(self, owner: Revisioned, revision: apps.ControllerRevision) -> apps.ControllerRevision:
-        """Store a revision.
-
-        Its name is a hash of its content. If the name exists, either the revision is the owner's and the cache was
-        stale, or it belongs to a deleted predecessor: then it will be adopted or collected, and a retry succeeds.
-        """
+        """Create or update a ControllerRevision."""
         if revision.metadata.uid:
             return await self.client.update(revision)
         try:
             return await self.client.create(revision)
         except errors.AlreadyExists:
+            # The name is a hash of the content. If the revision is this owner's, the cache was stale. Otherwise it
+            # belongs to a deleted owner of the same name, and a retry succeeds once it has been adopted or collected.
             existing = await self.client.get(apps.ControllerRevision, revision.metadata.name, owner.metadata.namespace)
             if not meta.is_controlled_by(existing, owner):
                 raise

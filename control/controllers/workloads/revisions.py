@@ -20,17 +20,17 @@ HASH_LABEL = "controller-revision-hash"
 """The label of revisions and pods that identifies the template from which they were created."""
 
 STATEFUL_HASH_LABEL = "controller.kubernetes.io/hash"
-"""The revisions of a StatefulSet have this label instead."""
+"""The label that holds the template hash on a StatefulSet's ControllerRevisions."""
 
 Revisioned = apps.DaemonSet | apps.StatefulSet
 
 
 @dataclass(frozen=True)
 class History:
-    """The revisions of one owner.
+    """The ControllerRevisions of a DaemonSet or StatefulSet.
 
-    ``present`` is the revision of the current template; if it is not ``stored``, it is new or has a new number.
-    ``past`` holds the others, oldest first.
+    ``present`` is the current template's revision, and ``stored`` is false if that revision still has to be written.
+    ``past`` lists the other revisions, oldest first.
     """
 
     present: apps.ControllerRevision
@@ -38,13 +38,13 @@ class History:
     past: tuple[apps.ControllerRevision, ...] = ()
 
     def find(self, name: str) -> apps.ControllerRevision:
-        """The revision with this name, or else the present one."""
+        """Return the revision with the given name, falling back to the current revision."""
         return next((revision for revision in self.past if revision.metadata.name == name), self.present)
 
 
 @dataclass(frozen=True)
 class PodChecker:
-    """Checks pods for their template and availability. ``mark``: the label value of pods of the current template."""
+    """Checks whether pods are up to date and available. ``mark`` is the current template's revision label value."""
 
     mark: str
     min_ready_s: int
@@ -65,7 +65,7 @@ class PodChecker:
 
 
 def build_history(owner: Revisioned, revisions: Iterable[apps.ControllerRevision]) -> History:
-    """Sort the owner's revisions. The current template gets the highest number, even if it had an earlier one."""
+    """Sort the owner's revisions, and give the current template the highest revision number."""
     known = sorted(revisions, key=lambda revision: (revision.revision, revision.metadata.name))
     desired = _patch(owner.spec.template)
     same = next((revision for revision in reversed(known) if json.loads(revision.data.raw) == desired), None)

@@ -29,7 +29,7 @@ class StatefulSetController(RevisionedOwner):
         self.pods.add_handler(self._name_freed)
 
     def _name_freed(self, old: core.Pod | core.PersistentVolumeClaim | None, new: object | None) -> None:
-        """Queue the sets that may have waited for the name of a deleted pod or claim, regardless of its owner."""
+        """When a pod or claim is removed, queue the StatefulSets that may be waiting to reuse its name."""
         if old is None or new is not None:
             return
         words = old.metadata.name.split("-")[:-1]  # a pod is SET-ORDINAL, a claim TEMPLATE-SET-ORDINAL
@@ -38,7 +38,7 @@ class StatefulSetController(RevisionedOwner):
                 self.queue.add(key)
 
     async def sync(self, key: str) -> None:
-        """See Controller.sync."""
+        """Reconcile the pods, claims, revisions and status of StatefulSet ``key``."""
         owner = self.owners.get(key)
         if owner is None:
             return
