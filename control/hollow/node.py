@@ -65,16 +65,16 @@ class HollowReporter(NodeReporter):
     ) -> None:
         super().__init__(services.client, services.runtime, identity, machine)
         self._known = known
-        self._turns = pacing
+        self._pacing = pacing
 
     async def run(self) -> None:
         """Report until canceled."""
         clock = asyncio.get_running_loop().time
         reported_at = -STATUS_EVERY_S
         while True:
-            wait_s = self._turns.every_s * random.uniform(0.8, 1.0)  # jitter, so that nodes do not report in lockstep
+            wait_s = self._pacing.every_s * random.uniform(0.8, 1.0)  # jitter, so that nodes do not report in lockstep
             try:
-                async with self._turns.slots:
+                async with self._pacing.slots:
                     if self._changed.is_set() or clock() - reported_at >= STATUS_EVERY_S:
                         self._changed.clear()
                         await self._report()
@@ -110,7 +110,7 @@ class HollowNode:
         self._runtime = runtime
         self.reporter = reporter
         self._start = start
-        self._offer = node_allocatable(reporter.identity, reporter.machine)
+        self._allocatable = node_allocatable(reporter.identity, reporter.machine)
         self._workers: dict[str, PodWorker] = {}
 
     def pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
@@ -130,7 +130,7 @@ class HollowNode:
         worker = self._workers[new.metadata.uid] = HollowWorker(self._services, self._runtime, new.metadata.uid)
         worker.update(new)
         is_new = worker.is_active and not new.status.HasField("startTime")
-        if is_new and (rejected := rejection(new, others, self._offer)) is not None:
+        if is_new and (rejected := rejection(new, others, self._allocatable)) is not None:
             worker.refuse(rejected.message, rejected.reason)
         self._start(self._run(worker))
 

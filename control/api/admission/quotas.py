@@ -67,7 +67,7 @@ def status_of(quota: core.ResourceQuota, used_amounts: Amounts) -> core.Resource
     """Build a ResourceQuota's status from its hard limits and the amounts in use."""
     status = core.ResourceQuotaStatus(hard=quota.spec.hard)
     for name, value in used_amounts.items():
-        status.used[name].string = text_of(_unit(name), value)
+        status.used[name].string = text_of(_resource_of(name), value)
     return status
 
 
@@ -82,7 +82,7 @@ def violation(
         return ""
     if old is None and (missing := _unspecified_resources(quota, obj)):
         return f"failed quota: {quota.metadata.name}: must specify {'; '.join(missing)}"
-    hard = {name: amount(_unit(name), value.string) for name, value in quota.spec.hard.items()}
+    hard = {name: amount(_resource_of(name), value.string) for name, value in quota.spec.hard.items()}
     before = dict(_object_usage(old, kinds)) if old is not None and _covers(quota, _scopes(old)) else {}
     growth = {name: value - before.get(name, 0) for name, value in _object_usage(obj, kinds)}
     requested = {name: value for name, value in growth.items() if name in hard and value > 0}
@@ -91,13 +91,13 @@ def violation(
     if not over:
         return ""
     details = (
-        f"{title}: " + ",".join(f"{name}={text_of(_unit(name), values[name])}" for name in over)
+        f"{title}: " + ",".join(f"{name}={text_of(_resource_of(name), values[name])}" for name in over)
         for title, values in (("requested", requested), ("used", used_amounts), ("limited", hard))
     )
     return f"exceeded quota: {quota.metadata.name}, {', '.join(details)}"
 
 
-def _unit(name: str) -> str:
+def _resource_of(name: str) -> str:
     """Return the resource that a quota entry measures, such as ``cpu`` for ``limits.cpu``."""
     return name.rpartition(".")[2]
 
@@ -160,9 +160,9 @@ def _unspecified_resources(quota: core.ResourceQuota, obj: ApiObject) -> list[st
         return []
     missing = []
     containers = (*obj.spec.initContainers, *obj.spec.containers)
-    for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_SPECIFIED):
+    for name in sorted(name for name in quota.spec.hard if _resource_of(name) in MUST_BE_SPECIFIED):
         part = "limits" if name.startswith("limits.") else "requests"
-        container_names = sorted(c.name for c in containers if _unit(name) not in getattr(c.resources, part))
+        container_names = sorted(c.name for c in containers if _resource_of(name) not in getattr(c.resources, part))
         missing += [f"{name} for: {','.join(container_names)}"] if container_names else []
     return missing
 

@@ -131,7 +131,7 @@ def isolate(
             # differ from pod to pod. Pods with the same port numbers share one result.
             known: dict[tuple[Spans, ...], int] = {}
             for address, pod in targets:
-                spans = tuple(_spans(port, pod) for _, ports in rules for port in ports)
+                spans = tuple(_resolve_port(port, pod) for _, ports in rules for port in ports)
                 if spans not in known:
                     known[spans] = places.add(_ingress(rules, spans))
                 ingress[address].append(known[spans])
@@ -164,7 +164,7 @@ class _OpeningIndex:
 
     def __init__(self) -> None:
         self.openings: list[Openings] = []
-        self._sums: dict[tuple[int, ...], int] = {}
+        self._combined: dict[tuple[int, ...], int] = {}
 
     def add(self, openings: Iterable[Opening]) -> int:
         self.openings.append(tuple(opening for opening in openings if opening.peers))
@@ -172,9 +172,11 @@ class _OpeningIndex:
 
     def _combine(self, places: Sequence[int]) -> int:
         key = tuple(places)
-        if key not in self._sums:
-            self._sums[key] = key[0] if len(key) == 1 else self.add(o for place in key for o in self.openings[place])
-        return self._sums[key]
+        if key not in self._combined:
+            self._combined[key] = (
+                key[0] if len(key) == 1 else self.add(o for place in key for o in self.openings[place])
+            )
+        return self._combined[key]
 
 
 class _Selection(NamedTuple):
@@ -196,8 +198,8 @@ class _Pods:
         self._selected: dict[tuple[tuple[str, ...], bytes], _Selection] = {}
         for pod in pods:
             address = pod.status.podIP
-            is_over = pod.status.phase in ("Succeeded", "Failed")
-            if address and ":" not in address and not (pod.spec.hostNetwork or is_over):
+            is_finished = pod.status.phase in ("Succeeded", "Failed")
+            if address and ":" not in address and not (pod.spec.hostNetwork or is_finished):
                 self._by_namespace[pod.metadata.namespace].append((ranges.number(address), pod))
 
     def select(self, namespaces: tuple[str, ...], selector: LabelSelector) -> _Selection:
@@ -224,9 +226,9 @@ class _Pods:
         return ((address, pod) for address, pod in all_pods if ranges.contains(addresses, address))
 
     def _select_peer(self, peer: NetworkPolicyPeer, namespace: str) -> Ranges:
-        return self.select(self._names(peer, namespace), peer.podSelector).addresses
+        return self.select(self._peer_namespaces(peer, namespace), peer.podSelector).addresses
 
-    def _names(self, peer: NetworkPolicyPeer, namespace: str) -> tuple[str, ...]:
+    def _peer_namespaces(self, peer: NetworkPolicyPeer, namespace: str) -> tuple[str, ...]:
         if not peer.HasField("namespaceSelector"):
             return (namespace,)
         selector = from_message(peer.namespaceSelector)
@@ -265,11 +267,11 @@ def _egress(rule: NetworkPolicyEgressRule, cluster: _Pods, namespace: str) -> It
         yield Opening(peers)
     for port in rule.ports:
         if not _is_named(port):
-            yield from (Opening(peers, port.protocol, *span) for span in _spans(port, Pod()))
+            yield from (Opening(peers, port.protocol, *span) for span in _resolve_port(port, Pod()))
             continue
         by_spans = defaultdict(list)
         for address, pod in cluster.within(peers):
-            by_spans[_spans(port, pod)].append((address, pod))
+            by_spans[_resolve_port(port, pod)].append((address, pod))
         for spans, pods in by_spans.items():
             yield from (Opening(_ranges(pods), port.protocol, *span) for span in spans)
 
@@ -279,7 +281,7 @@ def _is_named(port: NetworkPolicyPort) -> bool:
     return bool(port.HasField("port") and port.port.type == 1)
 
 
-def _spans(port: NetworkPolicyPort, pod: Pod) -> Spans:
+def _resolve_port(port: NetworkPolicyPort, pod: Pod) -> Spans:
     """Resolve a policy's port to ranges of port numbers. A named port is looked up in ``pod``."""
     if not port.HasField("port"):
         return ((0, PORT_MAX),)

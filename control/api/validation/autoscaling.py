@@ -86,7 +86,7 @@ def _validate_source(name: str, source: Any, path: str, errors: FieldErrors) -> 
     if name == "containerResource":
         _validate_container(source, path, errors)
     _validate_target(target, f"{path}.target", errors)
-    _validate_choice(name, target, f"{path}.target", errors)
+    _validate_target_values(name, target, f"{path}.target", errors)
 
 
 def _validate_container(source: autoscaling.ContainerResourceMetricSource, path: str, errors: FieldErrors) -> None:
@@ -110,7 +110,7 @@ def _validate_target(target: autoscaling.MetricTarget, path: str, errors: FieldE
         errors.invalid(f"{path}.averageUtilization", target.averageUtilization, "must be greater than 0")
 
 
-def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, errors: FieldErrors) -> None:
+def _validate_target_values(name: str, target: autoscaling.MetricTarget, path: str, errors: FieldErrors) -> None:
     """Check that a metric's target sets the value fields that suit the metric's type."""
     value, average, utilization = map(target.HasField, ("value", "averageValue", "averageUtilization"))
     if name == "pods" and not average:

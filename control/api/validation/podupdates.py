@@ -39,7 +39,7 @@ def validate_pod_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> No
             errors.forbidden(f"spec.schedulingGates[{index}].name", message)
     after, before = _immutable_part(new.spec), _immutable_part(old.spec)
     if old.spec.schedulingGates:
-        _validate_directives(after, before, errors)
+        _validate_gated_placement(after, before, errors)
     if not equal(after, before):
         changed = _difference(after, before)
         errors.forbidden("spec", f"pod updates may not change fields other than {MUTABLE}\nchanged: {changed}")
@@ -70,7 +70,7 @@ def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
     return (one.key, one.operator, one.value, one.effect) == (other.key, other.operator, other.value, other.effect)
 
 
-def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
+def _validate_gated_placement(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
     """Check that a pod with scheduling gates only narrows its node selector and node affinity.
 
     These fields are then cleared in both specs, so that the caller can compare the remaining fields.
