@@ -27,7 +27,7 @@ Input = pb.ExecRequest | pb.AttachRequest
 Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[pb.StreamResponse, None]]
 """Takes a client's messages after the first, and yields the container's responses."""
 INPUT_BYTES_MAX = 512 << 10
-"""Larger input is passed on in parts, since each hop limits the size of a message."""
+"""The maximum size of a relayed stdin message. Larger input is split, because each hop limits the message size."""
 
 
 class Sockets(Protocol):
@@ -53,11 +53,11 @@ def exit_of(status: bytes) -> pb.Exit:
 async def deliver(
     relay: Relay, first: Input, requests: AsyncIterator[Input]
 ) -> AsyncGenerator[pb.StreamResponse, None]:
-    """Yield the responses of ``relay`` up to the exit, and pass on all of ``requests`` even if the client disconnects.
+    """Yield the responses of ``relay`` until the process exits, delivering all input even if the client disconnects.
 
-    If this generator is canceled or closed, the relay continues in the background with its output discarded. It is
-    canceled once it has sent the remaining requests and the end of stdin. So ``requests`` must end when the client has
-    disconnected, and the relay must not take a request before it has sent the previous one. Raises the relay's errors.
+    If this generator is closed or canceled, the relay keeps running in the background until it has sent the remaining
+    input and closed stdin. ``requests`` must therefore end when the client disconnects, and ``relay`` must send each
+    request before it reads the next. Errors from the relay are propagated.
     """
     responses: asyncio.Queue[pb.StreamResponse | None] = asyncio.Queue(1)
     is_sent = is_disconnected = False
@@ -98,7 +98,7 @@ async def deliver(
 
 
 async def _split_input(first: Input, requests: AsyncIterator[Input]) -> AsyncIterator[Input]:
-    """The requests with large input split, and with ``stdin_closed`` at the end if stdin is still open."""
+    """Yield the requests, splitting large stdin messages. Finish with ``stdin_closed`` if stdin is still open."""
     is_open = first.start.stdin
     async for request in requests:
         is_open = is_open and not request.stdin_closed
@@ -139,9 +139,9 @@ async def _connect(http: Sockets, url: str, heartbeat_s: float | None) -> AsyncI
 async def remote_command(
     http: Sockets, url: str, requests: AsyncIterator[Input], stdin: bool, heartbeat_s: float | None = 30
 ) -> AsyncGenerator[pb.StreamResponse, None]:
-    """Relay ``requests`` to the process behind ``url`` and yield its output, then its exit. Raises StreamFailed.
+    """Send ``requests`` to the process at ``url``, and yield its output and exit status. Raises StreamFailed.
 
-    ``stdin``: the process reads input; otherwise input messages are dropped.
+    Input is dropped unless ``stdin`` is true.
     """
     try:
         async with _connect(http, url, heartbeat_s) as socket:
@@ -200,7 +200,10 @@ async def _send_data(pod: PortForwardClient, requests: AsyncIterator[pb.PortForw
 
 
 def http_error() -> type[Exception]:
-    """aiohttp's exception class, for except clauses: a function, so that aiohttp is imported only after an error."""
+    """Return ``aiohttp.ClientError``.
+
+    Calling this in an except clause avoids importing aiohttp until an error occurs.
+    """
     import aiohttp
 
     return aiohttp.ClientError

@@ -24,7 +24,7 @@ FRAME_BYTES = 32 << 10
 KEEPALIVE_S = 60.0
 """Interval of the empty frames that keep the server from closing a forwarded connection as idle, seconds."""
 ERROR, STDIN, STDOUT, STDERR, RESIZE = 1, 3, 5, 7, 9
-"""The number of each stream, which must be odd for a client."""
+"""The SPDY stream IDs. Streams that a client opens must have odd IDs."""
 
 
 async def command(
@@ -115,7 +115,7 @@ async def connection(
 
 
 async def _send_connection(link: SpdyLink, requests: AsyncIterator[pb.PortForwardRequest]) -> None:
-    """Send the client's data, and then the end of its half of the connection."""
+    """Send the client's data, and then half-close the connection."""
     keepalive = asyncio.create_task(_keep_alive(link), name="forward-keepalive")
     try:
         async for request in requests:

@@ -21,7 +21,7 @@ from knarr.streams.transport import LosslessProtocol, flush, in_background, send
 
 CHUNK_BYTES = 64 << 10
 READ_AHEAD_BYTES = 4 << 20
-"""How much client input is buffered for a slow reader. Input that is still in the client's kernel is lost on exit."""
+"""The maximum amount of client input to buffer. Reading ahead avoids losing unsent input when the client exits."""
 LINGER_S = 30.0
 """How long the upstream server may take to close its side after the client has disconnected."""
 NOT_SENT = frozenset({"connection", "upgrade", "host", "content-length", "transfer-encoding", "authorization"})
@@ -83,7 +83,7 @@ async def tunnel(
 
 
 def _without_token(header: tuple[str, str]) -> tuple[str, str]:
-    """A header without the token that browsers send in it, which is for this server only."""
+    """Remove the bearer token from a Sec-WebSocket-Protocol header, so that the upstream server does not receive it."""
     name, value = header
     return (name, ", ".join(bearer.split(value)[0])) if name.lower() == "sec-websocket-protocol" else header
 
@@ -96,22 +96,22 @@ class HijackedResponse(web.Response):
         self.force_close()
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        """See aiohttp."""
+        """Do nothing, because the connection was hijacked."""
         return None
 
     async def write_eof(self, data: bytes = b"") -> None:
-        """See aiohttp."""
+        """Do nothing, because the connection was hijacked."""
 
 
 class _HijackedProtocol(LosslessProtocol):
-    """The protocol of a hijacked connection. ``owner``, aiohttp's protocol, is notified when it is lost."""
+    """The asyncio protocol of a hijacked connection. It also reports disconnection to aiohttp's original protocol."""
 
     def __init__(self, reader: asyncio.StreamReader, owner: asyncio.BaseProtocol) -> None:
         super().__init__(reader)
         self._owner = owner
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Report the lost connection to both the stream reader and aiohttp."""
         super().connection_lost(exc)
         self._owner.connection_lost(exc)
 
@@ -134,12 +134,12 @@ StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def _pipe(client: StreamPair, server: StreamPair) -> None:
-    """Copy until either side closes: both protocols end a stream with messages, never by half-closing TCP. The server
-    still gets all that the client has sent."""
+    """Copy data in both directions until either side closes. The server receives everything that the client sent."""
     inward, outward = (
         asyncio.create_task(_copy(*direction)) for direction in ((client[0], server[1]), (server[0], client[1]))
     )
     try:
+        # WebSocket and SPDY end their streams with messages, so EOF on either side ends the whole connection.
         await asyncio.wait([inward, outward], return_when=asyncio.FIRST_COMPLETED)
         client[1].close()
         if not outward.done():
@@ -151,7 +151,7 @@ async def _pipe(client: StreamPair, server: StreamPair) -> None:
 
 
 async def _half_close(writer: asyncio.StreamWriter) -> None:
-    """End the input of the peer, and leave its output open. asyncio does not offer that with TLS."""
+    """Shut down the socket's sending side only, which asyncio does not support for TLS."""
     await flush(sock := writer.get_extra_info("socket"))
     if not writer.is_closing():
         with suppress(OSError), socket.socket(fileno=os.dup(sock.fileno())) as copy:

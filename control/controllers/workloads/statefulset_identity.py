@@ -20,13 +20,13 @@ def name_of(owner: apps.StatefulSet, ordinal: int) -> str:
 
 
 def ordinal_of(owner: apps.StatefulSet, pod: core.Pod) -> int | None:
-    """The ordinal in the pod's name; None if that is not the name of a pod of ``owner``."""
+    """Return the ordinal in the pod's name, or None if the name does not belong to this StatefulSet."""
     ordinal = number(pod.metadata.name.removeprefix(f"{owner.metadata.name}-"))
     return ordinal if ordinal is not None and pod.metadata.name == name_of(owner, ordinal) and ordinal >= 0 else None
 
 
 def pod_for(owner: apps.StatefulSet, ordinal: int, template: core.PodTemplateSpec, revision: str) -> core.Pod:
-    """The pod ``ordinal``, built from ``template``. ``revision`` is the name of the template's ControllerRevision."""
+    """Build the pod with the given ordinal from ``template``. ``revision`` is the ControllerRevision's name."""
     pod = pod_from(owner, template)
     name = name_of(owner, ordinal)
     pod.metadata.name = pod.spec.hostname = name
@@ -68,9 +68,9 @@ def _claim(owner: apps.StatefulSet, template: core.PersistentVolumeClaim, ordina
 def owners_of(
     owner: apps.StatefulSet, claim: core.PersistentVolumeClaim, pod: core.Pod, leaving: bool
 ) -> list[OwnerReference]:
-    """A claim's owner references under the retention policy. ``leaving``: ``pod`` is removed by a scale-down.
+    """Return the owner references that the retention policy requires for a claim.
 
-    The policy does not apply to a claim that has another controller.
+    ``leaving`` is true if a scale-down removes the pod. The policy is ignored if the claim has another controller.
     """
     others = _other_owners(owner, claim, pod)
     if has_other_controller(owner, claim, pod):
@@ -79,7 +79,7 @@ def owners_of(
 
 
 def has_other_controller(owner: apps.StatefulSet, claim: core.PersistentVolumeClaim, pod: core.Pod) -> bool:
-    """Whether another object controls the claim, or it still belongs to a predecessor of ``owner`` or ``pod``."""
+    """Return whether the claim has another controller, or is owned by an earlier StatefulSet or pod of the same name."""
     own = {("StatefulSet", owner.metadata.name), ("Pod", pod.metadata.name)}
     return any(other.controller or (other.kind, other.name) in own for other in _other_owners(owner, claim, pod))
 

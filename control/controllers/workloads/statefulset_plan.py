@@ -30,7 +30,7 @@ from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one StatefulSet: create claims (``store``), update their owners, then change the pods."""
+    """The planned changes for one StatefulSet. ``store`` lists the PersistentVolumeClaims to create."""
 
     claim: Claim
     store: tuple[core.PersistentVolumeClaim, ...] = ()
@@ -42,7 +42,7 @@ class Actions:
     conflicts: tuple[str, ...] = ()
     """The names of claims that the retention policy cannot delete, because they have another controller."""
     stuck: tuple[str, ...] = ()
-    """The names of the pods in ``delete`` for which Kubernetes would keep waiting."""
+    """The names of unready pods that knarr replaces, whereas Kubernetes would wait for them to become ready."""
 
 
 def reconcile(
@@ -53,10 +53,9 @@ def reconcile(
     settled: bool,
     now: float,
 ) -> Actions:
-    """Plan the next step for ``owner``.
+    """Plan the next step for a StatefulSet.
 
-    ``pods`` and ``claims`` are those of its namespace. ``settled``: the cache shows every earlier creation and
-    deletion. Until then, nothing is created or deleted.
+    Nothing is created or deleted unless ``settled`` is true, which means that the cache reflects all earlier requests.
     """
     numbered = [pod for pod in pods if ordinal_of(owner, pod) is not None]
     claimed = claim(owner, numbered)
@@ -66,7 +65,7 @@ def reconcile(
         return Actions(claimed, status=status, requeue_after_s=requeue_after_s)
     stored = {volume_claim.metadata.name: volume_claim for volume_claim in claims}
     missing, delete = members.next_step()
-    # A name is free when its last pod is gone, whatever owned that pod, and so are the claims deleted with the pod.
+    # A pod can be recreated only after its predecessor, and any claims being deleted with it, are gone.
     taken = {pod.metadata.name for pod in numbered if meta.is_deleting(pod)}
     create = [
         ordinal
@@ -94,7 +93,7 @@ def reconcile(
 def _existing_claims(
     members: "Members", stored: dict[str, core.PersistentVolumeClaim]
 ) -> Iterable[tuple[int, core.Pod, core.PersistentVolumeClaim]]:
-    """(ordinal, pod, claim) for the claims of the set's pods that exist and are not being deleted."""
+    """Yield (ordinal, pod, claim) for each of the pods' claims that exists and is not being deleted."""
     for ordinal, pod in members.pods.items():
         for desired in claims_for(members.owner, ordinal):
             existing = stored.get(desired.metadata.name)
@@ -168,15 +167,15 @@ class Members:
         return create, [*delete, *self._renew(delete)]
 
     def blocks_kubernetes(self, pod: core.Pod) -> bool:
-        """Whether Kubernetes changes no pod of the set until this one is ready."""
+        """Return whether Kubernetes would pause the StatefulSet until ``pod`` becomes ready."""
         is_ordered = self.owner.spec.podManagementPolicy != "Parallel"
         is_unready = not meta.pod_is_ready(pod) and not meta.pod_is_finished(pod)
         return is_ordered and is_unready and ordinal_of(self.owner, pod) in self.desired
 
     def make(self, ordinal: int) -> core.Pod:
-        """A pod for ``ordinal``: of the previous template below the partition, else of the current one.
+        """Build the pod for an ordinal. Ordinals below the partition use the previous template.
 
-        So a new pod is never outdated, and a rollout replaces each pod at most once.
+        A new pod is therefore never outdated, so a rollout replaces each pod at most once.
         """
         revision = self.previous if ordinal < self.update_from else self.history.present
         template = self.owner.spec.template if revision is self.history.present else template_of(revision)
@@ -186,10 +185,10 @@ class Members:
         return self.rolls and ordinal >= self.update_from and not self.measure.is_current(pod)
 
     def _is_stuck(self, ordinal: int, pod: core.Pod) -> bool:
-        """Whether an outdated pod is not expected to ever become ready.
+        """Return whether an outdated, unready pod should be replaced without waiting for it to become ready.
 
-        That is the case if its template was abandoned before it became ready, or if it is not running. The latter
-        waits while a pod of the current template is unavailable, because that template may be the worse one.
+        This applies to a pod from an abandoned rollout. It also applies to a pod that is not running, but only if all
+        updated pods are available, because the new template might be worse.
         """
         if not self._is_outdated(ordinal, pod) or meta.pod_is_ready(pod):
             return False
@@ -225,7 +224,7 @@ class Members:
             yield self.pods[ordinal]
 
     def status(self) -> tuple[apps.StatefulSetStatus, float | None]:
-        """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
+        """Return the status, and the seconds until the next pod becomes available, or None if no pod is waiting."""
         staying = [pod for pod in self.pods.values() if not meta.is_deleting(pod)]
         waits = [wait for pod in self.pods.values() if (wait := self.measure.wait_s(pod)) is not None]
         previous = [pod for pod in staying if pod.metadata.labels.get(HASH_LABEL) == self.previous.metadata.name]
