@@ -26,7 +26,6 @@ class PullImage:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
         return ("pull", self.name)
 
 
