@@ -18,7 +18,10 @@ IMAGE_BACKOFF_SHOWS_AFTER_S = 1.0
 
 
 def set_container_statuses(observed: Observed, status: core.PodStatus) -> None:
-    """Add the statuses of the init containers in their order, and those of the other containers by name."""
+    """Add all container statuses to a pod's status.
+
+    Init containers keep their order, and the others are sorted by name.
+    """
     status.initContainerStatuses.extend(
         _container_status(observed, spec, observed.old.initContainerStatuses, init=True)
         for spec in observed.pod.spec.initContainers
@@ -35,12 +38,12 @@ def set_container_statuses(observed: Observed, status: core.PodStatus) -> None:
 
 
 def started_instances(runtime: PodRuntime, name: str) -> list[Container]:
-    """The instances that were started, newest first; the status leaves out one that is only created."""
+    """Return the instances of a container that have been started, newest first."""
     return [container for container in runtime.instances(name) if container.state is not State.CREATED]
 
 
 def _end_waiting(observed: Observed, status: core.PodStatus) -> None:
-    """Report the containers that were due to start as terminated. Those behind an init container keep waiting."""
+    """Mark a deleted pod's waiting containers as terminated, unless an init container was still blocking them."""
     init = status.initContainerStatuses
     regular = status.containerStatuses
     begun = [index for index, entry in enumerate(init) if entry.containerID]
@@ -121,7 +124,7 @@ def _is_ready(observed: Observed, spec: core.Container, newest: Container, init:
 def _absent_container(
     observed: Observed, spec: core.Container, old: core.ContainerStatus | None
 ) -> core.ContainerStatus:
-    """The status of a container that is not in the runtime: not created yet, or removed since the last report."""
+    """Build the status of a container that has not been created yet, or has been removed from the runtime."""
     status = core.ContainerStatus(
         name=spec.name, restartCount=0, image=spec.image, imageID="", ready=False, started=False
     )
@@ -160,7 +163,7 @@ def _waiting_state(observed: Observed, spec: core.Container) -> core.ContainerSt
 
 
 def _failure(observed: Observed, spec: core.Container) -> Failure | None:
-    """Why the container cannot start. The pod's volumes come before everything else."""
+    """Return the reason why a container cannot start, if any. A failed volume mount takes precedence."""
     if observed.pod.metadata.HasField("deletionTimestamp"):
         return None
     of_sandbox = observed.view.failures.get("")
@@ -223,7 +226,10 @@ def _mount_status(mount: core.VolumeMount, container: Container | None) -> core.
 
 
 def waiting_of(failure: Failure, image: str, now: float) -> core.ContainerStateWaiting:
-    """The waiting state after a failed start. A failed pull is ErrImagePull at first, then ImagePullBackOff."""
+    """Return the waiting state for a failed start.
+
+    A failed pull is shown as ErrImagePull at first, and then as ImagePullBackOff.
+    """
     if failure.reason == "ErrImagePull" and now >= failure.at + IMAGE_BACKOFF_SHOWS_AFTER_S:
         message = f'Back-off pulling image "{image}": ErrImagePull: {failure.message}'
         return core.ContainerStateWaiting(reason="ImagePullBackOff", message=message)
@@ -231,7 +237,7 @@ def waiting_of(failure: Failure, image: str, now: float) -> core.ContainerStateW
 
 
 def crash_loop(pod: core.Pod, name: str, container: Container) -> core.ContainerStateWaiting:
-    """The waiting state of a container that may not start again yet."""
+    """Return the CrashLoopBackOff waiting state for a container."""
     delay = (
         f"{int(container.backoff_s) // 60}m{int(container.backoff_s) % 60}s"
         if container.backoff_s >= 60

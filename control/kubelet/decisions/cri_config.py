@@ -39,14 +39,14 @@ RUNTIME_ANNOTATION_PREFIX = "dev.knarr/"
 
 
 def log_directory(pod: core.Pod, node: Node) -> str:
-    """Where the pod's logs are: ``<root>/<namespace>_<name>_<uid>``."""
+    """Return the pod's log directory, ``<root>/<namespace>_<name>_<uid>``."""
     return f"{node.log_root}/{pod.metadata.namespace}_{pod.metadata.name}_{pod.metadata.uid}"
 
 
 def sandbox_config(
     pod: core.Pod, attempt: int, node: Node, userns: cri.UserNamespace | None = None
 ) -> cri.PodSandboxConfig:
-    """The CRI config of the pod's sandbox number ``attempt``. Raises ConfigError."""
+    """Build the CRI config for a pod's sandbox. Raises ConfigError."""
     config = cri.PodSandboxConfig(
         metadata=cri.PodSandboxMetadata(
             name=pod.metadata.name, uid=pod.metadata.uid, namespace=pod.metadata.namespace, attempt=attempt
@@ -69,7 +69,7 @@ def sandbox_config(
 
 
 def _annotations_for_runtime(pod: core.Pod) -> dict[str, str]:
-    """The pod's annotations without those that control knarr's runtime, which a pod's author must not set."""
+    """Return the pod's annotations, except the ``dev.knarr/`` ones, which would let a pod control the runtime."""
     return {
         name: value
         for name, value in pod.metadata.annotations.items()
@@ -104,7 +104,7 @@ def _linux_sandbox(pod: core.Pod, node: Node) -> cri.LinuxPodSandboxConfig:
 def container_config(
     pod: core.Pod, spec: core.Container, attempt: int, backoff_s: float, node: Node, inputs: Inputs
 ) -> cri.ContainerConfig:
-    """The CRI config of instance ``attempt`` of container ``spec``. Raises ConfigError."""
+    """Build the CRI config for one of a pod's containers. Raises ConfigError."""
     variables = inputs.environment
     config = cri.ContainerConfig(
         metadata=cri.ContainerMetadata(name=spec.name, attempt=attempt),
@@ -153,7 +153,7 @@ def _merge_device_config(config: cri.ContainerConfig, plugged: cri.ContainerConf
 
 
 def _map_ids(config: cri.ContainerConfig, userns: cri.UserNamespace) -> None:
-    """Put the container into the pod's user namespace. Files of volumes keep the owners that they have on the node."""
+    """Put the container in the pod's user namespace, with ID-mapped mounts that preserve file ownership."""
     config.linux.security_context.namespace_options.userns_options.CopyFrom(userns)
     for mount in config.mounts:
         mount.uidMappings.extend(userns.uids)

@@ -1,4 +1,4 @@
-"""What the translation to CRI needs besides a pod's spec: the node's properties, and what the kubelet has prepared."""
+"""Data classes for the inputs, besides the pod spec, that are needed to build CRI configs."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -22,15 +22,15 @@ class Node:
     unified_cgroups: bool = False
     """True if the node has only cgroup v2."""
     keeps_id: bool = False
-    """True if the runtime has the flag ``--keep-id``."""
+    """Whether the runtime runs with ``--keep-id``, which maps a container's user to the host user."""
     cgroup_root: str = "/"
     owner: str = ""
-    """This value marks this kubelet's pods on a shared runtime."""
+    """The annotation value that marks this kubelet's pods when several kubelets share a runtime."""
     hugepages: tuple[str, ...] = ()
-    """The sizes of huge pages that the node has, if cgroups can limit them."""
+    """The node's huge page sizes. The tuple is empty if cgroups cannot limit huge pages."""
     dns: DNS = field(default_factory=DNS)
     seccomp_root: str = f"{STANDARD_ROOT}/seccomp"
-    """The directory of the seccomp profiles that pods name in ``localhostProfile``."""
+    """The directory against which a pod's seccomp ``localhostProfile`` is resolved."""
 
 
 @dataclass(frozen=True)
@@ -49,20 +49,20 @@ class Inputs:
     message_path: str = ""
     subpaths: Mapping[int, str] = field(default_factory=dict)
     node_mounts: Mapping[str, Sequence[NodeMount]] = field(default_factory=dict)
-    """See ``Volumes.node_mounts``."""
+    """Extra host directories that must appear inside each volume, by volume name."""
     images: Mapping[str, cri.ImageSpec] = field(default_factory=dict)
-    """The images that are volumes, by volume name."""
+    """The image for each image volume, by volume name."""
     target_id: str = ""
     """The id of the container whose PID namespace an ephemeral container joins."""
     devices: Sequence[str] = ()
-    """The devices of the container's claims, by the names that the runtime knows (CDI)."""
+    """The CDI names of the devices that the container gets through its resource claims."""
     plugged: cri.ContainerConfig = field(default_factory=cri.ContainerConfig)
     """The settings that device plugins add to the container."""
     userns: cri.UserNamespace | None = None
     """The pod's user namespace."""
     can_protect_submounts: bool = False
-    """Whether the runtime has recursive read-only mounts. One without them would silently ignore the request."""
+    """Whether the runtime supports recursive read-only mounts. Other runtimes silently ignore such a request."""
     cycle: int = 0
-    """See ``Container.cycle``."""
+    """How many times a RestartAllContainers rule has restarted the pod."""
     pre_stop: "stop_plan.PreStop | None" = None
-    """The preStop hook, for the container's stop plan."""
+    """The container's preStop hook, in the form that is passed to the runtime."""

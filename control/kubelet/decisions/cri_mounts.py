@@ -17,7 +17,10 @@ PROPAGATION = {
 
 
 def container_mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Iterable[cri.Mount]:
-    """The mounts of the container's volumes, and then ``inputs.mounts`` at the other paths. Raises ConfigError."""
+    """Yield the CRI mounts for a container's volumes, followed by extra mounts such as /etc/hosts.
+
+    Raises ConfigError.
+    """
     readonly = {volume.name for volume in pod.spec.volumes if _is_readonly(volume)}
     taken = {mount.mountPath for mount in spec.volumeMounts}
     for index, mount in enumerate(spec.volumeMounts):
@@ -46,9 +49,9 @@ def container_mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Ite
 
 
 def _needs_real_path(pod: core.Pod, spec: core.Container, mount: core.VolumeMount, real: str) -> bool:
-    """Whether a relocated part of /var/lib/kubelet is also mounted at its ``real`` path.
+    """Return whether a hostPath volume under /var/lib/kubelet must also be mounted at its real host path.
 
-    A driver mounts it at the same path as on the host, because the kubelet's requests contain host paths.
+    CSI drivers need this if the kubelet uses another directory, because the kubelet sends them real host paths.
     """
     target = Path(mount.mountPath)
     if not target.is_relative_to(STANDARD_ROOT) or mount.subPath or mount.subPathExpr:
@@ -58,7 +61,7 @@ def _needs_real_path(pod: core.Pod, spec: core.Container, mount: core.VolumeMoun
 
 
 def subpath_of(mount: core.VolumeMount, environment: Mapping[str, str | bytes]) -> str:
-    """The sub-path of a mount, "" for the whole volume. Raises ConfigError."""
+    """Return a mount's expanded subPath, or "" if the whole volume is mounted. Raises ConfigError."""
     if missing := sorted(name for name in referenced_names(mount.subPathExpr) if not environment.get(name)):
         raise ConfigError(f"volumeMount {mount.mountPath}: subPathExpr: missing value for {', '.join(missing)}")
     path = expand(mount.subPathExpr, environment) if mount.subPathExpr else mount.subPath
@@ -68,14 +71,14 @@ def subpath_of(mount: core.VolumeMount, environment: Mapping[str, str | bytes]) 
 
 
 def volume_path(mount: core.VolumeMount, volumes: Mapping[str, str]) -> str:
-    """Where the volume of a mount is on the host. Raises ConfigError."""
+    """Return the host path of a mount's volume. Raises ConfigError if the volume does not exist."""
     if mount.name not in volumes:
         raise ConfigError(f"volumeMount {mount.mountPath}: the pod has no volume {mount.name}")
     return volumes[mount.name]
 
 
 def wants_recursion(mount: core.VolumeMount) -> bool:
-    """Whether the mounts below a read-only one should be read-only, too."""
+    """Return whether a volume mount asks for its submounts to be read-only too."""
     return mount.recursiveReadOnly in ("IfPossible", "Enabled")
 
 
@@ -93,13 +96,16 @@ def _is_readonly(volume: core.Volume) -> bool:
 
 
 def is_projected(volume: core.Volume) -> bool:
-    """True if the kubelet writes the volume's files. Containers get such volumes read-only, as in Kubernetes:
-    otherwise a container could change the links in them and redirect the kubelet's writes (CVE-2017-1002102)."""
+    """Return whether the kubelet writes the volume's files, as it does for a ConfigMap or Secret.
+
+    Such volumes are mounted read-only, so that a container cannot redirect the kubelet's writes with symlinks
+    (CVE-2017-1002102).
+    """
     return any(volume.volumeSource.HasField(kind) for kind in ("configMap", "secret", "downwardAPI", "projected"))
 
 
 def host_path_sources(pod: core.Pod, spec: core.Container, inputs: Inputs) -> list[tuple[str, bool]]:
-    """The source of each mount of a hostPath volume, and whether it is read-only, for the runtime's keep-id."""
+    """Return ``(host path, read-only)`` for each of a container's hostPath mounts."""
     names = {volume.name for volume in pod.spec.volumes if volume.volumeSource.HasField("hostPath")}
     return [
         (inputs.subpaths.get(index) or volume_path(mount, inputs.volumes), mount.readOnly)
@@ -109,7 +115,10 @@ def host_path_sources(pod: core.Pod, spec: core.Container, inputs: Inputs) -> li
 
 
 def paths_to_fill(pod: core.Pod, spec: core.Container) -> list[str]:
-    """The paths of the annotation FILL_VOLUMES whose volumes the pod's author could write to anyway."""
+    """Return the mount paths whose volumes should be populated from the image, as requested by a pod annotation.
+
+    Only emptyDir volumes and writable claims qualify, because the pod could write to these anyway.
+    """
     requested = pod.metadata.annotations.get(FILL_VOLUMES, "").split("\n")
     writable = {
         volume.name

@@ -19,7 +19,7 @@ USER_ID_MAX = 2**31 - 1
 
 
 def sandbox_security(pod: core.Pod, node: Node) -> cri.LinuxSandboxSecurityContext:
-    """The security context of the pod's sandbox. It is privileged if any of the containers is."""
+    """Build the sandbox's CRI security context. The sandbox is privileged if any container is privileged."""
     context = pod.spec.securityContext
     security = cri.LinuxSandboxSecurityContext()
     security.namespace_options.CopyFrom(_namespaces(pod))
@@ -37,7 +37,7 @@ def sandbox_security(pod: core.Pod, node: Node) -> cri.LinuxSandboxSecurityConte
 def container_security(
     pod: core.Pod, spec: core.Container, image_user: "str | int | None", node: Node
 ) -> cri.LinuxContainerSecurityContext:
-    """The security context of a container. Its own settings take precedence over the pod's. Raises ConfigError."""
+    """Build a container's CRI security context. Container settings override pod settings. Raises ConfigError."""
     own = spec.securityContext
     shared = pod.spec.securityContext
     security = cri.LinuxContainerSecurityContext(
@@ -68,7 +68,10 @@ def _run_as(
     shared: core.PodSecurityContext,
     image_user: "str | int | None",
 ) -> None:
-    """Set the first process's user and group: from the container's securityContext, else the pod's, else the image."""
+    """Set the user and group to run as.
+
+    The container's settings override the pod's, which override the image's user.
+    """
     user = next((context.runAsUser for context in (own, shared) if context.HasField("runAsUser")), image_user)
     group = next((context.runAsGroup for context in (own, shared) if context.HasField("runAsGroup")), None)
     non_root = own.runAsNonRoot if own.HasField("runAsNonRoot") else shared.runAsNonRoot
@@ -123,7 +126,7 @@ def _profile(profile: core.SeccompProfile | core.AppArmorProfile, unset: int, ro
 
 
 def _apparmor_profile(pod: core.Pod, spec: core.Container) -> core.AppArmorProfile:
-    """The container's profile: from its own field, else from the deprecated annotation, else the pod's."""
+    """Return a container's AppArmor profile, falling back to the deprecated annotation and then to the pod's profile."""
     if spec.securityContext.HasField("appArmorProfile"):
         return spec.securityContext.appArmorProfile
     return annotated_profile(pod.metadata.annotations, spec.name) or pod.spec.securityContext.appArmorProfile

@@ -23,25 +23,25 @@ class DNS:
     cluster: tuple[str, ...] = ()
     domain: str = "cluster.local"
     missing: str = ""
-    """Why pods cannot resolve names with ``servers``; empty if they can."""
+    """A warning that explains why pods cannot use the node's name servers, or "" if there is no problem."""
     shared: "DNS | None" = None
-    """The resolver for pods with hostNetwork, if it differs."""
+    """Separate resolver settings for hostNetwork pods, or None if all pods use the same settings."""
 
 
 def parse_resolv_conf(text: str) -> DNS:
-    """The resolver that resolv.conf(5) text describes."""
+    """Parse the contents of a resolv.conf file."""
     return DNS(tuple(resolver.servers(text)), tuple(resolver.searches(text)), tuple(resolver.options(text)))
 
 
 def dns_config(pod: core.Pod, dns: DNS) -> cri.DNSConfig:
-    """The pod's resolver by spec.dnsPolicy and spec.dnsConfig."""
+    """Return a pod's resolver settings according to its dnsPolicy and dnsConfig."""
     config = _requested_dns(pod, dns)
     del config.servers[SERVERS_MAX:]
     return config
 
 
 def omitted_servers(pod: core.Pod, dns: DNS) -> str:
-    """A warning if the pod would have more name servers than a resolver uses; otherwise ""."""
+    """Return a warning if a pod has more than three name servers, or else an empty string."""
     servers = _requested_dns(pod, dns).servers
     if len(servers) <= SERVERS_MAX:
         return ""
@@ -74,12 +74,12 @@ def _requested_dns(pod: core.Pod, dns: DNS) -> cri.DNSConfig:
 
 
 def hostname_of(pod: core.Pod) -> str:
-    """The pod's hostname: spec.hostnameOverride, else spec.hostname, else its name, cut to 63 characters."""
+    """Return the pod's hostname, truncated to 63 characters. The default is the pod's name."""
     return (pod.spec.hostnameOverride or pod.spec.hostname or pod.metadata.name)[:HOSTNAME_MAX].rstrip("-.")
 
 
 def fqdn_of(pod: core.Pod, domain: str) -> str:
-    """The pod's own fully qualified name; "" without ``spec.subdomain``, or with ``spec.hostnameOverride``."""
+    """Return the pod's fully qualified domain name, or "" if the pod has no subdomain or sets hostnameOverride."""
     name, namespace = pod.spec.subdomain, pod.metadata.namespace
     return f"{hostname_of(pod)}.{name}.{namespace}.svc.{domain}" if name and not pod.spec.hostnameOverride else ""
 

@@ -21,7 +21,7 @@ FIELD_KEY = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
 
 T = TypeVar("T")
 TokenKey = tuple[str, int]
-"""A token's audience ("": the API itself) and its lifetime in seconds (0: the API's default)."""
+"""A service account token's audience and lifetime in seconds. "" and 0 select the API server's defaults."""
 
 
 class ConfigError(Exception):
@@ -30,12 +30,12 @@ class ConfigError(Exception):
 
 @dataclass
 class Sources:
-    """The objects that a pod's environment and volumes refer to, by name; None for one that does not exist."""
+    """The API objects and node data that a pod's environment and volumes are built from. Missing objects are None."""
 
     config_maps: Mapping[str, core.ConfigMap | None] = field(default_factory=dict)
     secrets: Mapping[str, core.Secret | None] = field(default_factory=dict)
     claimed: Mapping[str, core.PersistentVolume | None] = field(default_factory=dict)
-    """The volumes of the pod's claims, by claim name; None for an unbound claim."""
+    """The PersistentVolume of each claim, by claim name. An unbound claim maps to None."""
     tokens: Mapping[TokenKey, str] = field(default_factory=dict)
     services: Iterable[core.Service] = ()
     host_ip: str = ""
@@ -50,7 +50,7 @@ class Sources:
 
 
 def environment(pod: core.Pod, spec: core.Container, sources: Sources) -> dict[str, str | bytes]:
-    """The environment of container ``spec``, in definition order. Raises ConfigError."""
+    """Return a container's environment variables in definition order. Raises ConfigError."""
     enabled = pod.spec.enableServiceLinks if pod.spec.HasField("enableServiceLinks") else True
     result: dict[str, str | bytes] = dict(service_variables(pod.metadata.namespace, sources.services, enabled))
     for source in spec.envFrom:
@@ -84,13 +84,15 @@ def referenced_names(text: str) -> set[str]:
 
 
 def _split_references(text: str) -> tuple[str, str]:
-    """Split after the last ``)``. Searching the rest for references would take quadratic time."""
+    """Split the text after its last ``)``. The tail cannot contain a ``$(NAME)`` reference, and searching it would take
+    quadratic time.
+    """
     end = text.rfind(")") + 1
     return text[:end], text[end:]
 
 
 def probe_command(spec: core.Container, probe: core.Probe) -> list[str]:
-    """The command of an exec probe. Its references see only the literal values of ``env``; ``valueFrom`` is empty."""
+    """Return an exec probe's command with ``$(NAME)`` expanded. Variables that use ``valueFrom`` expand to ""."""
     variables = {variable.name: variable.value for variable in spec.env}
     return [expand(word, variables) for word in probe.handler.exec.command]
 
@@ -179,7 +181,7 @@ def _key(
 
 
 def field_value(pod: core.Pod, path: str, sources: Sources) -> str:
-    """The value of a downward API field path. Raises ConfigError for a path that the downward API does not have."""
+    """Return the value of a downward API field. Raises ConfigError for an unsupported field path."""
     meta = pod.metadata
     spec = pod.spec
     plain = {
@@ -212,7 +214,7 @@ def _pairs(pairs: Mapping[str, str]) -> str:
 def resource_value(
     pod: core.Pod, spec: core.Container, ref: core.ResourceFieldSelector, allocatable: Mapping[str, str]
 ) -> str:
-    """The value of a resourceFieldRef: a request or limit of a container, rounded up to its divisor."""
+    """Return the request or limit that a resourceFieldRef selects, divided by its divisor and rounded up."""
     named = [c for c in (*pod.spec.initContainers, *pod.spec.containers) if c.name == ref.containerName]
     selected = named[0] if named else spec
     kind, _, name = ref.resource.partition(".")
@@ -226,7 +228,10 @@ def resource_value(
 
 
 def service_variables(namespace: str, services: Iterable[core.Service], enabled: bool) -> dict[str, str]:
-    """``NAME_SERVICE_HOST`` and the rest for every service of the namespace, and ``KUBERNETES_*`` for all pods."""
+    """Return the service link variables for a namespace, such as ``NAME_SERVICE_HOST``.
+
+    The ``KUBERNETES_*`` variables are included even if ``enabled`` is false.
+    """
     result: dict[str, str] = {}
     for service in sorted(services, key=lambda s: s.metadata.name):
         master = service.metadata.namespace == "default" and service.metadata.name == "kubernetes"

@@ -8,7 +8,10 @@ BLANKS = b" \t"
 
 
 def lookup(content: bytes, key: str) -> bytes:
-    """The first value of ``key``; empty without one. Raises ValueError for a syntax error up to that point."""
+    """Return the first value of ``key`` in an env file, or b"" if the key is missing.
+
+    Raises ValueError if a syntax error is found before the value has been read.
+    """
     lines = enumerate(content.replace(b"\r\n", b"\n").split(b"\n"), 1)
     for number, line in lines:
         name, equals, rest = line.lstrip(BLANKS).partition(b"=")

@@ -10,7 +10,7 @@ STANDARD_ROOT = Path("/var/lib/kubelet")
 
 
 def relocate(path: str, root: Path) -> Path:
-    """``path`` on a node whose kubelet has the directory ``root`` in place of the standard one."""
+    """Translate a path under /var/lib/kubelet to the kubelet's actual root directory."""
     original = Path(path)
     if original.is_relative_to(STANDARD_ROOT) and not original.is_relative_to(root):
         return root / original.relative_to(STANDARD_ROOT)
@@ -18,13 +18,13 @@ def relocate(path: str, root: Path) -> Path:
 
 
 def covering_mount(node_mounts: Sequence[NodeMount], subpath: str) -> NodeMount | None:
-    """The innermost of a volume's ``node_mounts`` that contains ``subpath``."""
+    """Return the innermost mount that contains ``subpath``, or None."""
     path = PurePosixPath(subpath)
     return next((mount for mount in reversed(node_mounts) if path.is_relative_to(mount.node_path)), None)
 
 
 def with_node_mounts(mount: cri.Mount, node_mounts: Sequence[NodeMount], subpath: str) -> list[cri.Mount]:
-    """A container's ``mount`` of a volume, followed by those of the volume's ``node_mounts`` below ``subpath``."""
+    """Return a volume's mount, followed by a mount for each host directory that must appear inside the volume."""
     outer = cri.Mount()
     outer.CopyFrom(mount)
     if covering := covering_mount(node_mounts, subpath):
@@ -46,7 +46,7 @@ def with_node_mounts(mount: cri.Mount, node_mounts: Sequence[NodeMount], subpath
 
 
 def _restrict(mount: cri.Mount, node_mount: NodeMount) -> None:
-    """Give a container no more access to a path of the host than its node has."""
+    """Restrict a container's mount so that it allows no more access than the node's own mount of that path."""
     mount.readonly |= node_mount.is_read_only
     if node_mount.is_slave and mount.propagation == cri.PROPAGATION_BIDIRECTIONAL:
         mount.propagation = cri.PROPAGATION_HOST_TO_CONTAINER

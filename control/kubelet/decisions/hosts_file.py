@@ -1,4 +1,4 @@
-"""The text of a pod's /etc/hosts. Pure, except that a pod with hostNetwork gets the node's file."""
+"""Generates a pod's /etc/hosts file."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ NODE_HOSTS = Path("/etc/hosts")
 
 
 def hosts_text(pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) -> str:
-    """The text of a pod's hosts(5) file. With hostNetwork it begins with the node's."""
+    """Return the contents of a pod's /etc/hosts. A hostNetwork pod gets a copy of the node's entries."""
     if pod.spec.hostNetwork:
         node_lines = NODE_HOSTS.read_text(errors="replace").splitlines() if NODE_HOSTS.exists() else []
         return _with_aliases(pod, ["# Kubernetes-managed hosts file (host network).", *node_lines])

@@ -1,6 +1,6 @@
-"""Huge pages: the node's capacity, the limits of containers, and volumes on them. Pure, except for reading /sys.
+"""Handles huge pages in the node's capacity, in container limits and in emptyDir volumes.
 
-Source: Kubernetes' task "Manage HugePages"; the kernel's admin guide, hugetlbpage.
+See Kubernetes' task "Manage HugePages" and the page hugetlbpage in the kernel's admin guide.
 """
 
 from pathlib import Path
@@ -10,7 +10,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
 PREFIX, MEDIUM = "hugepages-", "HugePages"
-"""The resource ``hugepages-2Mi``, and the medium ``HugePages-2Mi`` of an emptyDir."""
+"""The prefixes of resource names such as ``hugepages-2Mi``, and of emptyDir media such as ``HugePages-2Mi``."""
 
 
 class HugePageSizeError(ValueError):
@@ -18,7 +18,7 @@ class HugePageSizeError(ValueError):
 
 
 def read_hugepages(directory: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[tuple[str, int], ...]:
-    """(size of a page, bytes reserved for such pages) for each size that the CPU supports."""
+    """Return ``(page size, reserved bytes)`` for each huge page size that the host supports."""
     bytes_by_size = {}
     for pages in directory.glob("hugepages-*kB"):
         size = int(pages.name.removeprefix("hugepages-").removesuffix("kB")) << 10
@@ -27,7 +27,10 @@ def read_hugepages(directory: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[
 
 
 def limits(pod: core.Pod, spec: core.Container | None, sizes: tuple[str, ...]) -> list[cri.HugepageLimit]:
-    """The limits of a container, or with None of the pod, for pages of each of ``sizes``: 0 unless either has one."""
+    """Return the huge page limits of a container, or of the whole pod if ``spec`` is None.
+
+    Page sizes that were not requested get a limit of 0.
+    """
     amounts = {**pod.spec.resources.limits, **(spec.resources.limits if spec is not None else {})}
     requested = {name.removeprefix(PREFIX): amounts[name].string for name in amounts if name.startswith(PREFIX)}
     return [
@@ -37,14 +40,14 @@ def limits(pod: core.Pod, spec: core.Container | None, sizes: tuple[str, ...]) -
 
 
 def cgroup_size(size: str) -> str:
-    """The size of a page as the cgroup's files have it: ``2MB`` for ``2Mi``."""
+    """Convert a page size to the notation in cgroup file names, such as ``2Mi`` to ``2MB``."""
     return f"{size.removesuffix('i')}B"
 
 
 def page_bytes(pod: core.Pod, medium: str) -> int:
-    """The size of the pages of an emptyDir on huge pages. Raises HugePageSizeError.
+    """Return the page size of an emptyDir that is backed by huge pages.
 
-    The medium ``HugePages`` stands for the only size that the pod's containers request.
+    If the medium specifies no size, the pod must request exactly one size. Raises HugePageSizeError.
     """
     specs: tuple[core.PodSpec | core.Container, ...] = (pod.spec, *pod.spec.initContainers, *pod.spec.containers)
     requested = {name for spec in specs for name in spec.resources.limits if name.startswith(PREFIX)}

@@ -1,4 +1,8 @@
-"""Describes a pod to the runtime, so that keep-id gives its containers one mapping of IDs. Pure."""
+"""Tells the runtime which containers share volumes, so that they get the same user ID mapping.
+
+This is needed for keep-id, which maps a container's user to the host user in rootless mode. This module is pure (it
+does no I/O).
+"""
 
 import json
 from collections.abc import Mapping
@@ -20,10 +24,10 @@ def sharing(
     claimed: Mapping[str, core.PersistentVolume | None],
     claims_root: PurePath,
 ) -> Sharing:
-    """The volumes and peers of container ``spec``.
+    """Describe a container's shared volumes, and the other containers that affect its user ID mapping.
 
-    ``paths`` has the host path of each volume, ``claimed`` the volume of each claim, and ``claims_root`` is the
-    directory of the volumes that this kubelet has provisioned.
+    ``paths`` maps volume names to host paths, and ``claimed`` maps claim names to PersistentVolumes. ``claims_root`` is
+    the directory in which this kubelet provisions volumes.
     """
     volumes = []
     for volume in pod.spec.volumes:
@@ -43,7 +47,7 @@ def sharing(
 
 
 def may_be_mapped(pod: core.Pod) -> bool:
-    """Whether keep-id may apply to a pod: because of its own hostPath volume, or that of a pod with the same claim."""
+    """Return whether the pod's user IDs may be remapped, which requires a hostPath volume or a volume claim."""
     has_host_path = any(volume.volumeSource.HasField("hostPath") for volume in pod.spec.volumes)
     return has_host_path or bool(claims.used_by(pod))
 
@@ -65,13 +69,14 @@ def _to_member(pod: core.Pod, spec: core.Container, paths: Mapping[str, str]) ->
 
 
 def _announced_peers(pod: core.Pod) -> list[Member]:
-    """The peers in other pods. A pod's author names no path or mapping, and gets peers only together with a claim."""
+    """Return the containers of other pods that, according to an annotation, share a volume claim with this pod."""
     if not claims.used_by(pod):
         return []
     try:
         peers = id_sharing.decode(pod.metadata.annotations.get(KEEP_ID_PEERS, "")).peers
     except ValueError:
         return []
+    # A pod's author controls the annotation, so paths and mappings in it are ignored.
     return [Member(peer.name, peer.image, peer.user, sources=None) for peer in peers[:PEERS_MAX]]
 
 

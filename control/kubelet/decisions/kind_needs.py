@@ -1,4 +1,7 @@
-"""Finds the pods and Services of a named cluster that expect a node of the real kind. Pure."""
+"""Detects pods and Services that rely on features of real kind nodes that knarr lacks.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator
 
@@ -11,7 +14,10 @@ CONTAINERD_PATHS = ("/run/containerd", "/var/run/containerd", "/var/lib/containe
 
 
 def needs_of_pod(pod: core.Pod) -> Iterator[str]:
-    """Describe what a pod expects of its node in vain. All pods of one controller get the same text."""
+    """Yield a message for each node feature that a pod needs but knarr lacks.
+
+    Pods with the same controller get the same messages.
+    """
     owner = meta.controller_of(pod)
     name = f"{owner.kind} {pod.metadata.namespace}/{owner.name}" if owner else f"Pod {meta.key(pod)}"
     for path in filter(None, (volume.volumeSource.hostPath.path for volume in pod.spec.volumes)):
@@ -27,7 +33,7 @@ def needs_of_pod(pod: core.Pod) -> Iterator[str]:
 
 
 def needs_of_service(service: core.Service) -> Iterator[str]:
-    """Describe the ports of a Service with which a monitoring system expects to reach the cluster's components."""
+    """Yield a message for each closed control plane port that a monitoring Service points to."""
     if service.metadata.namespace != NAMESPACE or service.spec.clusterIP != "None":
         return
     for port in service.spec.ports:

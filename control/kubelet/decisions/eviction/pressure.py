@@ -21,7 +21,7 @@ class Level:
 
 
 Levels = Mapping[str, Level]
-"""By signal. A signal that cannot be measured is missing, and its thresholds are never met."""
+"""The measured resource levels, by eviction signal name. Signals that cannot be measured are omitted."""
 
 
 @dataclass(frozen=True)
@@ -29,16 +29,16 @@ class State:
     """The state to keep from one check to the next."""
 
     acting: tuple[Threshold, ...] = ()
-    """Thresholds that were met for their grace period and are not relieved yet."""
+    """The thresholds whose grace period has expired and that are still met."""
     since: Mapping[Threshold, float] = field(default_factory=dict)
     """When each threshold was first met."""
     seen: Mapping[str, float] = field(default_factory=dict)
-    """When a threshold of each condition was last met."""
+    """The last time that each pressure condition was observed."""
 
 
 @dataclass(frozen=True)
 class Evaluation:
-    """The state to keep, the node conditions that are true, and the thresholds to relieve, the most urgent first."""
+    """The result of a node pressure check. ``due`` lists the thresholds that require action, most urgent first."""
 
     state: State
     conditions: frozenset[str]
@@ -46,7 +46,7 @@ class Evaluation:
 
 
 def evaluate(policy: EvictionPolicy, levels: Levels, state: State, now: float) -> Evaluation:
-    """Evaluate ``levels`` at time ``now``."""
+    """Compare the measured resource levels with the eviction thresholds."""
     crossed = dict.fromkeys(
         [*thresholds_met(policy.thresholds, levels), *thresholds_met(state.acting, levels, with_minimum_reclaim=True)]
     )
@@ -61,8 +61,7 @@ def evaluate(policy: EvictionPolicy, levels: Levels, state: State, now: float) -
 def thresholds_met(
     thresholds: Iterable[Threshold], levels: Levels, with_minimum_reclaim: bool = False
 ) -> list[Threshold]:
-    """The thresholds that are met. With ``with_minimum_reclaim`` one counts as met until its minimum reclaim is free as
-    well."""
+    """Return the eviction thresholds that are met, optionally raising each threshold by its minimum reclaim."""
     return [
         threshold
         for threshold in thresholds
@@ -72,6 +71,6 @@ def thresholds_met(
 
 
 def required_available(threshold: Threshold, level: Level, with_minimum_reclaim: bool = False) -> int:
-    """How much must be available for ``threshold`` not to be met."""
+    """Return the amount of a resource that must be available to avoid eviction."""
     extra = threshold.reclaim.of(level.capacity) if with_minimum_reclaim and threshold.reclaim is not None else 0
     return threshold.amount.of(level.capacity) + extra

@@ -26,7 +26,10 @@ STORAGE = "ephemeral-storage"
 
 @dataclass(frozen=True)
 class Disks:
-    """``has_image_disk``: images and writable layers are on another file system than the kubelet's files."""
+    """The node's disk layout.
+
+    ``has_image_disk`` is true if images are on a separate file system from the kubelet's files.
+    """
 
     has_image_disk: bool = False
 
@@ -39,7 +42,7 @@ def is_critical(pod: core.Pod) -> bool:
 def rank(
     pods: Iterable[core.Pod], usage: Mapping[str, PodUsage], threshold: Threshold, disks: Disks = Disks()
 ) -> list[core.Pod]:
-    """``pods`` without critical ones, in the order in which ``threshold`` evicts them. ``usage`` is by uid."""
+    """Return the non-critical pods in eviction order. ``usage`` is keyed by pod UID."""
 
     def key(pod: core.Pod) -> tuple[bool, bool, int, int]:
         known = usage.get(pod.metadata.uid)
@@ -53,7 +56,7 @@ def rank(
 
 
 def _use(pod: core.Pod, usage: PodUsage, threshold: Threshold, disks: Disks) -> tuple[int, int]:
-    """(used, requested) of the scarce resource."""
+    """Return how much of the scarce resource a pod uses, and how much the pod requested."""
     resource = SIGNALS[threshold.signal].resource
     if resource == "memory":
         return usage.memory_bytes, resources.pod_requests(pod).get("memory", 0)
@@ -70,7 +73,7 @@ def _use(pod: core.Pod, usage: PodUsage, threshold: Threshold, disks: Disks) -> 
 
 
 def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold, levels: Levels) -> str:
-    """Why ``pod`` is evicted: the scarce resource, and the containers that use more of it than they requested."""
+    """Return the status message for a pod that is evicted because of node pressure."""
     signal = SIGNALS[threshold.signal]
     text = f"The node was low on resource: {signal.resource}. "
     if (level := levels.get(threshold.signal)) is not None:
@@ -101,7 +104,7 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
 
 
 def exceeded_limit(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> str:
-    """How ``pod`` exceeds its own limits of local storage, for which it is evicted; empty if it does not."""
+    """Return an eviction message if the pod exceeds its local storage limits, or else an empty string."""
     for volume in pod.spec.volumes:
         limit = volume.volumeSource.emptyDir.sizeLimit.string
         used = usage.volumes.get(volume.name)
@@ -122,13 +125,13 @@ def exceeded_limit(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> st
 
 
 def _without_memory(pod: core.Pod, usage: PodUsage) -> PodUsage:
-    """``usage`` without emptyDirs with medium Memory, which do not count as local storage."""
+    """Return the pod's usage without memory-backed emptyDir volumes, which do not count as local storage."""
     in_memory = {volume.name for volume in pod.spec.volumes if volume.volumeSource.emptyDir.medium == "Memory"}
     return replace(usage, volumes={name: space for name, space in usage.volumes.items() if name not in in_memory})
 
 
 def limits_storage(pod: core.Pod) -> bool:
-    """True if ``pod`` has a limit that :func:`exceeded_limit` checks, so that its usage must be measured."""
+    """Return whether the pod has an emptyDir size limit or an ephemeral storage limit."""
     return any(volume.volumeSource.emptyDir.sizeLimit.string for volume in pod.spec.volumes) or any(
         _has_limit(spec) for spec in (*pod.spec.containers, *pod.spec.initContainers)
     )
@@ -139,15 +142,15 @@ def _has_limit(spec: core.Container) -> bool:
 
 
 def _limit_text(pod: core.Pod, total: int) -> str:
-    """``total`` in the notation (binary or decimal) of the limits that were added."""
+    """Format a byte count in the same notation (binary or decimal) as the pod's storage limits."""
     texts = [spec.resources.limits[STORAGE].string for spec in pod.spec.containers if _has_limit(spec)]
     return _text(total, "binary" if not texts or texts[0].endswith("i") else "decimal")
 
 
 def pressure_rejection(pod: core.Pod, conditions: frozenset[str]) -> str:
-    """Why a node with these pressure conditions rejects ``pod``; empty if it accepts it.
+    """Return the reason why a node under pressure rejects a pod, or "" if the pod is admitted.
 
-    Under memory pressure alone it rejects only BestEffort pods that do not tolerate the memory-pressure taint.
+    Under memory pressure alone, only BestEffort pods that do not tolerate the memory-pressure taint are rejected.
     """
     if not conditions or is_critical(pod):
         return ""

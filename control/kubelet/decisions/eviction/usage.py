@@ -1,4 +1,4 @@
-"""The memory, disk space and processes that pods use, as values. Pure."""
+"""Data classes for the memory, disk and process usage of pods."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -26,7 +26,7 @@ class ContainerUsage:
 
 @dataclass(frozen=True)
 class PodUsage:
-    """The usage of one pod. ``volumes``: its emptyDirs, by name."""
+    """The resource usage of one pod. ``volumes`` holds the disk usage of each emptyDir, by name."""
 
     containers: Mapping[str, ContainerUsage] = field(default_factory=dict)
     volumes: Mapping[str, Space] = field(default_factory=dict)
@@ -39,10 +39,10 @@ class PodUsage:
 
     @property
     def layers(self) -> Space:
-        """The writable layers of all containers."""
+        """The total disk usage of the containers' writable layers."""
         return sum((container.layer for container in self.containers.values()), Space())
 
     @property
     def kubelet_disk(self) -> Space:
-        """Logs and emptyDirs, which are on the kubelet's own disk."""
+        """The total disk usage of the pod's logs and emptyDir volumes."""
         return sum([container.logs for container in self.containers.values()] + list(self.volumes.values()), Space())
