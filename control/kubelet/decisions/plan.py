@@ -54,7 +54,10 @@ EVICTED = "Evicted"
 
 @dataclass(frozen=True)
 class ProbeState:
-    """The probe results of one running container. ``failed``: the kind of probe that requires a restart, or ""."""
+    """The probe results of a running container.
+
+    If a failed probe requires a restart, ``failed`` is the probe's kind.
+    """
 
     ready: bool = True
     started: bool = True
@@ -77,9 +80,9 @@ class Failure:
 
 @dataclass(frozen=True)
 class Eviction:
-    """Why the node evicts a pod: it is short of a resource (``is_disruption``), or the pod exceeds its own limits.
+    """A decision to evict or reject a pod, with the reason and message for the pod's status.
 
-    ``reason`` is ``status.reason``; it differs for a pod that the node cannot run at all.
+    ``is_disruption`` is true if the cause is node pressure, and not the pod itself.
     """
 
     message: str
@@ -90,12 +93,11 @@ class Eviction:
 
 @dataclass(frozen=True)
 class View:
-    """What the kubelet knows about a pod in addition to the runtime's state.
+    """The kubelet's in-memory knowledge of a pod, which supplements the state that the runtime reports.
 
-    ``probes`` are by container id, ``failures`` by container name ("" is the sandbox). ``discard``: disk space is
-    low, so remove the logs and files of a finished pod. ``dead_containers_max``: how many exited instances of a
-    container are kept besides the newest one, for their logs and lastState (-1: all); ``retention_s``: for how many
-    seconds at least.
+    ``probes`` is keyed by container ID. ``failures`` is keyed by container name, with "" for the sandbox. ``discard``
+    requests the removal of a finished pod's logs and files. ``dead_containers_max`` is the number of older instances to
+    keep per container (-1 keeps all), and ``retention_s`` is the minimum time to keep them.
     """
 
     probes: Mapping[str, ProbeState] = field(default_factory=dict)
@@ -103,7 +105,7 @@ class View:
     eviction: Eviction | None = None
     discard: bool = False
     refusal: PendingResize | None = None
-    """Why the node does not allocate the resources in the pod's spec."""
+    """The reason why the node cannot grant a requested resize, if any."""
     resize_error: str = ""
     """Why the runtime failed to resize the pod."""
     resized: Mapping[str, Limits] = field(default_factory=dict)
@@ -111,7 +113,7 @@ class View:
     pod_limits: Limits | None = None
     """The limits of the pod's cgroup, if they were set since the kubelet started."""
     replaced: Collection[str] = ()
-    """The ids of containers that were stopped for a new image or new resources."""
+    """The IDs of containers that were stopped because their image or resources changed."""
     dead_containers_max: int = 1
     retention_s: float = 0.0
 
@@ -129,7 +131,7 @@ class Plan:
 
 
 def plan_pod(pod: core.Pod | None, runtime: PodRuntime, view: View, now: float) -> Plan:
-    """The next actions for a pod. ``pod`` None: the API has no such pod, so remove its containers and sandboxes."""
+    """Compute the next actions for a pod. If ``pod`` is None, the pod was deleted and its containers are removed."""
     if pod is None:
         return _plan_removal(runtime, runtime.grace_s)
     if pod.metadata.HasField("deletionTimestamp"):
@@ -140,10 +142,10 @@ def plan_pod(pod: core.Pod | None, runtime: PodRuntime, view: View, now: float) 
 
 
 def before_hooks(pod: core.Pod, runtime: PodRuntime, starting: Collection[str]) -> PodRuntime:
-    """``runtime``, in which a container counts as only created until its postStart hook has finished.
+    """Return the runtime state with containers shown as not yet started while their postStart hooks run.
 
-    So it is neither probed nor ready, and it delays later containers. ``starting``: the names of the containers whose
-    StartContainer action, which includes the hook, is in progress.
+    Such containers are not probed, are not ready, and delay later containers. ``starting`` holds the names of the
+    containers that are being started.
     """
     regular = (*pod.spec.initContainers, *pod.spec.containers)
     names = {spec.name for spec in regular if spec.name in starting and spec.lifecycle.HasField("postStart")}
@@ -159,7 +161,7 @@ def is_terminal(pod: core.Pod) -> bool:
 
 
 def should_discard(pod: core.Pod, view: View) -> bool:
-    """True if the pod's logs and files are to be removed as soon as it terminates: it was evicted, or disk is low."""
+    """Return whether to remove a pod's logs and files as soon as it terminates, as after an eviction."""
     evicted = view.eviction is not None or (is_terminal(pod) and pod.status.reason == EVICTED)
     return evicted or (is_terminal(pod) and view.discard)
 
@@ -180,8 +182,9 @@ def grace_of(pod: core.Pod) -> int:
 
 
 def _plan_deletion(pod: core.Pod, runtime: PodRuntime, now: float) -> Plan:
-    """Stop within the rest of the grace period. It counts from the deletion: a kubelet restart does not extend it."""
+    """Plan how to stop and remove a deleted pod within its remaining grace period."""
     total = pod.metadata.deletionGracePeriodSeconds
+    # The grace period counts from the deletion, so a kubelet restart does not extend it.
     remaining = math.ceil(pod.metadata.deletionTimestamp.seconds + 1 - now)
     if runtime.empty:
         return Plan((FinishPod(),))
@@ -189,7 +192,7 @@ def _plan_deletion(pod: core.Pod, runtime: PodRuntime, now: float) -> Plan:
 
 
 def stop_order(pod: core.Pod) -> dict[str, list[str]]:
-    """For each sidecar, the containers that stop before it: the regular containers and the sidecars after it."""
+    """Map each sidecar to the containers that must stop first, namely the regular containers and later sidecars."""
     order = {}
     earlier = [spec.name for spec in pod.spec.containers]
     for spec in filter(is_sidecar, reversed(pod.spec.initContainers)):
@@ -198,7 +201,7 @@ def stop_order(pod: core.Pod) -> dict[str, list[str]]:
 
 
 def _stop_all(pod: core.Pod | None, runtime: PodRuntime, grace_s: int, order: int = -1) -> tuple[StopContainer, ...]:
-    """Stop all running containers, in the order of ``stop_order``."""
+    """Return the actions that stop all running containers, with sidecars last."""
     running = [container for container in runtime.containers if container.running]
     after = {
         name: tuple(container.id for container in running if container.name in earlier)
@@ -218,7 +221,7 @@ def _plan_removal(runtime: PodRuntime, grace_s: int, order: int = 0, pod: core.P
 
 
 def _plan_termination(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
-    """Stop the containers and sandbox of a finished pod. Keep them for their logs, unless ``should_discard``."""
+    """Plan how to stop a finished or evicted pod. Stopped containers are normally kept for their logs."""
     grace_s = grace_of(pod) if view.eviction is None else view.eviction.grace_s
     if stops := _stop_all(pod, runtime, grace_s):
         return Plan(stops)
@@ -274,7 +277,7 @@ class _Planner:
                 self._advance(spec)
 
     def _previous_cycle_ended(self) -> bool:
-        """Kill the containers that a RestartAllContainers rule replaces; True if their successors may start."""
+        """Plan the kills that a RestartAllContainers rule requires. Return whether new containers may start."""
         if running := self.restarts.to_kill():
             reason = "Container {} is killed because all containers of the pod restart"
             self.actions += [StopContainer(c.id, c.name, 0, reason.format(c.name), order=0) for c in running]
@@ -286,12 +289,12 @@ class _Planner:
         return True
 
     def _current(self, name: str) -> Container | None:
-        """The newest instance of a container, if it belongs to the ready sandbox and to the current cycle."""
+        """Return a container's newest instance, unless it predates the current sandbox or a restart of all containers."""
         container = self.runtime.in_sandbox(name)
         return None if container is None or self.restarts.is_superseded(container) else container
 
     def _advance_init(self) -> bool:
-        """Advance the init containers; True if the regular containers may run."""
+        """Plan the next step for the init containers. Return whether the regular containers may run."""
         started = any(self._current(spec.name) for spec in self.pod.spec.containers)
         for spec in self.pod.spec.initContainers:
             sidecar = is_sidecar(spec)
@@ -307,9 +310,9 @@ class _Planner:
         return True
 
     def _advance(self, spec: core.Container, rerun: bool = False) -> None:
-        """Take the next step for one container: start it, restart it when due, or stop it if it must be restarted.
+        """Plan the next step for one container, such as a start, restart or stop.
 
-        ``rerun``: run it again in a new sandbox even if it had finished in an earlier one (init containers).
+        With ``rerun``, a finished container runs again in a new sandbox, as init containers must.
         """
         container = self._current(spec.name)
         last = self.runtime.newest(spec.name)
@@ -395,14 +398,17 @@ class _Planner:
 
 
 def _first_attempt(pod: core.Pod, name: str) -> int:
-    """The attempt of a container that the runtime lacks. After a node restart, only the status has its earlier runs."""
+    """Return the restart count for a container that is not in the runtime.
+
+    After a node restart, the count continues from the pod's status.
+    """
     status = pod.status
     reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
     return next((entry.restartCount + 1 for entry in reported if entry.name == name and entry.containerID), 0)
 
 
 def is_outdated(pod: core.Pod, spec: core.Container, container: Container, view: View) -> bool:
-    """Whether the image or the resources have changed since the container was created. That ends its back-off."""
+    """Return whether a container's image or resources have changed since the container was created."""
     if container.spec_hash and container.spec_hash != spec_hash(spec):
         return True
     if container.limits is None or view.refusal is not None:  # a successor would get the old resources again

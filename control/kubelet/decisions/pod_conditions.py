@@ -63,7 +63,7 @@ def _restarting_condition(observed: Observed, status: core.PodStatus) -> core.Po
 
 
 def _resize_condition(observed: Observed) -> core.PodCondition | None:
-    """The condition of a resize that is not done yet."""
+    """Return the condition PodResizePending or PodResizeInProgress, or None if no resize is under way."""
     if (refusal := observed.view.refusal) is not None:
         return core.PodCondition(type="PodResizePending", status="True", reason=refusal.reason, message=refusal.message)
     if not observed.is_resizing():
@@ -128,7 +128,10 @@ def _apply_readiness_gates(observed: Observed, ready: core.PodCondition) -> None
 def with_transition_time(
     condition: core.PodCondition, old: Iterable[core.PodCondition], now: float
 ) -> core.PodCondition:
-    """``condition`` with lastTransitionTime: unchanged while the status is the same, else ``now``."""
+    """Set a condition's lastTransitionTime and return the condition.
+
+    The old time is kept if the status is unchanged.
+    """
     before = next((entry for entry in old if entry.type == condition.type), None)
     if before is not None and before.status == condition.status and before.HasField("lastTransitionTime"):
         condition.lastTransitionTime.CopyFrom(before.lastTransitionTime)

@@ -22,9 +22,9 @@ from knarr.protos.k8s import core_v1_pb2 as core
 def pod_status(
     pod: core.Pod, runtime: PodRuntime, view: View, now: float, host_ip: str = "", runtime_name: str = "knarr"
 ) -> core.PodStatus:
-    """The status to report for ``pod`` at ``now`` (seconds since the epoch).
+    """Compute the status to report for a pod.
 
-    ``runtime_name`` prefixes container ids, ``knarr://<id>``, as the CRI Version names the runtime.
+    ``now`` is a Unix time. ``runtime_name`` is the prefix of container IDs, as in ``knarr://<id>``.
     """
     if _is_changed_after_end(pod):
         return pod.status
@@ -51,7 +51,7 @@ def pod_status(
 
 
 def _is_changed_after_end(pod: core.Pod) -> bool:
-    """Whether the pod was changed after it had finished. A resize or a debugger then has no effect, and no status."""
+    """Return whether the pod's spec was changed after the pod had finished. Such changes are ignored."""
     status = pod.status
     reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
     has_sandbox = any(c.type == "PodReadyToStartContainers" and c.status == "True" for c in status.conditions)
@@ -62,7 +62,7 @@ def _is_changed_after_end(pod: core.Pod) -> bool:
 
 
 def _was_rejected(observed: Observed) -> bool:
-    """True if the pod was evicted or rejected before any container ran: it then has no container statuses."""
+    """Return whether the pod was evicted or rejected before any container ran."""
     reported = (*observed.old.initContainerStatuses, *observed.old.containerStatuses)
     rejected = observed.old.phase == "Failed" and not reported
     evicted = observed.view.eviction is not None or observed.old.reason == EVICTED or rejected
@@ -125,7 +125,7 @@ def _set_phase(observed: Observed, status: core.PodStatus) -> None:
 
 
 def phase(pod: core.Pod, runtime: PodRuntime, restarts: Restarts) -> str:
-    """The pod's phase from its container statuses (Kubernetes pod lifecycle)."""
+    """Compute a pod's phase from the states of its containers."""
     if restarts.init_failed():
         return "Failed"
     regular = [latest(runtime, spec.name) for spec in pod.spec.containers]
@@ -144,11 +144,14 @@ def phase(pod: core.Pod, runtime: PodRuntime, restarts: Restarts) -> str:
 
 
 def latest(runtime: PodRuntime, name: str) -> Container | None:
-    """The newest instance that was started."""
+    """Return the most recently started instance of a container, or None."""
     return next(iter(started_instances(runtime, name)), None)
 
 
 def _interception(runtime: PodRuntime) -> tuple[str, str]:
-    """The reason and message of a pod in which programs of the host serve. Clients show the reason as its status."""
+    """Return the status reason and message for a pod in which a host process has replaced a container.
+
+    Both strings are empty for other pods.
+    """
     sentences = [f"Container {c.name} is served by {c.message}." for c in runtime.containers if c.is_intercepted]
     return (interception.REASON, " ".join(sentences)) if sentences else ("", "")

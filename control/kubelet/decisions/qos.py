@@ -29,14 +29,13 @@ ceil = lru_cache(4096)(quantity.ceil_value)
 
 
 def container_resources(pod: core.Pod, spec: core.Container, memory_capacity: int) -> cri.LinuxContainerResources:
-    """The CRI resources of one container. ``memory_capacity`` is the node's, in bytes."""
+    """Return a container's CRI resources. ``memory_capacity`` is the node's memory in bytes."""
     resources = to_cri(limits_of(spec, pod.spec.resources.limits))
     resources.oom_score_adj = oom_score_adj(pod, spec, memory_capacity)
     return resources
 
 
 def to_cri(limits: Limits) -> cri.LinuxContainerResources:
-    """``limits`` as a CRI message."""
     return cri.LinuxContainerResources(
         cpu_period=CPU_PERIOD_US,
         cpu_shares=limits.cpu_shares,
@@ -46,7 +45,7 @@ def to_cri(limits: Limits) -> cri.LinuxContainerResources:
 
 
 def limits_of(spec: core.Container, pod_level: Mapping[str, Quantity] | None = None) -> Limits:
-    """The cgroup limits of a container. It inherits the ``pod_level`` limits for resources that it does not limit."""
+    """Return a container's cgroup limits. Limits that the container does not set are inherited from ``pod_level``."""
     requests = spec.resources.requests
     both = (spec.resources.limits, pod_level or {})
     # An init container's CPU limit may be above its pod's, but cgroup v1 rejects such a quota.
@@ -56,12 +55,12 @@ def limits_of(spec: core.Container, pod_level: Mapping[str, Quantity] | None = N
 
 
 def memory_request(spec: core.Container) -> int:
-    """The container's memory request in bytes; 0 without one."""
+    """Return a container's memory request in bytes, or 0 if it has no request."""
     return ceil(spec.resources.requests["memory"].string) if "memory" in spec.resources.requests else 0
 
 
 def pod_limits_of(pod: core.Pod) -> Limits:
-    """The limits of the pod's cgroup: its pod-level resources, or else the total of its containers."""
+    """Return the pod's cgroup limits, from its pod-level resources or else from the sum over its containers."""
     limits = enforced_limits(pod)
     return Limits(shares(pod_requests(pod).get("cpu", 0)), quota(limits.get("cpu", 0)), limits.get("memory", 0))
 
@@ -72,18 +71,20 @@ def pod_resources(pod: core.Pod) -> cri.LinuxContainerResources:
 
 
 def shares(milli_cpu: int) -> int:
-    """cpu.shares of a CPU request: 1024 per CPU."""
+    """Convert a CPU request to cpu.shares, at 1024 shares per CPU."""
     return max(SHARES_MIN, min(SHARES_MAX, milli_cpu * 1024 // 1000))
 
 
 def quota(milli_cpu: int) -> int:
-    """cfs_quota_us of a CPU limit, for a period of 100 ms; 0 means no limit."""
+    """Convert a CPU limit to cfs_quota_us, for a period of 100 ms. 0 means no limit."""
     return max(QUOTA_MIN_US, milli_cpu * CPU_PERIOD_US // 1000) if milli_cpu else 0
 
 
 def oom_score_adj(pod: core.Pod, spec: core.Container, memory_capacity: int) -> int:
-    """The container's oom_score_adj: if memory runs out the kernel kills BestEffort first, then Burstable, those with
-    the smallest memory requests first."""
+    """Return a container's oom_score_adj.
+
+    BestEffort containers are killed first, followed by the Burstable containers with the smallest memory requests.
+    """
     kind = qos_class(pod)
     if kind == "Guaranteed" or pod.spec.priorityClassName == "system-node-critical":
         return OOM_GUARANTEED
@@ -107,7 +108,7 @@ def cgroup_parent(pod: core.Pod, systemd: bool = False, root: str = "/") -> str:
 
 
 def cgroups_of(uid: str, root: str = "/") -> list[str]:
-    """The cgroups that a pod may have had, one for each quality of service class."""
+    """Return every possible cgroup path of a pod, one for each QoS class."""
     return ["/" + "/".join([*_names(root), PODS, *tier, f"pod{uid}"]) for tier in ([], *([t] for t in TIERS.values()))]
 
 

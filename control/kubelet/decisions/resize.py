@@ -16,11 +16,11 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.resource_pb2 import Quantity
 
 FIELD_RESOURCES = ("cpu", "cpu", "memory")
-"""The resource of each field of ``Limits``."""
+"""The resource names that correspond to the fields ``cpu_shares``, ``cpu_quota`` and ``memory_bytes``."""
 
 
 class PendingResize(NamedTuple):
-    """Why a resize has to wait. ``reason``: Infeasible, or Deferred until other pods have gone."""
+    """The reason why a resize cannot be applied. ``reason`` is either "Infeasible" or "Deferred"."""
 
     reason: str
     message: str
@@ -29,10 +29,10 @@ class PendingResize(NamedTuple):
 def applied_limits(
     pod: core.Pod, spec: core.Container, container: Container, resized: Mapping[str, Limits]
 ) -> Limits | None:
-    """The limits that the kubelet set for a container in its last resize, or else when it created the container.
+    """Return the limits that the kubelet last set for a container, at creation or in a resize.
 
-    The runtime may report different ones, since its plugins can change them. ``resized``: the resizes since the kubelet
-    started, by container id.
+    The runtime's values are not used, because runtime plugins can change them. ``resized`` holds the limits from
+    resizes since the kubelet started, by container ID.
     """
     if container.id in resized:
         return resized[container.id]
@@ -52,7 +52,7 @@ def applied_limits(
 
 
 def in_effect(pod: core.Pod, spec: core.Container, limits: Limits | None) -> bool:
-    """Whether a running container with these limits has those of its spec. Unknown ones (None) count as such."""
+    """Return whether a container's current limits match its spec. Unknown limits (None) count as matching."""
     return not _changed_resources(pod, spec, limits)
 
 
@@ -62,7 +62,7 @@ def needs_restart(pod: core.Pod, spec: core.Container, limits: Limits | None) ->
 
 
 def has_outdated_request(spec: core.Container, container: Container) -> bool:
-    """Whether the resizePolicy requires a restart for a new memory request, which changes no cgroup limit."""
+    """Return whether a container's memory request has changed and its resizePolicy requires a restart for that."""
     return "memory" in _restarting_resources(spec) and container.memory_request not in (None, qos.memory_request(spec))
 
 
@@ -78,9 +78,9 @@ def _changed_resources(pod: core.Pod, spec: core.Container, limits: Limits | Non
 
 
 def pod_needs_resize(pod: core.Pod, runtime: PodRuntime, limits: Limits | None) -> bool:
-    """Whether the cgroup of a pod with pod-level resources needs different limits than at its first container's start.
+    """Return whether a running pod's cgroup must be updated to match its pod-level resources.
 
-    ``limits``: the limits that were last set; None if that was before the kubelet started.
+    ``limits`` holds the limits that were last applied, or None if they were applied before the kubelet started.
     """
     if not has_pod_level(pod) or not runtime.has_started_containers:
         return False
@@ -88,7 +88,7 @@ def pod_needs_resize(pod: core.Pod, runtime: PodRuntime, limits: Limits | None) 
 
 
 def total_resources(pod: core.Pod) -> core.ResourceRequirements:
-    """``status.resources`` of a pod without a pending resize: its own resources, or else its containers' total."""
+    """Return a pod's total requests and limits, without overhead. Pod-level values override the containers' sum."""
     if pod.spec.overhead:
         pod = meta.copy_of(pod)
         pod.spec.ClearField("overhead")
@@ -99,7 +99,7 @@ def total_resources(pod: core.Pod) -> core.ResourceRequirements:
 
 
 def quantities(values: Amounts) -> dict[str, Quantity]:
-    """Amounts as a resource list."""
+    """Convert numeric resource amounts to Kubernetes quantities."""
     return {name: Quantity(string=quantity.canonical(text_of(name, value))) for name, value in values.items()}
 
 
@@ -121,7 +121,7 @@ def requests_more(pod: core.Pod) -> bool:
 
 
 def with_actual_resources(pod: core.Pod, spec: core.Container) -> core.Container:
-    """``spec`` with the container's actual resources, for a start while its resize is pending."""
+    """Return the container spec with the resources from the container's status, ignoring a pending resize."""
     status = _status(pod, spec.name)
     if status is None or not status.HasField("resources"):
         return spec
@@ -132,7 +132,7 @@ def with_actual_resources(pod: core.Pod, spec: core.Container) -> core.Container
 
 
 def with_actual_pod_resources(pod: core.Pod) -> core.Pod:
-    """``pod`` with its actual pod-level resources, for a start while its resize is pending."""
+    """Return the pod with the pod-level resources from its status, ignoring a pending resize."""
     if not has_pod_level(pod) or not pod.status.HasField("resources"):
         return pod
     result: core.Pod = meta.copy_of(pod)
@@ -141,7 +141,7 @@ def with_actual_pod_resources(pod: core.Pod) -> core.Pod:
 
 
 def allocated_cpu(pod: core.Pod, is_resize_refused: bool) -> int:
-    """The millicores that the node has granted to the pod: its request, or the one before a refused resize."""
+    """Return the CPU allocated to a pod, in millicores. If a resize was refused, the previous request counts."""
     if is_resize_refused:
         pod = meta.copy_of(with_actual_pod_resources(pod))
         for spec in (*pod.spec.initContainers, *pod.spec.containers):

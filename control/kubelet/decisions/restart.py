@@ -26,9 +26,9 @@ BACKOFF_INITIAL_S = 10.0
 BACKOFF_MAX_S = 300.0
 RESET_AFTER_S = 2 * BACKOFF_MAX_S
 CYCLE_MIN_S = 1.0
-"""Restarts of all containers have no back-off, but a trigger's start and the next cycle are at least this far apart."""
+"""The minimum time from a container's start until its exit may restart all containers of the pod."""
 LOST_EXIT_CODE = 137
-"""The exit code of a container that was running when the runtime lost it."""
+"""The exit code that is reported for a running container that has disappeared from the runtime."""
 
 
 def is_sidecar(spec: core.Container) -> bool:
@@ -37,10 +37,10 @@ def is_sidecar(spec: core.Container) -> bool:
 
 
 class Restarts:
-    """Which containers of a pod will run again.
+    """Decides which of a pod's containers will run again.
 
-    ``replaced``: ids of containers that the kubelet stopped for a new image or new resources; they restart under any
-    policy. ``is_ending``: the pod is being stopped, so exit codes trigger no new cycle.
+    ``replaced`` holds the IDs of containers that were stopped because their spec changed, which always restart. If
+    ``is_ending`` is true, the pod is being stopped and RestartAllContainers rules are ignored.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Restarts:
         self.cycle += self.trigger is not None
 
     def is_superseded(self, container: Container) -> bool:
-        """Whether a restart of all containers replaces this one. Ephemeral containers are not affected."""
+        """Return whether a RestartAllContainers rule requires the container to be replaced."""
         return container.name in self._names and container.cycle < self.cycle
 
     def is_final(self, spec: core.Container, container: Container | None) -> bool:
@@ -69,19 +69,17 @@ class Restarts:
         return container.id not in self._replaced and not should_restart(spec, self._pod.spec, container.exit_code)
 
     def is_kept(self, container: Container) -> bool:
-        """Whether the container has completed, and stays so for as long as its sandbox lives."""
+        """Return whether a pod annotation prevents the restart of a container that succeeded in the current sandbox."""
         is_requested = self._pod.metadata.annotations.get(KEEP_COMPLETED) == "true"
         is_regular = any(spec.name == container.name for spec in self._pod.spec.containers)
         is_current = is_requested and is_regular and self._runtime.in_sandbox(container.name) == container
         return is_current and container.succeeded and container.id not in self._replaced
 
     def final_exit_code(self, spec: core.Container) -> int | None:
-        """The exit code of a regular container that will not run again; otherwise None.
-
-        If the runtime has lost the container, as after a restart of the node, the pod's status has its last run.
-        """
+        """Return a regular container's exit code if the container will not run again, or else None."""
         if (newest := self._runtime.newest(spec.name)) is not None:
             return newest.exit_code if self.is_final(spec, newest) else None
+        # The runtime has lost the container, as after a node restart, so use the last reported status.
         status = next((entry for entry in self._pod.status.containerStatuses if entry.name == spec.name), None)
         if status is None or not status.containerID or status.state.HasField("waiting"):  # it is due to start
             return None
@@ -99,13 +97,13 @@ class Restarts:
         return self.init_failed() or all(self.final_exit_code(spec) is not None for spec in regular)
 
     def to_kill(self) -> list[Container]:
-        """The superseded containers that still run."""
+        """Return the running containers that a RestartAllContainers rule must kill."""
         return [
             container for container in self._runtime.containers if container.running and self.is_superseded(container)
         ]
 
     def _as_trigger(self, spec: core.Container) -> Container | None:
-        """The newest instance of ``spec``, if its exit restarts all containers."""
+        """Return a container's newest instance if its exit triggers a RestartAllContainers rule, or else None."""
         last = self._runtime.newest(spec.name)
         if last is None or not last.over or last.cycle < self.cycle or last.id in self._replaced:
             return None
@@ -120,17 +118,18 @@ class Restarts:
 
 
 def restart_at(container: Container) -> float:
-    """The earliest time, seconds since the epoch, at which the successor of ``container`` may start."""
+    """Return the earliest Unix time at which an exited container may be restarted."""
     return container.finished_s + (0.0 if _ran_long(container) else container.backoff_s)
 
 
 def is_backing_off(container: Container, now: float) -> bool:
-    """Whether the successor has to wait. A wait beyond the longest back-off means that the clock was set back."""
+    """Return whether an exited container is still in its restart back-off."""
+    # A wait far beyond the longest back-off means that the clock was set back.
     return 0 < restart_at(container) - now <= RESET_AFTER_S
 
 
 def successor_backoff_s(container: Container) -> float:
-    """The delay to store in the successor of ``container``."""
+    """Return the back-off delay that applies if the container exits again after its restart."""
     if _ran_long(container) or container.backoff_s == 0:
         return BACKOFF_INITIAL_S
     return min(2 * container.backoff_s, BACKOFF_MAX_S)

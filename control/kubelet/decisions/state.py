@@ -26,7 +26,7 @@ LIMITS = "knarr.dev/limits"
 MEMORY_REQUEST = "knarr.dev/memory-request"
 CYCLE = "knarr.dev/restart-cycle"
 OWNER = "knarr.dev/kubelet"
-"""The annotation that identifies a pod's kubelet, by the kubelet's cgroup root, on a shared runtime."""
+"""The annotation that marks which kubelet owns a pod on a shared runtime. The value is the kubelet's cgroup root."""
 
 NS = 1_000_000_000
 
@@ -41,7 +41,7 @@ class State(Enum):
 
 
 class Limits(NamedTuple):
-    """The cgroup limits of a container that a resize changes; 0 is none."""
+    """The cgroup limits that an in-place resize can change. 0 means no limit."""
 
     cpu_shares: int
     cpu_quota: int
@@ -58,7 +58,7 @@ class User(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """One instance of a container. ``attempt`` counts instances of the same name from 0: it is the restart count."""
+    """One instance (run) of a container. ``attempt`` is the restart count."""
 
     id: str
     name: str
@@ -79,34 +79,33 @@ class Container:
     log_path: str = ""
     message_path: str = ""
     limits: Limits | None = None
-    """The limits at its creation; None for a container that an earlier version created."""
+    """The limits that the container was created with, or None if an older knarr version created it."""
     cycle: int = 0
-    """How often all containers of the pod had been restarted together when it was created."""
+    """How many times a RestartAllContainers rule had restarted the pod before this container was created."""
     memory_request: int | None = None
-    """The memory request at its creation, in bytes; None for a container that an earlier version created."""
+    """The container's initial memory request in bytes, or None if an older knarr version created it."""
     user: User | None = None
-    """None if the runtime does not report it."""
+    """The user that the container started as, or None if the runtime does not report the user."""
     recursive_mounts: tuple[str, ...] = ()
-    """The paths of its recursive read-only mounts."""
+    """The paths of the container's recursive read-only mounts."""
 
     @property
     def running(self) -> bool:
-        """True while its process runs."""
         return self.state is State.RUNNING
 
     @property
     def is_intercepted(self) -> bool:
-        """True while a program of the host has its place. ``message`` then describes that program."""
+        """Whether a host process is temporarily serving in place of the container."""
         return self.running and self.reason == interception.REASON
 
     @property
     def over(self) -> bool:
-        """True if it will never run again. That includes a container in state UNKNOWN."""
+        """Whether the container has exited or is in an unknown state."""
         return self.state in (State.EXITED, State.UNKNOWN)
 
     @property
     def succeeded(self) -> bool:
-        """True for an exit with code 0."""
+        """Whether the container exited with code 0."""
         return self.state is State.EXITED and self.exit_code == 0
 
 
@@ -123,7 +122,7 @@ class Sandbox:
 
 @dataclass(frozen=True, slots=True)
 class PodRuntime:
-    """The sandboxes and containers of one pod. Invariant: both are newest first."""
+    """The sandboxes and containers of one pod, both sorted newest first."""
 
     uid: str
     name: str = ""
@@ -159,14 +158,14 @@ class PodRuntime:
         return next((container for container in self.containers if container.name == name), None)
 
     def in_sandbox(self, name: str) -> Container | None:
-        """The newest instance of ``name``, if it is in the ready sandbox."""
+        """Return a container's newest instance if that instance is in the ready sandbox, or else None."""
         newest = self.newest(name)
         sandbox = self.sandbox
         return newest if newest is not None and sandbox is not None and newest.sandbox_id == sandbox.id else None
 
 
 def sandbox_of(item: cri.PodSandbox, status: cri.PodSandboxStatus | None) -> Sandbox:
-    """Build a sandbox from its list item and, if it was requested, its status: only the status has the IP addresses."""
+    """Build a Sandbox from CRI messages. The IP addresses are only known if ``status`` is given."""
     ips: tuple[str, ...] = ()
     if status is not None and status.network.ip:
         ips = (status.network.ip, *(extra.ip for extra in status.network.additional_ips))
@@ -175,7 +174,7 @@ def sandbox_of(item: cri.PodSandbox, status: cri.PodSandboxStatus | None) -> San
 
 
 def container_of(item: cri.Container, status: cri.ContainerStatus) -> Container:
-    """Build a container from its list item and its status: only the list item has the sandbox's id."""
+    """Build a Container from its CRI list entry and status."""
     annotations = status.annotations
     user = status.user.linux
     return Container(
@@ -215,7 +214,7 @@ def pod_runtime(uid: str, sandboxes: Iterable[Sandbox], containers: Iterable[Con
 
 
 def with_sandbox_metadata(runtime: PodRuntime, labels: "dict[str, str]", annotations: "dict[str, str]") -> PodRuntime:
-    """``runtime`` with the pod's name, namespace and grace period from its sandbox's labels and annotations."""
+    """Return a copy of ``runtime`` with the pod's name, namespace and grace period, read from sandbox metadata."""
     return replace(
         runtime,
         name=labels.get(POD_NAME, runtime.name),

@@ -1,4 +1,4 @@
-"""What one report of a pod's status is computed from, and the facts that several of its parts depend on. Pure."""
+"""The inputs from which a pod's status is computed. This module is pure (it does no I/O)."""
 
 from knarr.control.kubelet.decisions.plan import View, deadline_passed, is_terminal
 from knarr.control.kubelet.decisions.resize import applied_limits, has_outdated_request, in_effect, pod_needs_resize
@@ -9,7 +9,7 @@ from knarr.protos.k8s import meta_v1_pb2 as meta
 
 
 class Observed:
-    """A pod, and what the runtime and the kubelet know about it at ``now`` (seconds since the epoch)."""
+    """A snapshot of a pod and its runtime state, from which the pod's status is computed."""
 
     def __init__(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float, runtime_name: str) -> None:
         self.pod = pod
@@ -26,15 +26,15 @@ class Observed:
         """Whether none of the pod's containers will start again."""
 
     def is_removed(self) -> bool:
-        """Whether the pod is deleted, and the runtime has nothing left of it. Its host ports are free then, too."""
+        """Return whether the pod is being deleted and all of its containers and sandboxes are gone."""
         return self.pod.metadata.HasField("deletionTimestamp") and self.runtime.empty
 
     def was_initialized(self) -> bool:
-        """Whether the last report had the condition Initialized."""
+        """Return whether the Initialized condition was true in the last reported status."""
         return any(condition.type == "Initialized" and condition.status == "True" for condition in self.old.conditions)
 
     def is_resizing(self) -> bool:
-        """Whether a container or the pod's cgroup does not have the resources of the spec yet."""
+        """Return whether a resize has yet to be applied to a container or to the pod's cgroup."""
         for spec in (*self.pod.spec.initContainers, *self.pod.spec.containers):
             newest = self.runtime.newest(spec.name)
             if newest is not None and not self.has_desired_limits(spec, newest):
@@ -42,7 +42,7 @@ class Observed:
         return not self.is_ending and pod_needs_resize(self.pod, self.runtime, self.view.pod_limits)
 
     def has_desired_limits(self, spec: core.Container, container: Container) -> bool:
-        """Whether ``container`` needs no resize. One that has stopped gets the spec's resources when it starts."""
+        """Return whether a container's limits match its spec. This is always true for a stopped container."""
         limits = applied_limits(self.pod, spec, container, self.view.resized)
         if not container.running:
             return True
@@ -50,5 +50,5 @@ class Observed:
 
 
 def time_of(seconds: float) -> meta.Time:
-    """meta.v1 Time, whole seconds as Kubernetes stores it."""
+    """Convert a Unix time to a Kubernetes Time, truncated to whole seconds."""
     return meta.Time(seconds=int(seconds), nanos=0)

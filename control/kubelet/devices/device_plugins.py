@@ -34,10 +34,10 @@ log = logging.getLogger(__name__)
 
 VERSION = "v1beta1"
 RECORD = "devices.json"
-"""In a pod's directory: by resource and container, the device ``ids`` and the plugin's response (key ``answer``)."""
+"""The file in a pod's directory that stores its allocated device IDs and the device plugins' responses."""
 CALL_S = 30.0
 NO_PINGS = (("grpc.keepalive_time_ms", 2**31 - 1),)
-"""Plugins close the connection of a client that pings, and the kernel reports a dead connection anyway."""
+"""gRPC options that disable keepalive pings, because device plugins disconnect clients that ping."""
 
 
 @dataclass
@@ -51,7 +51,10 @@ class Plugin:
 
 
 class DevicePlugins(RegistrationServicer):
-    """``socket_dir`` holds the sockets, ``pods`` the directories of pods. Call ``run`` to let plugins register."""
+    """Registers device plugins, and allocates their devices to containers.
+
+    ``socket_dir`` contains the plugins' sockets, and ``pods`` contains the per-pod directories.
+    """
 
     def __init__(self, socket_dir: Path, pods: Path) -> None:
         self._socket_dir = socket_dir
@@ -60,19 +63,19 @@ class DevicePlugins(RegistrationServicer):
         """The connected plugins, by resource."""
         self._names = socket_dir.with_suffix(".json")
         self._resources: set[str] = set(read_record(self._names))
-        """The resources that ever had a plugin. Without its plugin such a resource has no devices."""
+        """The names of all resources that a plugin has ever registered, even if the plugin is now gone."""
         self._registered: asyncio.Queue[pb.RegisterRequest] = asyncio.Queue(100)  # when it is full, plugins wait
         self._lock = asyncio.Lock()  # two containers must not be allocated devices at the same time
 
     def counts(self) -> dict[str, tuple[int, int]]:
-        """(all, healthy) devices by resource."""
+        """Return the total and healthy device counts for each resource."""
         connected = {name: (plugin.count, len(plugin.healthy)) for name, plugin in self.plugins.items()}
         return dict.fromkeys(self._resources, (0, 0)) | connected
 
     # -- registration --------------------------------------------------------------------------------------------
 
     async def run(self, changed: Callable[[], None]) -> None:
-        """Watch the plugins that register, until canceled. ``changed`` is called when ``counts`` may differ."""
+        """Serve plugin registrations until canceled. ``changed`` is called when the device counts may have changed."""
         self._socket_dir.mkdir(parents=True, exist_ok=True)
         for path in self._socket_dir.iterdir():
             if path.is_socket():
@@ -92,7 +95,7 @@ class DevicePlugins(RegistrationServicer):
                     watchers[request.resource_name] = tasks.create_task(follow, name="device-plugin")
 
     async def Register(self, request: pb.RegisterRequest, context: grpc.aio.ServicerContext) -> pb.Empty:
-        """Accept a plugin. It replaces an earlier one of the same resource."""
+        """Register a device plugin, replacing any earlier plugin for the same resource."""
         if problem := registration_error(request):
             log.warning("rejecting a device plugin", extra={"cause": problem})
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, problem)
@@ -138,7 +141,7 @@ class DevicePlugins(RegistrationServicer):
         return added
 
     async def _allocate(self, pod: core.Pod, container: str, resource: str, count: int) -> pb.ContainerAllocateResponse:
-        """A container that restarts keeps its devices, unless one of them is no longer healthy."""
+        """Allocate devices to a container. A restarted container keeps its devices if they are all still healthy."""
         if (plugin := self.plugins.get(resource)) is None:
             raise ConfigError(f"the device plugin of {resource} is not running on this node")
         record = self._pods / pod.metadata.uid / RECORD
@@ -161,12 +164,12 @@ class DevicePlugins(RegistrationServicer):
         return pb.ContainerAllocateResponse.FromString(bytes.fromhex(held[container]["answer"]))
 
     async def release(self, uid: str) -> None:
-        """Free the devices of a pod without containers. Raises OSError."""
+        """Free a pod's devices after its containers have stopped. Raises OSError."""
         (self._pods / uid / RECORD).unlink(missing_ok=True)
 
 
 def registration_error(request: pb.RegisterRequest) -> str:
-    """The reason why a plugin cannot register, or "". Pure."""
+    """Return the reason why a plugin's registration is invalid, or "" if it is valid."""
     from knarr.control.api.validation.resources import (
         is_extended,  # lazy: most nodes have no plugin, and validation is large
     )
@@ -183,9 +186,9 @@ def registration_error(request: pb.RegisterRequest) -> str:
 def available(
     pod: core.Pod, container: str, healthy: Collection[str], own: Mapping[str, Any], others: Iterable[Mapping[str, Any]]
 ) -> tuple[list[str], list[str]]:
-    """The devices that a container can get: (those reusable from its pod's init containers, the free ones). Pure.
+    """Return the devices that a container can reuse from its pod's init containers, and the free devices.
 
-    ``own`` and ``others``: the allocations of this pod's containers and of the other pods, as in their records.
+    ``own`` holds the existing allocations of this pod, and ``others`` holds the allocations of other pods.
     """
     finished = {container, *(spec.name for spec in pod.spec.initContainers if not is_sidecar(spec))}
     users = [*(own[name] for name in own.keys() - finished), *(held for other in others for held in other.values())]
@@ -196,7 +199,7 @@ def available(
 
 
 async def _choose(plugin: Plugin, reused: list[str], free: list[str], count: int) -> list[str]:
-    """Choose ``count`` devices: the ``reused`` ones first, then those that the plugin prefers. Raises AioRpcError."""
+    """Choose ``count`` devices, taking reused devices first and then the plugin's preferred devices."""
     preferred: list[str] = []
     if plugin.options.get_preferred_allocation_available and len(reused) < count:
         request = pb.PreferredAllocationRequest()

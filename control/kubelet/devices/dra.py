@@ -33,7 +33,7 @@ CALL_S = 45.0
 
 
 class Devices:
-    """Prepares the claimed devices of pods. ``pods`` holds the directories of pods."""
+    """Calls DRA drivers to prepare and release the devices of pods. ``pods`` contains the per-pod directories."""
 
     def __init__(self, client: Client, plugins: Plugins, pods: Path) -> None:
         self._client = client
@@ -41,11 +41,13 @@ class Devices:
         self._pods = pods
         self._lock = asyncio.Lock()  # pods may share claims
         self._ready: dict[str, Mapping[str, Any]] = {}
-        """The drivers' responses for the claims of pods, by pod uid. A restarted kubelet calls the drivers again,
-        because the host may have rebooted."""
+        """The prepared claims of each pod, by pod UID.
+
+        This cache is kept only in memory, because devices must be prepared again after a reboot.
+        """
 
     async def of(self, pod: core.Pod, spec: core.Container) -> list[str]:
-        """The ids (CDI) of the devices that a container gets. Raises ConfigError."""
+        """Prepare a container's claimed devices, and return their CDI IDs. Raises ConfigError."""
         if not spec.resources.claims:
             return []
         async with self._lock:
@@ -53,7 +55,7 @@ class Devices:
         return cdi_ids(spec, known)
 
     async def _ensure_prepared(self, pod: core.Pod) -> Mapping[str, Any]:
-        """The prepared devices of the pod's claims. Their drivers are called if they have not prepared them yet."""
+        """Prepare the pod's resource claims if that has not been done yet, and return the results by claim name."""
         if (known := self._ready.get(pod.metadata.uid)) is not None:
             return known
         record = self._pods / pod.metadata.uid / RECORD
@@ -85,7 +87,7 @@ class Devices:
         return claim
 
     async def _prepare(self, driver: str, claims: Mapping[str, Mapping[str, str]]) -> dict[str, list[dict[str, Any]]]:
-        """A driver's response for each claim. Raises DriverError."""
+        """Call a driver's NodePrepareResources, and return the devices of each claim. Raises DriverError."""
         from knarr.protos.dra import dra_pb2 as dra
         from knarr.protos.dra.dra_pb2_grpc import DRAPluginStub
 
@@ -112,7 +114,7 @@ class Devices:
         return self._plugins.device_drivers[driver]
 
     async def release(self, uid: str) -> None:
-        """Release the devices of a pod without containers, unless another pod uses them. Raises DriverError."""
+        """Release a stopped pod's resource claims, except for claims that another pod uses. Raises DriverError."""
         record = self._pods / uid / RECORD
         if not record.exists():
             return
@@ -141,10 +143,7 @@ class Devices:
 
 
 def cdi_ids(spec: core.Container, claims: Mapping[str, Any]) -> list[str]:
-    """The device ids for a container. ``claims``: the prepared claims, by their names in the pod's spec. Pure.
-
-    A container names a claim, or one request of a claim.
-    """
+    """Return the CDI IDs of the devices that a container uses, given the pod's prepared claims by name."""
     ids: dict[str, None] = {}
     for reference in spec.resources.claims:
         for device in claims.get(reference.name, {}).get("devices", ()):
