@@ -94,7 +94,7 @@ class Executor:
     # -- sandboxes -----------------------------------------------------------------------------------------------
 
     async def _features(self, pod: core.Pod) -> cri.RuntimeHandlerFeatures:
-        """The features of the pod's runtime handler; none if the runtime does not report them."""
+        """Return the features of the pod's runtime handler, or an empty message if the runtime reports no features."""
         name = await self._handler(pod.spec.runtimeClassName)
         status = await self.services.runtime.status()
         return next(
@@ -123,7 +123,7 @@ class Executor:
         await self.services.runtime.call("RunPodSandbox", request)
 
     async def _handler(self, class_: str) -> str:
-        """The name by which the container runtime knows a RuntimeClass. Raises NotFound for a deleted class."""
+        """Return the handler name of a RuntimeClass. Raises NotFound if the class does not exist."""
         return (await self.services.client.get(RuntimeClass, class_)).handler if class_ else ""
 
     async def _remove_sandbox(self, sandbox_id: str) -> None:
@@ -145,7 +145,10 @@ class Executor:
             await self._run_post_start(spec, container_id)
 
     async def _limit_new_pod(self, sandbox_id: str) -> None:
-        """Set the pod-level limits before the first container starts. Its creation has created the pod's cgroup."""
+        """Apply the pod-level limits after the first container has been created, but before it starts.
+
+        The pod's cgroup does not exist any earlier.
+        """
         pod = self._pod()
         runtime = self.subject.runtime
         if has_pod_level(pod) and not (runtime is not None and runtime.has_started_containers):
@@ -254,7 +257,10 @@ class Executor:
         )
 
     def _target_of(self, pod: core.Pod, spec: core.Container) -> str:
-        """The id of the container whose processes an ephemeral container sees, or "". Raises ConfigError, OSError."""
+        """Return the ID of an ephemeral container's target container, or "" if there is no target.
+
+        Raises ConfigError or OSError if the target is not running.
+        """
         added = (
             container
             for container in pod.spec.ephemeralContainers
@@ -294,7 +300,7 @@ class Executor:
             stopped.set()
 
     async def _wait_for_stops(self, container_ids: tuple[str, ...], grace_s: int) -> int:
-        """Wait until these containers are stopped; returns the rest of the grace period."""
+        """Wait until the given containers have stopped, and return the remaining grace period."""
         started = self.services.now()
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
@@ -314,7 +320,7 @@ class Executor:
             await self._stop(StopContainer(container_id, spec.name, grace_of(self._pod()), reason))
 
     async def _run_pre_stop(self, spec: core.Container, action: StopContainer) -> int:
-        """Run the preStop hook; returns the rest of the grace period."""
+        """Run the preStop hook, and return the remaining grace period."""
         started = self.services.now()
         try:
             async with asyncio.timeout(action.grace_s):
@@ -344,7 +350,7 @@ class Executor:
         await self.services.images.prefetch(spec, auths, record_event, self._backoffs)
 
     async def _image_volumes(self, pod: core.Pod, spec: core.Container) -> dict[str, cri.ImageSpec]:
-        """The images that the container mounts as volumes, by volume name. Pulls them like the container's own."""
+        """Pull the images of a container's image volumes as needed, and return them by volume name."""
         mounted = {mount.name for mount in spec.volumeMounts}
         images = {}
         for volume in pod.spec.volumes:
@@ -378,7 +384,7 @@ class Executor:
         return [secret for secret in (*secrets.values(), self._node_logins()) if secret is not None]
 
     def _node_logins(self) -> core.Secret | None:
-        """The kubelet's config.json, in the form of a pull secret."""
+        """Return the node's registry credentials (config.json) as a pull secret, or None if the file is missing."""
         path = self.services.logins_file
         if path is None or not path.is_file():
             return None
@@ -405,7 +411,7 @@ class Executor:
             log.debug("pod already gone", extra={"pod": self.subject.key})
 
     def _pod(self) -> core.Pod:
-        """The pod, in the version for which the action was planned or a newer one."""
+        """Return the latest known version of the pod, even if the pod has since been deleted."""
         pod = self.subject.pod or self.subject.last_pod
         if pod is None:
             raise ConfigError("the pod is gone")

@@ -11,7 +11,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def fetch(client: Client, cls: type[Any], names: Iterable[str], namespace: str) -> dict[str, Any]:
-    """The objects by name; None for one that does not exist. Raises ApiError."""
+    """Fetch objects by name concurrently. Missing objects map to None. Raises ApiError."""
 
     async def fetch_one(name: str) -> Any:
         try:
@@ -25,7 +25,7 @@ async def fetch(client: Client, cls: type[Any], names: Iterable[str], namespace:
 
 
 async def fetch_claimed_volumes(client: Client, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
-    """The PersistentVolumes of the pod's claims, by claim name; None for an unbound claim. Raises ApiError."""
+    """Fetch the PersistentVolume of each of a pod's claims. Unbound claims map to None. Raises ApiError."""
     claimed = await fetch(client, core.PersistentVolumeClaim, claims.used_by(pod), pod.metadata.namespace)
     usable = {name: claim for name, claim in claimed.items() if claim and not claims.ownership_error(pod, claim)}
     bound = {name: claim.spec.volumeName for name, claim in usable.items() if claims.is_bound(claim)}

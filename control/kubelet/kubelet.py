@@ -60,7 +60,10 @@ class Kubelet:
         self.statics = StaticPods(services.client, manifest_path, node, self._start_static)
         self.components = ComponentPods(services.client, services.node, components, self.pods.list)
         self._early: list[core.Pod] = []
-        """New pods of the first list. They are admitted after it, since pods that already run take precedence."""
+        """New pods from the initial listing.
+
+        Their admission waits for the end of the listing, so that running pods take precedence.
+        """
         self._tasks: asyncio.TaskGroup | None = None
 
     async def run(self, service_informer: Informer[core.Service]) -> None:
@@ -98,7 +101,7 @@ class Kubelet:
             worker.clock_jumped()
 
     def find(self, namespace: str, name: str) -> PodWorker | None:
-        """The worker of a pod by name."""
+        """Return the worker that manages the named pod, or None."""
         pod = self.pods.get(f"{namespace}/{name}")
         static = self.statics.find(f"{namespace}/{name}")
         return self.workers.get(static or (pod.metadata.uid if pod is not None else ""))

@@ -31,7 +31,7 @@ from knarr.control.kubelet.worker import PodWorker
 log = logging.getLogger(__name__)
 
 INTERVAL_S = 10.0
-"""Interval between two checks, seconds."""
+"""The interval between eviction checks, in seconds."""
 CLEANUP_S = 30.0
 """How long to wait for an evicted pod to terminate before the next check, seconds."""
 LIMITS_SHARE = 20
@@ -39,7 +39,10 @@ LIMITS_SHARE = 20
 
 
 class Evictor:
-    """``pressures`` are the pressure conditions that are true now; ``changed`` is called with them when they change."""
+    """Evicts pods when the node runs low on resources, or when pods exceed their storage limits.
+
+    ``changed`` is called with the node's pressure conditions whenever they change.
+    """
 
     def __init__(
         self,
@@ -62,7 +65,7 @@ class Evictor:
         self.pressures: frozenset[str] = frozenset()
 
     async def run(self) -> None:
-        """Watch until canceled."""
+        """Monitor node pressure and storage limits until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_node(), name="node-pressure")
             tasks.create_task(self._watch_limits(), name="storage-limits")
@@ -80,7 +83,10 @@ class Evictor:
                 await _wait_for_cleanup([evicted])
 
     async def check_once(self) -> PodWorker | None:
-        """Check once and relieve the most urgent shortage; returns the evicted pod. Raises RuntimeCallError."""
+        """Check for node pressure, and relieve the most urgent shortage.
+
+        Return the evicted pod's worker, if any. Raises RuntimeCallError.
+        """
         await self._gauge.find_images()
         await self._gauge.measure_pods()
         levels = await asyncio.to_thread(self._gauge.read)
@@ -103,7 +109,10 @@ class Evictor:
         return await self._evict(threshold, levels)
 
     async def _reclaim(self, threshold: Threshold) -> bool:
-        """Remove terminated pods and unused images; True if that was enough. This only frees space on imagefs."""
+        """Try to relieve disk pressure by removing terminated pods and unused images.
+
+        Return whether that was enough.
+        """
         if SIGNALS[threshold.signal].condition != DISK:
             return False
         if threshold.signal.startswith("nodefs") and self._gauge.has_image_disk:
@@ -145,7 +154,7 @@ class Evictor:
             await asyncio.sleep(max(LIMITS_SHARE * (time.monotonic() - started) - INTERVAL_S, 0))
 
     async def check_limits(self) -> None:
-        """Evict the pods that exceed their own limits. Measures only pods with limits. Raises RuntimeCallError."""
+        """Evict the pods that exceed their local storage limits. Raises RuntimeCallError."""
         limited = [
             worker
             for worker in self._workers.values()
@@ -163,7 +172,7 @@ class Evictor:
 
 
 async def _wait_for_cleanup(workers: list[PodWorker]) -> None:
-    """Wait until these pods use no disk space any more, for at most ``CLEANUP_S``."""
+    """Wait, with a timeout, until the given pods have released their disk space."""
     try:
         async with asyncio.timeout(CLEANUP_S):
             for worker in workers:

@@ -24,14 +24,17 @@ TRANSITION_REASONS = {
     DISK: ("NodeHasNoDiskPressure", "NodeHasDiskPressure"),
     PIDS: ("NodeHasSufficientPID", "NodeHasInsufficientPID"),
 }
-"""The event reasons for a condition that turns false, and for one that turns true."""
+"""The event reasons for each pressure condition, as (pressure ended, pressure began)."""
 
 CONTAINER_GC_INTERVAL_S = 60.0
-"""Interval between two counts of exited containers, seconds; used only if their number is limited."""
+"""How often the node's limit on exited containers is enforced, in seconds."""
 
 
 class Housekeeper:
-    """Runs alongside the pods' ``workers``. Calls ``changed()`` when ``pressures`` change."""
+    """Runs log rotation, garbage collection and eviction.
+
+    ``changed`` is called when the node's pressure conditions change.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,7 @@ class Housekeeper:
             tasks.create_task(self._collect_containers(), name="ended-containers")
 
     async def _collect_containers(self) -> None:
-        """Limit the number of exited containers: remove those of the pods that terminated first, with their logs."""
+        """Enforce the limit on exited containers by removing the containers and logs of the oldest finished pods."""
         while self._exited_max >= 0:
             await asyncio.sleep(CONTAINER_GC_INTERVAL_S)
             known = [
@@ -90,7 +93,7 @@ class Housekeeper:
                     worker.discard()
 
     def _running_logs(self) -> Iterator[RunningLog]:
-        """The logs of running containers of this node's pods. Other containers rotate their own logs."""
+        """Yield the logs of the pods' running containers, and create any missing symlinks for log collectors."""
         logs = Path(self._services.node.log_root)
         linked = set()
         for worker in list(self._workers.values()):

@@ -22,14 +22,14 @@ from knarr.protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 INTERVAL_S = 300.0
-"""Interval between two collections, seconds."""
+"""The interval between image garbage collections, in seconds."""
 
 Warn = Callable[[str, str], None]
-"""Records a warning event about the node: (reason, message)."""
+"""A callback that records a warning event for the node, given a reason and a message."""
 
 
 class ImageCollector:
-    """Collects the images of one runtime."""
+    """Removes unused images from the container runtime."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class ImageCollector:
         self._lock = asyncio.Lock()
 
     async def run(self) -> None:
-        """Collect until canceled."""
+        """Run image garbage collection periodically until canceled."""
         while True:
             try:
                 await self.collect()
@@ -80,7 +80,10 @@ class ImageCollector:
                 await self._remove(image, "disk space is low")
 
     async def _candidates(self) -> list[StoredImage]:
-        """The images that may be removed. Every container counts as a user, whether or not it runs or is in a pod."""
+        """Return the images that may be removed.
+
+        An image is kept if any container uses it, even a stopped container.
+        """
         images, containers = await asyncio.gather(
             self._runtime.call("ListImages", cri.ListImagesRequest()),
             self._runtime.call("ListContainers", cri.ListContainersRequest()),
@@ -109,7 +112,7 @@ class ImageCollector:
         return max((level.available if (level := self._gauge.images) is not None else 0) - before, 0)
 
     async def _remove(self, image: StoredImage, reason: str) -> None:
-        """Remove one image. If the runtime refuses, log that: other images and evictions must not wait for this one."""
+        """Remove an image. A refusal by the runtime is only logged, so that garbage collection can continue."""
         fields = {"image": next(iter(image.names), image.id), "size_bytes": image.size_bytes, "reason": reason}
         log.info("removing image", extra=fields)
         request = cri.RemoveImageRequest(image=cri.ImageSpec(image=image.id))

@@ -13,7 +13,7 @@ from knarr.control.kubelet.decisions.eviction.pressure import Level
 
 @dataclass(frozen=True)
 class StoredImage:
-    """An image of the runtime."""
+    """An image in the container runtime's store."""
 
     id: str
     size_bytes: int = 0
@@ -23,7 +23,7 @@ class StoredImage:
 
 @dataclass(frozen=True)
 class Record:
-    """When an image was first seen, and when it was last seen in use (0: never)."""
+    """The times at which an image was first seen and last used. ``last_used`` is 0 if the image was never used."""
 
     first_seen: float
     last_used: float = 0.0
@@ -35,7 +35,7 @@ Records = Mapping[str, Record]
 def update_records(
     records: Records, images: Iterable[StoredImage], used: Collection[str], now: float
 ) -> dict[str, Record]:
-    """The updated records for the ``images`` present at ``now``, of which ``used`` are in use."""
+    """Return updated usage times for the current images. ``used`` holds the IDs of the images in use."""
     known = {image.id: records.get(image.id, Record(now)) for image in images}
     return {key: Record(record.first_seen, now) if key in used else record for key, record in known.items()}
 
@@ -52,7 +52,8 @@ def candidates(
 def outdated(
     records: Records, images: Iterable[StoredImage], policy: ImagePolicy, now: float, started_at: float
 ) -> list[StoredImage]:
-    """The candidates that were unused for the maximum age; none until the kubelet has run for that long."""
+    """Return the images that have been unused for longer than the maximum age."""
+    # Usage times are kept only in memory, so wait until the kubelet has run for the maximum age.
     if not policy.age_max_s or now - started_at <= policy.age_max_s:
         return []
     return [image for image in images if now - records[image.id].last_used > policy.age_max_s]
@@ -64,7 +65,7 @@ def used_percent(level: Level) -> int:
 
 
 def target_free_bytes(policy: ImagePolicy, level: Level) -> int:
-    """How many bytes must be free after the collection; 0 if no collection is due."""
+    """Return the free disk space that garbage collection should reach, in bytes, or 0 if no collection is needed."""
     if policy.high_percent >= 100 or used_percent(level) < policy.high_percent:
         return 0
     target = level.capacity * (100 - policy.low_percent) // 100

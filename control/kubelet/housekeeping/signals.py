@@ -15,9 +15,9 @@ log = logging.getLogger(__name__)
 
 
 class SignalReader:
-    """Reads the levels. ``root`` is a directory on nodefs. The directory on imagefs comes from the runtime.
+    """Measures the node's available memory, disk space, inodes and process IDs.
 
-    ``memory_bytes`` is the memory of a node with a simulated size, or 0.
+    ``root`` is a directory on nodefs. A nonzero ``memory_bytes`` simulates a node with that much memory.
     """
 
     def __init__(self, runtime: Runtime, root: Path, memory_bytes: int = 0) -> None:
@@ -28,7 +28,10 @@ class SignalReader:
         self._used_bytes = 0
 
     async def measure_pods(self) -> None:
-        """Measure how much of a simulated node's memory its pods use. If that fails, none counts as used."""
+        """Measure the pods' memory usage if the node's memory size is simulated.
+
+        On failure, the usage is taken as 0.
+        """
         if not self._memory_bytes:
             return
         try:
@@ -39,7 +42,10 @@ class SignalReader:
         self._used_bytes = sum(row.memory.working_set_bytes.value for row in stats if POD_UID in row.attributes.labels)
 
     async def find_images(self) -> None:
-        """Query the runtime for its image directory, unless it is known. Until then imagefs has no levels."""
+        """Ask the runtime for its image directory, if that is not yet known.
+
+        The imagefs signals need this directory.
+        """
         if self._images is not None:
             return
         try:
@@ -61,11 +67,11 @@ class SignalReader:
 
     @property
     def images(self) -> Level | None:
-        """The free and total space of the images' disk; None if it is not known."""
+        """The free and total space of the image file system, or None if unknown."""
         return dict(_disk("", self._images)).get(".available") if self._images is not None else None
 
     def read(self) -> dict[str, Level]:
-        """The levels now, by signal."""
+        """Return the current value of each eviction signal, such as ``memory.available``."""
         levels = dict(_disk("nodefs", self._root))
         if self._images is not None:
             levels |= _disk("imagefs", self._images)
@@ -82,7 +88,10 @@ class SignalReader:
 
 
 def _disk(name: str, path: Path) -> Iterator[tuple[str, Level]]:
-    """The levels of one disk. File systems without an inode count (btrfs) have no ``inodesFree``."""
+    """Yield the space and inode signals of a file system.
+
+    The inode signal is omitted if there is no inode count, as on btrfs.
+    """
     try:
         disk = os.statvfs(path)
     except OSError:

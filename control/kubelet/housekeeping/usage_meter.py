@@ -27,13 +27,16 @@ class UsageMeter:
     """Measures the usage of pods. ``measure`` raises RuntimeCallError."""
 
     def __init__(self, runtime: Runtime, volumes: Path, cgroup_root: str) -> None:
-        """``volumes``: the parent of the pods' directories."""
+        """``volumes`` is the directory that contains the per-pod directories."""
         self._runtime = runtime
         self._volumes = volumes
         self._cgroup_root = cgroup_root
 
     async def measure(self, subjects: Iterable[PodState], per_pod: bool = False) -> dict[str, PodUsage]:
-        """The usage of each of these pods, by uid. ``per_pod``: query the runtime for each pod separately."""
+        """Return each pod's resource usage, by UID.
+
+        With ``per_pod``, the runtime is queried separately for each pod.
+        """
         known = [subject for subject in subjects if subject.pod is not None]
         selectors = [{POD_UID: subject.uid} for subject in known] if per_pod else [{}]
         stats = [row for selector in selectors for row in await self._stats(selector)]
@@ -69,7 +72,7 @@ class UsageMeter:
         return PodUsage(containers, volumes, self._processes(subject.uid))
 
     def _processes(self, uid: str) -> int:
-        """The number of processes in the pod's cgroup, from the hierarchy that counts them."""
+        """Return the number of processes in a pod's cgroup, or 0 if it cannot be read."""
         for parent in qos.cgroups_of(uid, self._cgroup_root):
             for top in cgroups.hierarchies():
                 try:

@@ -1,4 +1,4 @@
-"""Reads the log of a component of the host. It has plain lines, most of which begin with their time."""
+"""Reads the plain-text log of a cluster component that runs as a host process, such as the API server."""
 
 import asyncio
 import os
@@ -13,12 +13,12 @@ from knarr.control.kubelet.logs.reader import FOLLOW_S, Position, Query
 
 OWN_TIME = re.compile(rb"\d{4}-\d\d-\d\dT[\d:.]+Z")
 KLOG_TIME = re.compile(rb"[IWEF](\d{4} \d\d:\d\d:\d\d\.\d{6}) ")
-"""Kubernetes' programs write the local time, without a year."""
+"""Matches a klog timestamp, which is in local time and has no year."""
 LINES_PER_CHUNK = 500
 
 
 async def read_component_log(path: Path, query: Query, position: Position) -> AsyncGenerator[bytes, None]:
-    """The text of a log, in chunks; with ``query.follow`` also what is written later. Raises OSError."""
+    """Yield a component's log in chunks. With ``query.follow``, keep yielding new output. Raises OSError."""
     formatter = Formatter(since_ns=query.since_ns, timestamps=query.timestamps, bytes_left=query.limit_bytes or None)
     lines, offset = await asyncio.to_thread(_read_lines, path, 0)
     if query.tail_lines is not None and query.tail_lines >= 0:
@@ -36,7 +36,7 @@ async def read_component_log(path: Path, query: Query, position: Position) -> As
 
 
 def _read_lines(path: Path, offset: int) -> tuple[list[bytes], int]:
-    """The complete lines from an offset, and the offset after them."""
+    """Read the complete lines after ``offset``, and return them with the new offset."""
     with path.open("rb") as file:
         if os.fstat(file.fileno()).st_size < offset:  # a rotation has cut off the beginning
             offset = 0
@@ -46,7 +46,7 @@ def _read_lines(path: Path, offset: int) -> tuple[list[bytes], int]:
 
 
 def to_entries(lines: Iterable[bytes], now: datetime) -> Iterator[Entry]:
-    """A line without a time, such as one of a traceback, gets that of its predecessor, or else ``now``."""
+    """Convert plain lines to log entries. A line without a timestamp gets the previous line's time, or else ``now``."""
     written = now
     for line in lines:
         with suppress(ValueError):

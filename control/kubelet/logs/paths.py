@@ -16,24 +16,25 @@ LINKS = "containers"
 
 
 def links_directory(logs: Path) -> Path:
-    """The link directory for a directory of pods' logs: /var/log/containers for /var/log/pods."""
+    """Return the directory for log symlinks, such as /var/log/containers for /var/log/pods."""
     return logs.parent / LINKS
 
 
 def link_name(pod: str, namespace: str, container: str, container_id: str) -> str:
-    """``<pod>_<namespace>_<container>-<id>.log``: log collectors parse this name."""
+    """Return the name of a container's log symlink, in the format that log collectors parse."""
     return f"{pod}_{namespace}_{container}-{container_id}.log"
 
 
 def link_log(logs: Path, name: str, log: str) -> None:
-    """Create the link ``name`` to ``log``, unless it exists. Ignores disk errors: a pod runs without the link, too.
+    """Create a symlink to a container's log for log collectors.
 
-    Outside the standard directory the link is relative, so that it also works where a collector mounts the logs.
+    Errors are ignored, because the pod does not need the link.
     """
     link = links_directory(logs) / name
     with contextlib.suppress(OSError):
         if not link.is_symlink():
             link.parent.mkdir(parents=True, exist_ok=True)
+            # Outside /var/log/pods the link is relative, so that it works wherever a collector mounts the logs.
             link.symlink_to(log if logs == Path(POD_LOGS) else os.path.relpath(log, link.parent))
 
 

@@ -1,7 +1,6 @@
-"""Reads container logs: all retained files, including rotated ones, and new lines as they are written.
+"""Reads and follows container logs, including rotated files.
 
-Following polls the file ten times a second instead of using inotify: a host has few inotify instances, and there are
-even fewer readers.
+A followed file is polled ten times a second. inotify is avoided because a host allows only a few instances.
 """
 
 import asyncio
@@ -20,7 +19,7 @@ FOLLOW_S = 0.1
 
 @dataclass(frozen=True)
 class Query:
-    """Which part of a log to return, and how; see stream.proto LogRequest."""
+    """Options for reading a log. They correspond to LogRequest in stream.proto."""
 
     follow: bool = False
     timestamps: bool = False
@@ -28,7 +27,7 @@ class Query:
     tail_lines: int | None = None
     limit_bytes: int = 0
     stream: str = ""
-    """``stdout`` or ``stderr``: only this output; empty: both."""
+    """The stream to read, "stdout" or "stderr". An empty string selects both."""
 
 
 @dataclass
@@ -50,7 +49,7 @@ def last_output(path: Path, lines: int, size: int) -> str:
 async def read_log(
     path: Path, query: Query, alive: Callable[[], bool], position: Position | None = None
 ) -> AsyncGenerator[bytes, None]:
-    """The text of a log, in chunks; with ``query.follow`` also what is written later, as long as ``alive()``.
+    """Yield a container's log in chunks. With ``query.follow``, keep yielding new output while ``alive()`` is true.
 
     ``position`` is updated before each chunk. Raises FileNotFoundError.
     """

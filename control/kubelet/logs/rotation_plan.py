@@ -13,9 +13,9 @@ ROTATED = re.compile(r"\.(\d{8}-\d{6})(\.gz|\.tmp)?\Z")
 
 
 def rotated_files(log: str, names: Iterable[str]) -> list[str]:
-    """The rotated files of ``log`` among the ``names`` of its directory, oldest first.
+    """Return the file names that are rotated versions of ``log``, oldest first.
 
-    Leaves out incomplete compressed copies, and files that have a complete one.
+    Temporary files are omitted, and so are files that also exist in compressed form.
     """
     rotated = _rotated_files(log, names)
     return sorted(name for name in rotated if not name.endswith(".tmp") and f"{name}.gz" not in rotated)
@@ -36,10 +36,10 @@ class Rotation:
 
 
 def plan_rotation(log: str, names: Iterable[str], files_max: int, now: float) -> Rotation | None:
-    """How to rotate ``log`` so that ``files_max`` files remain, the new one included.
+    """Plan a log rotation that leaves at most ``files_max`` files, including the new log.
 
-    The file that is rotated now is compressed only at the next rotation: a collector may still read it. None if the log
-    was already rotated in this second, since the file name would be the same.
+    The newest rotated file stays uncompressed, because a log collector may still be reading it. Return None if the log
+    was already rotated in this second, because the file names would collide.
     """
     rotated = _rotated_files(log, names)
     target = f"{log}.{time.strftime('%Y%m%d-%H%M%S', time.gmtime(now))}"

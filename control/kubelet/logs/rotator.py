@@ -76,7 +76,7 @@ class Rotator:
                 log.warning("cannot rotate log", extra={**fields, "cause": str(err)})
 
     async def _renew(self, container_id: str, path: Path) -> bool:
-        """Rename the log, if it exists, and make the runtime open a new one. False if the rotation has to wait."""
+        """Rename the log, and make the runtime open a new file. Return False if the rotation must be postponed."""
         rotated: Path | None = None
         if path.exists():
             names = [entry.name for entry in path.parent.iterdir()]
@@ -113,7 +113,7 @@ def _clean_up(directory: Path, plan: Rotation) -> None:
 
 
 def compress(path: Path) -> None:
-    """Replace a file by a compressed copy, ``<name>.gz``, with the same time and mode. On OSError the file stays."""
+    """Replace a file with ``<name>.gz``, preserving its times and mode. The original is kept if compression fails."""
     scratch = path.with_name(f"{path.name}.tmp")
     try:
         with path.open("rb") as source, gzip.open(scratch, "wb", compresslevel=6) as target:
