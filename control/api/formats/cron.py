@@ -115,6 +115,9 @@ class Schedule:
 
     def last_between(self, since: float, until: float) -> int | None:
         """Return the latest scheduled time after ``since`` and no later than ``until``, or None."""
+        if self.every_s:
+            intervals = (int(until) - int(since)) // self.every_s
+            return int(since) + intervals * self.every_s if intervals > 0 else None
         # Search backwards in windows that double in size, because runs may be years apart.
         span = 60.0
         while True:

@@ -82,6 +82,9 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
         status.lastScheduleTime.seconds = due
     create = new_job(owner, due) if due is not None else None
     following = schedule.next_after(now)
+    if schedule.every_s:  # the intervals count from the last run, and not from this sync
+        since = status.lastScheduleTime.seconds or owner.metadata.creationTimestamp.seconds
+        following = schedule.next_after(schedule.last_between(since, now) or since)
     return Actions(delete, create, status, events + due_events, following - now if following is not None else None)
 
 

@@ -101,3 +101,8 @@ def test_backward_and_forward_search_agree_on_the_last_start(
     all_starts = list(schedule.between(begin.timestamp(), until.timestamp()))
     assert schedule.last_between(begin.timestamp(), until.timestamp()) == (all_starts[-1] if all_starts else None)
     assert all(begin.timestamp() < start <= until.timestamp() for start in all_starts)
+
+
+@pytest.mark.parametrize(("until", "expected"), [(59, None), (60, 60), (61, 60), (605, 600)])
+def test_an_interval_schedule_does_not_drift_when_checked_late(until: int, expected: int | None) -> None:
+    assert cron.parse("@every 1m").last_between(0, until) == expected

@@ -149,3 +149,8 @@ def test_a_bad_schedule_is_reported_and_old_jobs_are_still_deleted(
 def test_the_scheduled_time_is_in_the_time_zone_of_the_cron_job(zone: str, time: str) -> None:
     annotations = new_job(cron_job(timeZone=zone), at("08:10:00")).metadata.annotations
     assert annotations["batch.kubernetes.io/cronjob-scheduled-timestamp"].endswith(time)
+
+
+@pytest.mark.parametrize("now", ["08:15:00", "08:25:00"])
+def test_an_interval_schedule_is_requeued_for_its_next_run(now: str) -> None:
+    assert reconcile(cron_job(last="08:10:00", schedule="@every 10m"), [], at(now)).requeue_after_s == 300
