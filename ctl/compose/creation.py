@@ -10,8 +10,9 @@ from knarr.ctl.compose.group import SERVICES, TIMEOUT, Session
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
-from knarr.ctl.projects.compose.project import Project, check, is_true
+from knarr.ctl.projects.compose.project import Project, check, check_container_names, is_true
 from knarr.ctl.projects.engine.containers import containers_of, remove_container, stop_container
+from knarr.ctl.projects.engine.engine_requests import container_body
 from knarr.ctl.projects.engine.images import ensure_images
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
@@ -105,8 +106,12 @@ class Creation:
 
     def prepare(self, session: Session, project: Project) -> None:
         """Pull and build the images, and remove or report the orphans."""
+        for name, service in project.services.items():
+            container_body(project, name, service, [])  # refuses unsupported keys before the slow steps begin
         builds = False if self.no_build else self.build or None
-        ensure_images(session.context, session.client, project, builds, self.pull, self.quiet_pull, self.quiet_build)
+        quiet_pull = self.quiet_pull or session.is_quiet
+        build_flags = ["--quiet"] if self.quiet_build else session.build_flags
+        ensure_images(session.context, session.client, project, builds, self.pull, quiet_pull, build_flags)
         orphans = [c for c in containers_of(session.client, project.name) if c.is_orphan(project)]
         if self.remove_orphans:
             for orphan in orphans:
@@ -118,6 +123,7 @@ class Creation:
 
     def create(self, session: Session, project: Project) -> Up:
         """Create everything that the project needs, and return the remaining steps."""
+        check_container_names(project)
         self.prepare(session, project)
         steps = Up(session.client, project, self.timeout)
         steps.create_resources(self._may_delete)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, closing
 from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,25 +15,31 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import details_hidden, report_progress
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 
+PROGRESS = cli.option(
+    "--progress", type=cli.choice("auto", "tty", "plain", "quiet", "json"), help="How to show progress [auto]."
+)
 FLAGS = (
     cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="Compose file (- for stdin); repeatable."),
     cli.option("-p", "--project-name", default="", metavar="NAME", help="Project name [the directory's name]."),
     cli.option("--project-directory", default="", metavar="DIR", help="Base of relative paths [the first file's]."),
     cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Environment file [.env]; repeatable."),
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
-    *(cli.Ignored(name) for name in ("--ansi", "--progress", "--parallel")),
+    cli.option("--all-resources", is_flag=True, help="With config, include the resources that no service uses."),
+    cli.option("--ansi", type=cli.choice("auto", "never", "always"), help="With never, print no colors [auto]."),
+    PROGRESS,
+    cli.Ignored("--parallel"),
 )
 SERVICES = cli.argument("names", nargs=-1, metavar="[SERVICE...]")
 INDEX = cli.option("--index", type=cli.at_least(1), default=0, metavar="N", help="Index of the replica [the first].")
 TIMEOUT = cli.option("-t", "--timeout", type=int, metavar="SECONDS", help="Shutdown timeout for each container.")
 
 
-def _begin(context: Context, ansi: str | None, progress: str | None, parallel: str | None, **flags: Any) -> None:
+def _begin(context: Context, parallel: str | None, **flags: Any) -> None:
     context.of_compose = flags
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # like Ctrl-C: changes in progress are completed
 
@@ -44,15 +51,14 @@ compose = cli.Group(
     """,
     {
         "up": "knarr.ctl.compose.up_command:up",
+        **{name: f"knarr.ctl.compose.start_commands:{name}" for name in ("create", "scale", "start", "restart", "run")},
+        **{name: f"knarr.ctl.compose.image_commands:{name}" for name in ("build", "pull", "push")},
         **{
-            name: f"knarr.ctl.compose.start_commands:{name}"
-            for name in ("create", "scale", "start", "restart", "run", "build", "pull")
+            name: f"knarr.ctl.compose.stop_commands:{name}"
+            for name in ("down", "stop", "kill", "rm", "pause", "unpause")
         },
-        **{name: f"knarr.ctl.compose.stop_commands:{name}" for name in ("down", "stop", "kill", "rm")},
-        **{
-            name: f"knarr.ctl.compose.inspect_commands:{name}"
-            for name in ("ps", "ls", "logs", "port", "config", "convert")
-        },
+        **{name: f"knarr.ctl.compose.inspect_commands:{name}" for name in ("ps", "ls", "logs", "port", "version")},
+        **{name: f"knarr.ctl.compose.config_commands:{name}" for name in ("config", "convert")},
         "watch": "knarr.ctl.compose.watch:watch",
         "exec": "knarr.ctl.compose.start_commands:exec_",
     },
@@ -66,18 +72,58 @@ class Session:
 
     def __init__(self, context: Context) -> None:
         self.context = context
+        self._flags = dict(context.of_compose)
+        self.has_all_resources = bool(self._flags.pop("all_resources", False))
         self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
+        self._cleanup = ExitStack()
+        ansi = self._flags.pop("ansi", None)
+        if ansi == "always":
+            self._warn("--ansi always has no effect: ctl uses colors only in a terminal, unlike 'docker compose'")
+        self.has_color: bool = ansi != "never"
+        self._progress = "auto" if self.has_color else "plain"
+        self.set_progress(self._flags.pop("progress", None))
+
+    def set_progress(self, mode: str | None) -> None:
+        """Apply a value of ``--progress`` until the session is closed. None changes nothing."""
+        if mode == "json":
+            self._warn("--progress json has no effect in ctl: use 'docker compose' for it")
+        elif mode:
+            self._progress = mode
+        if mode == "quiet":
+            self._cleanup.enter_context(details_hidden())
+
+    def close(self) -> None:
+        """Show progress again, if the session has hidden it."""
+        self._cleanup.close()
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether the user has asked for no progress output."""
+        return self._progress == "quiet"
+
+    @property
+    def build_flags(self) -> list[str]:
+        """The flags that make ``ctl image build`` show its progress in the way that the user has asked for."""
+        if self._progress == "auto":
+            return []
+        return ["--quiet" if self.is_quiet else f"--progress={self._progress}"]
 
     @cached_property
     def client(self) -> Client:
         """The engine client. Starts the engine if it is not running."""
         return connect(self.context)
 
-    def project(self, names: Sequence[str] = (), sources: set[Path] | None = None) -> Project:
-        """The project of the files, with all active services and those of ``names``: see ``loader.load``."""
+    def project(self, names: Sequence[str] = (), sources: set[Path] | None = None, **options: Any) -> Project:
+        """Load the project with all active services and those of ``names``. ``options`` are for ``loader.Options``."""
         from knarr.ctl.projects.compose.loader import Options, load
 
-        return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names, sources)
+        return load(Options(**self._flags, **options), Path.cwd(), os.environ, self._warn, names, sources)
+
+    def uninterpolated(self) -> dict[str, Any]:
+        """Return the merged files with their variables left in place."""
+        from knarr.ctl.projects.compose.loader import Options, load_uninterpolated
+
+        return load_uninterpolated(Options(**self._flags, is_for_printing=True), Path.cwd(), os.environ, self._warn)
 
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
         """The project's name, its files' content, and all its containers. Raises CtlError for unknown ``names``.
@@ -113,12 +159,19 @@ def of_services(containers: Sequence[Container], names: Sequence[str]) -> list[C
     return [container for container in containers if not names or container.service in names]
 
 
+def print_lines(lines: Iterable[str]) -> None:
+    """Print each string on a line of its own."""
+    cli.echo("".join(f"{line}\n" for line in lines), nl=False)
+
+
 def compose_command(name: str, **attributes: Any) -> Callable[[Callable[..., int | None]], cli.Command]:
     """Register ``def f(session, ...)`` as a command. Its result is the exit code."""
 
     def decorate(function: Callable[..., int | None]) -> cli.Command:
-        return cli.Command(
-            function, name, lambda context, /, **values: function(Session(context), **values), **attributes
-        )
+        def run(context: Context, /, **values: object) -> int | None:
+            with closing(Session(context)) as session:
+                return function(session, **values)
+
+        return cli.Command(function, name, run, **attributes)
 
     return decorate

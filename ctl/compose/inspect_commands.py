@@ -1,22 +1,21 @@
-"""Read-only commands: ps, ls, logs, port, config and convert."""
+"""Read-only commands: ps, ls, logs, port and version."""
 
 import json
+import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from pathlib import Path
+from collections.abc import Sequence
 
 from knarr.ctl.client.docker.container_rows import format_address, row_of
-from knarr.ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services
+from knarr.ctl.client.docker.prompts import parse_filters
+from knarr.ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services, print_lines
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.projects.compose.labels import FILES, PROJECT
-from knarr.ctl.projects.compose.project import RESOURCES
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.engine.logs import Logs
-from knarr.ctl.projects.progress import report_progress
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(
@@ -24,7 +23,6 @@ LISTING = cli.options(
     cli.option("-q", "--quiet", is_flag=True, help="Show only IDs, or the names of projects."),
     cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
 )
-OUTPUT = cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="Write to FILE [stdout].")
 
 
 @compose_command("ps")
@@ -40,20 +38,27 @@ def ps(
         "--status", multiple=True, metavar="STATE", help="Only containers in this state; repeatable."
     ),
     services: bool = cli.option("--services", help="Show only the names of the services."),
+    filters: Sequence[str] = cli.option("--filter", multiple=True, metavar="status=STATE", help="Same as --status."),
+    no_trunc: bool = cli.option("--no-trunc", help="Do not truncate IDs and commands."),
+    orphans: bool = cli.option("--orphans", default=True, help="Include the containers of undefined services [true]."),
 ) -> None:
     """List the project's containers."""
-    containers = of_services(session.existing(names)[2], names)
+    states = [*states, *parse_filters(filters, ("status",)).get("status", ())]
+    _, project, containers = session.existing(names)
+    containers = of_services(containers, names)
+    if project and not orphans:
+        containers = [container for container in containers if container.service in project.services]
     selected = [c for c in containers if (c.summary["State"] in states if states else every or c.is_up)]
     if quiet or services:
         warn_ignored("with --quiet or --services", {"--format": form})
         warn_ignored("with --quiet", {"--services": quiet and services})
-        _print_lines(dict.fromkeys(container.id if quiet else container.service for container in selected))
+        print_lines(dict.fromkeys(container.id if quiet else container.service for container in selected))
     else:
-        records = [_row(session, container) for container in selected]
+        records = [_row(session, container, no_trunc) for container in selected]
         cli.echo(docker_format.format_rows(records, form, COLUMNS | {"RunningFor": "CREATED"}), nl=False)
 
 
-def _row(session: Session, container: Container) -> Data:
+def _row(session: Session, container: Container, is_full: bool) -> Data:
     state = session.client.inspect_container(container.path)["State"]
     publishers = [
         {
@@ -64,7 +69,7 @@ def _row(session: Session, container: Container) -> Data:
         }
         for p in container.summary["Ports"] or ()
     ]
-    return row_of(container.summary) | {
+    return row_of(container.summary, is_full) | {
         "Name": container.name,
         "Service": container.service,
         "Project": container.labels[PROJECT],
@@ -74,18 +79,26 @@ def _row(session: Session, container: Container) -> Data:
     }
 
 
-def _print_lines(words: Iterable[str]) -> None:
-    cli.echo("".join(f"{word}\n" for word in words), nl=False)
-
-
 @compose_command("ls")
 @LISTING
-def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
+def ls(
+    session: Session,
+    every: bool,
+    quiet: bool,
+    form: str,
+    filters: Sequence[str] = cli.option(
+        "--filter", multiple=True, metavar="name=PATTERN", help="Only projects whose name matches a regular expression."
+    ),
+) -> None:
     """List the projects that have containers."""
     warn_ignored("with --quiet", {"--format": quiet and form})
+    try:
+        pattern = re.compile("|".join(parse_filters(filters, ("name",)).get("name", ())))
+    except re.error as err:
+        fail(f"--filter: the name is not a valid regular expression: {err}")
     containers = [container for container in containers_of(session.client, "") if every or container.is_up]
     records = []
-    for name in sorted({container.labels[PROJECT] for container in containers}):
+    for name in sorted(filter(pattern.search, {container.labels[PROJECT] for container in containers})):
         members = [container for container in containers if container.labels[PROJECT] == name]
         counts = sorted(Counter(container.summary["State"] for container in members).items())
         status = ", ".join(f"{state}({count})" for state, count in counts)
@@ -119,14 +132,20 @@ def logs(
     until: str = cli.option("--until", default="", metavar="TIME", help="Logs before a time or duration."),
     no_color: bool = cli.option("--no-color", help="Disable colored output."),
     no_log_prefix: bool = cli.option("--no-log-prefix", help="Do not prefix lines with the container name."),
+    index: int = cli.option("--index", type=cli.at_least(0), default=0, metavar="N", help="Only this replica [all]."),
     **query: object,
 ) -> None:
     """Print the logs of the services' containers."""
     from knarr.ctl.lib.parsing.durations import parse_since
 
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
-    printer = Logs(session.client, not no_log_prefix, not no_color, **query)
-    for container in session.replicas(names)[1]:
+    if index and len(names) != 1:
+        fail("--index needs the name of exactly one service")
+    containers = [container for container in session.replicas(names)[1] if index in (0, container.number)]
+    if index and not containers:
+        fail(f'service "{names[0]}" has no container #{index}')
+    printer = Logs(session.client, not no_log_prefix, session.has_color and not no_color, **query)
+    for container in containers:
         printer.add(container)
     for _ in printer.ends():
         pass
@@ -151,61 +170,16 @@ def port(
     fail(f"{container.name} does not publish the port {inside}/{protocol}")
 
 
-@compose_command("config")
-@SERVICES
-@OUTPUT
-@cli.options(
-    *(
-        cli.option(f"--{kind}", is_flag=True, help=f"List the {kind}.")
-        for kind in ("services", "volumes", "networks", "profiles", "images")
-    )
-)
-def config(
+@compose_command("version")
+def version(
     session: Session,
-    names: Sequence[str],
-    output: Path | None,
-    form: str = cli.option("--format", type=cli.choice("yaml", "json"), default="yaml", help="The format [yaml]."),
-    quiet: bool = cli.option("-q", "--quiet", help="Only validate the files."),
-    **lists: bool,
+    short: bool = cli.option("--short", help="Print only the version number."),
+    form: str | None = cli.option("-f", "--format", type=cli.choice("pretty", "json"), help="The format [pretty]."),
 ) -> None:
-    """Print the project as one file, with variables interpolated and short syntax expanded."""
-    from knarr.ctl.lib.printing.yamltext import dump
+    """Print the version of knarr."""
+    from knarr.installation.release import VERSION
 
-    project = session.project(names).choose(names)
-    model: Data = {"name": project.name, **project.model}
-    model.update((kind, project.used(kind)) for kind in RESOURCES)
-    profiles = {
-        name for service in (project.services | project.inactive).values() for name in service.get("profiles", ())
-    }
-    known = model | {"profiles": profiles, "images": {*map(project.image_of, project.services)}}
-    if requested := [kind for kind, is_set in lists.items() if is_set]:
-        others = {f"--{kind}": True for kind in requested[1:]}
-        warn_ignored(f"with --{requested[0]}", {**others, "--output": output, "--format": form != "yaml"})
-        _print_lines(sorted(known[requested[0]]))
-    elif not quiet:
-        text = json.dumps({key: value for key, value in model.items() if value}, indent=2).replace("$", "$$")
-        _write(text + "\n" if form == "json" else dump(json.loads(text)), output)
-
-
-@compose_command("convert")
-@SERVICES
-@OUTPUT
-def convert(session: Session, names: Sequence[str], output: Path | None) -> None:
-    """Convert the project to manifests for a cluster. Settings that are omitted cause warnings.
-
-    \b
-        ctl compose convert -o app.yaml
-    """
-    from knarr.ctl.projects.compose.convert import Conversion
-
-    conversion = Conversion(session.project(names).choose(names))
-    _write(conversion.text(), output)
-    for note in conversion.notes:
-        report_progress(f"Warning: {note}")
-
-
-def _write(text: str, output: Path | None) -> None:
-    if output:
-        output.write_text(text, encoding="utf-8")
+    if short:
+        cli.echo(VERSION)
     else:
-        cli.echo(text, nl=False, raw=True)
+        cli.echo(json.dumps({"version": VERSION}) if form == "json" else f"ctl compose version {VERSION}")

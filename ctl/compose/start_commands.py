@@ -1,4 +1,4 @@
-"""Commands that build images and start containers: create, scale, start, restart, run, exec, build and pull."""
+"""Commands that start containers and processes: create, scale, start, restart, run and exec."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -6,26 +6,30 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any, cast
 
+from knarr.ctl.client.docker.errors import errors_about
 from knarr.ctl.client.docker.flags import parse_env
 from knarr.ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
 from knarr.ctl.compose.creation import CREATION, NO_DEPS, PREPARATION, WAITING, Creation
 from knarr.ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
+from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.compose import labels
-from knarr.ctl.projects.compose.build import build as build_images
+from knarr.ctl.projects.compose.interpolation import parse_env_file
 from knarr.ctl.projects.compose.merge import merge
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project, replicas_of
-from knarr.ctl.projects.compose.schema import FILE, long_form, unknown_mount_options
-from knarr.ctl.projects.engine import engine_requests, images
+from knarr.ctl.projects.compose.schema import FILE, Expander
+from knarr.ctl.projects.engine import engine_requests
 from knarr.ctl.projects.engine.containers import (
     Container,
     post_start_hooks,
 )
 from knarr.ctl.projects.engine.up import Up
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import report_progress, warn
 
+_RUN_FLAGS = {"volumes": "--volume", "ports": "--publish", "entrypoint": "--entrypoint"}
+"""The flag of ``run`` that sets each key of a service, for error messages."""
 PROCESS_OPTIONS = cli.options(
     cli.option("-d", "--detach", is_flag=True, help="Run in the background."),
     cli.option("-e", "--env", "variables", multiple=True, metavar="NAME[=VALUE]", help="Set a variable; repeatable."),
@@ -117,6 +121,10 @@ def _project_of(containers: Sequence[Container], names: Sequence[str] = ()) -> P
 @cli.option("-P", "--service-ports", is_flag=True, help="Publish the service's ports.")
 @cli.option("--use-aliases", is_flag=True, help="Use the service's network aliases.")
 @cli.option("-l", "--label", "labels", multiple=True, metavar="KEY=VALUE", help="Set a label; repeatable.")
+@cli.option("--cap-add", multiple=True, metavar="CAP", help="Add a capability; repeatable.")
+@cli.option("--cap-drop", multiple=True, metavar="CAP", help="Drop a capability; repeatable.")
+@cli.option("--env-from-file", multiple=True, type=cli.PATH, metavar="FILE", help="Read variables from a file.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print no progress.")
 def run(
     session: Session,
     name: str = cli.argument(metavar="SERVICE"),
@@ -128,25 +136,13 @@ def run(
     \b
         ctl compose run --rm web python3 manage.py migrate
     """
+    if flags["quiet"]:
+        session.set_progress("quiet")
     preparation = {field.name for field in fields(Creation)}
     creation = Creation([name], **{key: value for key, value in flags.items() if key in preparation})
     project = creation.select(session)
     tty = _has_terminal(flags)
-    changes = {"user": flags["user"], "working_dir": flags["workdir"], "tty": tty, "stdin_open": flags["interactive"]}
-    changes |= {"environment": parse_env(flags["variables"], (), project.variables), "labels": [*flags["labels"]]}
-    changes |= {"volumes": [*flags["volumes"]], "ports": [*flags["publish"]], "restart": "no"}
-    # The service's command was meant for its own entrypoint, so another entrypoint does not get it.
-    changes |= {"entrypoint": flags["entrypoint"], "command": []} if flags["entrypoint"] is not None else {}
-    changes |= {"command": [*command]} if command else {}
-    # The service's own container may be running, and would already have the published ports.
-    resets = [("deploy", "restart_policy"), *([] if flags["service_ports"] else [("ports",)])]
-    try:
-        for option in (option for text in flags["volumes"] for option in unknown_mount_options(text)):
-            report_progress(f"Warning: the option {option} of --volume has no effect")
-        overrides = long_form(changes, FILE["services"]["*"], Path.cwd())
-        service = cast(Service, merge(dict(project.services[name]), overrides, resets))
-    except ValueError as err:
-        fail(str(err))
+    service = _one_off_service(project, name, command, tty, flags)
     for mount in service["volumes"]:
         if mount["type"] == "volume" and mount.get("source"):
             project.model["volumes"].setdefault(mount["source"], {"name": mount["source"]})
@@ -161,11 +157,12 @@ def run(
     steps.wait_for_dependencies(service)
     slug = os.urandom(32).hex()
     container_name = flags["own"] or f"{project.name}-{name}-run-{slug[:12]}"
-    body = steps.body_of(name, service, [container_name, name] if flags["use_aliases"] else [container_name])
+    with errors_about(f'service "{name}"'):
+        body = steps.body_of(name, service, [container_name, name] if flags["use_aliases"] else [container_name])
     body["Labels"] |= {labels.ONE_OFF: "True", f"{labels.LABEL}.slug": slug}
     body["HostConfig"] |= {"AutoRemove": flags["rm"], "ConsoleSize": console_size() if tty else None}
     body |= dict.fromkeys(("AttachStdin", "StdinOnce"), flags["interactive"] and not flags["detach"])
-    with removed_if_interrupted(session.client, flags["rm"]) as create:
+    with errors_about(f'service "{name}"'), removed_if_interrupted(session.client, flags["rm"]) as create:
         created = create(lambda: steps.create_container(container_name, service, body))
         with post_start_hooks(session.client, created, service):
             if not flags["detach"]:
@@ -173,6 +170,41 @@ def run(
             session.client.post(f"/containers/{created}/start")
     cli.echo(container_name)
     return 0
+
+
+def _one_off_service(
+    project: Project, name: str, command: Sequence[str], tty: bool, flags: Mapping[str, Any]
+) -> Service:
+    """Return the service ``name`` with the changes that the flags of ``run`` ask for."""
+    variables = []
+    for file in flags["env_from_file"]:
+        try:
+            variables += [
+                f"{key}={value}" for key, value in parse_env_file(read_text(file), project.variables, warn).items()
+            ]
+        except ValueError as err:
+            fail(f"--env-from-file {file}: {err}")
+    variables += parse_env(flags["variables"], (), project.variables)
+    changes = {"user": flags["user"], "working_dir": flags["workdir"], "tty": tty, "stdin_open": flags["interactive"]}
+    changes |= {"environment": variables, "labels": [*flags["labels"]]}
+    changes |= {"volumes": [*flags["volumes"]], "ports": [*flags["publish"]], "restart": "no"}
+    # The service's command was meant for its own entrypoint, so another entrypoint does not get it.
+    changes |= {"entrypoint": flags["entrypoint"], "command": []} if flags["entrypoint"] is not None else {}
+    changes |= {"command": [*command]} if command else {}
+    # The service's own container may be running, and would already have the published ports.
+    resets = [("deploy", "restart_policy"), *([] if flags["service_ports"] else [("ports",)])]
+    try:
+        given = {key: value for key, value in changes.items() if value is not None}
+        overrides = Expander(Path.cwd(), warn).expand(given, FILE["services"]["*"])
+        service = cast(Service, merge(dict(project.services[name]), overrides, resets, ("services", name)))
+    except ValueError as err:
+        key, _, reason = str(err).partition(": ")
+        fail(f"invalid value for {_RUN_FLAGS.get(key.partition('[')[0], key)}: {reason}")
+    added, dropped = flags["cap_add"], flags["cap_drop"]
+    if added or dropped:  # each flag also cancels the opposite setting in the file
+        service["cap_add"] = [cap for cap in (*service.get("cap_add", ()), *added) if cap not in dropped]
+        service["cap_drop"] = [*(cap for cap in service.get("cap_drop", ()) if cap not in added), *dropped]
+    return service
 
 
 def _has_terminal(flags: Mapping[str, object]) -> bool:
@@ -198,36 +230,5 @@ def exec_(
     config = {"Cmd": command, "Tty": _has_terminal(flags), "AttachStdin": flags["interactive"]}
     config |= {"Env": parse_env(flags["variables"], ()), "Privileged": flags["privileged"]}
     config |= {"User": flags["user"] or "", "WorkingDir": flags["workdir"] or ""}
-    return execute(session.client, session.running(name, index).id, config, flags["detach"])
-
-
-@compose_command("build")
-@SERVICES
-@cli.option("--no-cache", is_flag=True, help="Do not use the cache.")
-@cli.option("--pull", is_flag=True, help="Always pull newer versions of base images.")
-@cli.option("--push", is_flag=True, help="Push the images after building them.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only the IDs of the images.")
-def build(
-    session: Session,
-    names: Sequence[str],
-    arguments: Sequence[str] = cli.option(
-        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG; repeatable."
-    ),
-    **switches: bool,
-) -> None:
-    """Build the images of the services."""
-    project = session.project(names).choose(names, with_dependencies=False)
-    flags = [f"--{name.replace('_', '-')}" for name, is_set in switches.items() if is_set]
-    flags += [f"--build-arg={text}" for text in arguments]
-    build_images(
-        session.context, project, [key for key, service in project.services.items() if "build" in service], flags
-    )
-
-
-@compose_command("pull")
-@SERVICES
-def pull(session: Session, names: Sequence[str]) -> None:
-    """Pull the images of the services that have no build section."""
-    project = session.project(names).choose(names, with_dependencies=False)
-    if pulled := [name for name, service in project.services.items() if "build" not in service]:
-        images.ensure_images(session.context, session.client, project.choose(pulled, False), False, "always")
+    with errors_about(f'service "{name}"'):
+        return execute(session.client, session.running(name, index).id, config, flags["detach"])

@@ -1,4 +1,4 @@
-"""The commands that stop and remove containers: down, stop, kill and rm."""
+"""The commands that stop and remove containers: down, stop, kill, rm, pause and unpause."""
 
 from collections.abc import Sequence
 
@@ -17,7 +17,7 @@ from knarr.ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import report_detail, report_progress
 
 
 @compose_command("down")
@@ -121,3 +121,23 @@ def rm(
         run_in_reverse_order(containers, lambda container: stop_container(session.client, container, None, project))
         for container in containers:
             remove_container(session.client, container, volumes)
+
+
+@compose_command("pause")
+@SERVICES
+def pause(session: Session, names: Sequence[str]) -> None:
+    """Suspend all processes in the services' containers."""
+    for container in session.replicas(names)[1]:
+        if container.summary["State"] == "running":
+            session.client.post(f"{container.path}/pause")
+            report_detail(f"Container {container.name} Paused")
+
+
+@compose_command("unpause")
+@SERVICES
+def unpause(session: Session, names: Sequence[str]) -> None:
+    """Resume the services' paused containers."""
+    for container in session.replicas(names)[1]:
+        if container.summary["State"] == "paused":
+            session.client.post(f"{container.path}/unpause")
+            report_detail(f"Container {container.name} Unpaused")

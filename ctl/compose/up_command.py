@@ -67,7 +67,8 @@ def up(
         refuse_with("--wait" if wait else "--detach", {**attached_flags, "--watch": watch})
     refuse_with("--abort-on-container-exit", {"--abort-on-container-failure": aborts_on_exit and aborts_on_failure})
     refuse_with("--attach", {"--attach-dependencies": attach and attach_dependencies})
-    open_logs = partial(Logs, has_prefix=not no_log_prefix, has_color=not no_color, follow=True, timestamps=timestamps)
+    has_color = session.has_color and not no_color
+    open_logs = partial(Logs, has_prefix=not no_log_prefix, has_color=has_color, follow=True, timestamps=timestamps)
     if watch:
         refuse_with("--watch", {**attached_flags, "--no-attach": no_attach, "--no-start": no_start})
         refuse_with("--watch", {"--no-build": creation.no_build, "--no-recreate": creation.no_recreate})

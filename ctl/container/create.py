@@ -27,6 +27,7 @@ _many: dict[str, Any] = {"multiple": True}
 LIMITS = (
     cli.option("-m", "--memory", default="", metavar="BYTES", help="Memory limit: 512m, 1g."),
     cli.option("--memory-swap", default="", metavar="BYTES", help="Memory plus swap; -1 for unlimited swap."),
+    cli.option("--memory-reservation", default="", metavar="BYTES", help="Soft limit; the engine does not enforce it."),
     cli.option("--cpus", default="", metavar="DECIMAL", help="Number of CPUs."),
     cli.option("--cpu-period", type=int32, default=0, metavar="MICROSECONDS", help="Period of the CPU limit."),
     cli.option("--cpu-quota", type=int32, default=0, metavar="MICROSECONDS", help="CPU time in each period."),
@@ -73,6 +74,7 @@ OPTIONS = (
     cli.option("--cgroupns", default="", metavar="host|private", help="Cgroup namespace to use."),
     cli.option("--userns", default="", metavar="MODE", help="User namespace: host, or keep-id[:uid=N,gid=N]."),
     cli.option("-h", "--hostname", default="", help="Host name of the container; its ID by default."),
+    cli.option("--domainname", default="", metavar="DOMAIN", help="Domain name of the container."),
     cli.option("--dns", **_many, metavar="IP", help="DNS servers."),
     cli.option("--dns-search", **_many, metavar="DOMAIN", help="DNS search domains."),
     cli.option("--dns-option", "--dns-opt", **_many, metavar="OPTION", help="DNS options."),
@@ -85,6 +87,10 @@ OPTIONS = (
     cli.option("--security-opt", **_many, metavar="OPTION", help="no-new-privileges, seccomp=unconfined|FILE."),
     cli.option("--sysctl", **_many, metavar="NAME=VALUE", help="Namespaced kernel parameters."),
     cli.option("--device", **_many, metavar="HOST[:INSIDE[:rwm]]", help="Add a host device, or one by its CDI name."),
+    cli.option("--device-cgroup-rule", **_many, metavar="RULE", help="Allow devices by number, as in 'c 188:* rwm'."),
+    cli.option("--cgroup-parent", default="", metavar="CGROUP", help="Parent of the container's cgroup."),
+    cli.option("--runtime", default="", metavar="NAME", help="Name of the OCI runtime, as 'docker info' lists it."),
+    cli.option("--annotation", **_many, metavar="NAME=VALUE", help="Pass an annotation to the runtime."),
     cli.option("--gpus", **_many, metavar="all|N|device=ID", help="Add GPUs that CDI describes."),
     cli.option("--log-driver", default="", metavar="json-file|local|none", help="Logging driver."),
     cli.option("--log-opt", **_many, metavar="max-size=SIZE|max-file=N", help="Log options: max-size and max-file."),
@@ -176,4 +182,9 @@ def update(client: Client, names: tuple[str, ...], **options: Any) -> None:
     if not (changes := limits_of(options)):
         cli.echo("you must provide one or more flags when using this command", err=True)
         raise Failure(1)
-    for_each_named(names, lambda name: client.post(f"{path_of(name)}/update", changes))
+
+    def update_one(name: str) -> None:
+        for warning in client.post(f"{path_of(name)}/update", changes).get("Warnings") or ():
+            cli.echo(f"WARNING: {warning}", err=True)
+
+    for_each_named(names, update_one)

@@ -152,7 +152,11 @@ def prune(
 @with_template
 def info(client: Client, form: str) -> None:
     """Display information about the engine and the host."""
-    _show(client.info(), form)
+    document = client.get("/info")
+    _show(document, form)
+    if not form:
+        for warning in document.get("Warnings") or ():
+            cli.echo(warning, err=True)
 
 
 @engine_command("version")

@@ -38,6 +38,8 @@ CAMPAIGNS = {
     "differential-runtime": f"KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} tests/contract/cri/test_differential.py",
     "differential-compose": f"KNARR_TEST_SEQUENCES=0-{size(499, 9)} {PYTEST} "
     "tests/contract/engine/test_compose_sequences.py",
+    "differential-config": f"KNARR_TEST_COMPOSE_SEEDS=0-{size(2999, 999)} {PYTEST} "
+    "tests/contract/ctl/test_compose_files.py",
     "chaos-store": f"python -m tests.chaos --seed {SEED} --seconds {size(300, 60)}",
     "chaos-runtime": f"KNARR_CHAOS_KILLS={size(1000, 50)} {PYTEST} tests/contract/cri/test_chaos.py",
     "chaos-engine": f"KNARR_CHAOS_CUTS={size(20, 3)} KNARR_CHAOS_KILLS={size(40, 10)} {PYTEST} "

@@ -1,5 +1,8 @@
 """Errors of the ``container`` commands, worded as in docker."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from knarr.ctl.lib.errors import CtlError
 
 
@@ -11,3 +14,12 @@ class DaemonError(CtlError):
         super().__init__(text)
         self.code = code
         self.status = status
+
+
+@contextmanager
+def errors_about(subject: str) -> Iterator[None]:
+    """Begin the engine's errors with ``subject``, such as a service of a Compose file, which the engine cannot name."""
+    try:
+        yield
+    except DaemonError as err:
+        raise DaemonError(f"{subject}: {err}", err.code, err.status) from err

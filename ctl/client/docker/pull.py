@@ -1,4 +1,4 @@
-"""Pulls an image through the engine, and shows the progress on stderr."""
+"""Pulls or pushes an image through the engine, and shows the progress on stderr."""
 
 import json
 import sys
@@ -24,6 +24,15 @@ def pull(client: Client, image: str, platform: str = "", quiet: bool = False) ->
     query = {"fromImage": with_default_tag(image), "platform": platform}
     for message in client.open("POST", "/images/create", None, _auth_headers(image), **query).lines():
         display.show(_progress(message))
+
+
+def push(client: Client, image: str, quiet: bool = False) -> None:
+    """Push one tag of an image with the user's login, or else the runtime's. Raises DaemonError."""
+    display = Transfer(sys.stderr, quiet)
+    repository, _, tag = with_default_tag(image).rpartition(":")
+    for message in client.open("POST", f"/images/{repository}/push", None, _auth_headers(image), tag=tag).lines():
+        if "aux" not in message:  # that message repeats the digest for programs
+            display.show(_progress(message))
 
 
 def _auth_headers(image: str) -> dict[str, str]:

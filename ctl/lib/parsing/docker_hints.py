@@ -49,17 +49,11 @@ RUN: dict[str, str] = {
     **dict.fromkeys(("--device-write-bps", "--device-write-iops"), _BLOCK),
     **dict.fromkeys(("--cpu-rt-period", "--cpu-rt-runtime"), _REALTIME),
     **dict.fromkeys(("--cpu-count", "--cpu-percent", "--io-maxbandwidth", "--io-maxiops", "--isolation"), _WINDOWS),
-    "--annotation": "use --label",
     **dict.fromkeys(("--attach", "-a"), "'ctl container start --attach' attaches to a new container"),
-    "--cgroup-parent": "the runtime chooses the cgroup: set limits with --memory, --cpus and --pids-limit",
-    "--device-cgroup-rule": "add the device with --device",
-    "--domainname": "use --hostname NAME.DOMAIN",
     "--exec-opt": "the runtime decides how containers are started: omit it",
     "--link-local-ip": "use --ip on a user-defined network",
-    "--memory-reservation": "CRI has no soft limit for memory: use --memory",
     "--memory-swappiness": "use --memory-swap: the value of --memory means no swap",
     "--oom-kill-disable": "use --oom-score-adj",
-    "--runtime": "a node has one runtime, which --runtime-endpoint before the command selects",
     "--storage-opt": "a container's layer has no size limit: write to a volume or to --tmpfs with a size",
     "--use-api-socket": "mount the socket in DOCKER_HOST of 'ctl env' with --volume",
     "--volume-driver": "the only driver is local: 'ctl container volume create --opt' mounts other file systems",
@@ -82,12 +76,60 @@ BUILD: dict[str, str] = {
     "--squash": "end with a stage 'FROM scratch' and 'COPY --from=STAGE / /', which has one layer",
 }
 """By flag, for ``ctl image build``."""
+COMPOSE_COMMANDS: dict[str, str] = {
+    **{
+        name: f"ctl container {name}" for name in ("attach", "commit", "cp", "events", "export", "stats", "top", "wait")
+    },
+    "bridge": "ctl compose convert",
+    "images": "ctl compose config --images",
+    "volumes": "ctl container volume ls",
+}
+"""The closest command of ctl for each command of ``docker compose`` that ``ctl compose`` lacks."""
+_PROJECT_FLAGS = (
+    "-f",
+    "--file",
+    "-p",
+    "--project-name",
+    "--project-directory",
+    "--env-file",
+    "--profile",
+    "--progress",
+    "--ansi",
+)
+_DOCKER_NAMES = {
+    **dict.fromkeys(
+        ("compose convert", "container context", "container socket", "image from-host", "image referrers"), ""
+    ),
+    "container system version": "docker version",
+    **{f"container {name}": f"docker {name}" for name in ("events", "network", "system", "volume")},
+    **{f"image {name}": f"docker {name}" for name in ("login", "logout")},
+    **{name: f"docker {name}" for name in ("compose", "container", "image")},
+}
+"""Docker's words for the first words of a ctl command, or an empty string if it has none. The first match applies."""
+_WORKS_TOO = 'which works with knarr after eval "$(ctl env)"'
+
+
+def docker_alternative(path: Sequence[str]) -> str:
+    """Return a sentence that names docker's command for the one at ``path``, or an empty string if there is none."""
+    command = " ".join(path)
+    for ours, theirs in _DOCKER_NAMES.items():
+        if command.startswith(ours):
+            return theirs and f"For an option that only Docker has, use '{command.replace(ours, theirs)}', {_WORKS_TOO}"
+    return ""
 
 
 def advice(path: Sequence[str], name: str) -> str:
     """The replacement for the command or option ``name`` of the command that ``path`` leads to; empty if docker has
     none of this name there."""
     command = " ".join(path)
+    if command == "compose" and name in COMPOSE_COMMANDS:
+        return f"use '{COMPOSE_COMMANDS[name]}', or 'docker compose {name}', {_WORKS_TOO}"
+    if (command, name) == ("compose", "publish"):
+        return f"use 'docker compose publish', {_WORKS_TOO}"
+    if (command, name) == ("container volume", "update"):
+        return "it is only for Swarm's cluster volumes"
+    if command.startswith("compose ") and name in _PROJECT_FLAGS:
+        return f"put it before the command, as in 'ctl compose {name} ... {path[1]}'"
     if not name.startswith("-"):
         return COMMANDS.get(name, "") if command in ("", "container", "image", "container system") else ""
     flags = {"image build": BUILD, "image pull": PULL}

@@ -142,7 +142,7 @@ def _find(group: Group, name: str, path: list[str]) -> Command | Group:
 
 def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -> UsageError:
     """Add the help command to the error message, and set the exit code of ``command``."""
-    if isinstance(err, UnknownOption) and (hint := _replacement_hint(path, err.name)):
+    if isinstance(err, UnknownOption) and (hint := _option_hint(command, path, err.name)):
         err = UnknownOption(err.name, hint)
     lacks_image = isinstance(err, MissingParameter) and "--image" in err.parameter.names
     if path == ["run"] and (lacks_image or isinstance(err, UnknownOption)):
@@ -151,6 +151,17 @@ def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -
     hinted = UsageError(f"{err}\nSee '{' '.join(['ctl', *path])} {flag}' for help and examples")
     hinted.code = getattr(command, "usage_code", 1)
     return hinted
+
+
+def _option_hint(command: Command | Group, path: Sequence[str], name: str) -> str:
+    """A hint for an unknown option. One of docker's commands suggests only its own options, and none of kubectl's."""
+    from knarr.ctl.lib.parsing.docker_hints import docker_alternative
+
+    hint = _replacement_hint(path, name)
+    if alternative := docker_alternative(path):
+        options = [option for option in _names(command.parameters) if option.startswith("--")]
+        return f"{hint or _suggestion(name, options, cutoff=0.8)}\n{alternative}"
+    return hint
 
 
 def _replacement_hint(path: Sequence[str], name: str) -> str:
@@ -171,10 +182,10 @@ def _replacement_hint(path: Sequence[str], name: str) -> str:
     return f": {hint}" if hint else ""
 
 
-def _suggestion(name: str, known: Sequence[str]) -> str:
+def _suggestion(name: str, known: Sequence[str], cutoff: float = 0.6) -> str:
     from difflib import get_close_matches
 
-    matches = get_close_matches(name, known, 1)
+    matches = get_close_matches(name, known, 1, cutoff)
     return f"; did you mean {matches[0]}?" if matches else ""
 
 

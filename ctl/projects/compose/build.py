@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.parsing.cli import Group
 from knarr.ctl.lib.parsing.parser import read
 from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build
@@ -45,7 +45,13 @@ def build(context: Context, project: Project, names: Sequence[str], flags: Seque
         report_detail(f"Image {project.image_of(name)} Building")
         warn_unsupported_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
         with tempfile.TemporaryDirectory() as scratch:
-            run_build(context, [*_build_args(project, name, services[name], Path(scratch)), *flags])
+            try:
+                run_build(context, [*_build_args(project, name, services[name], Path(scratch)), *flags])
+            except CtlError as err:
+                err.args = (f'service "{name}": {err}',)  # callers depend on the class of the error
+                raise
+            except (FileNotFoundError, IsADirectoryError, NotADirectoryError) as err:
+                fail(f'service "{name}": cannot read {err.filename}: {err.strerror}')
 
 
 def run_build(context: Context, args: Sequence[str]) -> None:
@@ -59,8 +65,8 @@ def run_build(context: Context, args: Sequence[str]) -> None:
 def _build_args(project: Project, name: str, service: Service, scratch: Path) -> list[str]:
     """The arguments of ``ctl image build``. The files that they name are written to ``scratch``."""
     build = service["build"]
-    dockerfile = Path(build.get("dockerfile", ""))
-    if "dockerfile_inline" in build:
+    dockerfile = Path(build.get("dockerfile") or "Dockerfile")
+    if build.get("dockerfile_inline"):
         (dockerfile := scratch / "Dockerfile").write_text(build["dockerfile_inline"])
     elif Path(build["context"]).is_absolute():
         dockerfile = Path(build["context"], dockerfile)

@@ -302,6 +302,8 @@ class Conversion:
                     key = self._file(kind, use["source"], self._project.content_of(resource, DATA_BYTES_MAX))
                 except FileTooLarge as err:
                     fail(f"{name}: {err.filename} is larger than 1 MiB, the limit of a {kind}: use a bind mount")
+                except OSError as err:
+                    fail(f"{name}: cannot read {resource['file']}, the file of {use['source']}: {err.strerror or err}")
             projection = {reference: key, **_non_empty(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
             mount(key, target, {field: projection}, subPath="content")
         return [{"name": key, **source} for key, source in volumes.items()], mounts

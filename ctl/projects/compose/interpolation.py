@@ -2,7 +2,7 @@
 
 import re
 from collections import ChainMap
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Self
 
 from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX
@@ -62,6 +62,18 @@ def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
     return result + text[at:]
 
 
+def find_variables(text: str) -> Iterator[tuple[str, str, str]]:
+    """Yield each variable in a string, with its operator (``-``, ``+``, ``?`` or none) and the text after that.
+
+    Raises ValueError if a brace is not closed.
+    """
+    for match in _REFERENCE.finditer(text):
+        if match[2]:
+            yield match[2], "", ""
+        elif not match[1] and (braced := _BRACED.fullmatch(text, match.end(), _closing_brace(text, match.end()))):
+            yield braced[1], braced[3] or "", braced[4] or ""
+
+
 def _closing_brace(text: str, start: int) -> int:
     depth = 1
     for brace in _BRACE.finditer(text, start):
@@ -70,6 +82,8 @@ def _closing_brace(text: str, start: int) -> int:
             return brace.start()
         if depth > DEPTH_MAX:
             raise ValueError(f"'${{' is nested more than {DEPTH_MAX} levels deep: move a part to a variable of its own")
+    if (last := text.rfind("}", start)) >= 0:  # the default contains a single "{"
+        return last
     raise ValueError("'${' has no '}': write $$ for a dollar sign")
 
 
@@ -127,5 +141,9 @@ def _unquote(value: re.Match[str], variables: Mapping[str, str], warn: Warn) -> 
     if single is not None:
         return single.replace("\\'", "'")
     if double is not None:
-        return interpolate(re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), double), variables, warn)
+        return interpolate(re.sub(r"\\(0[0-3][0-7]{2}|.)", _unescape, double), variables, warn)
     return interpolate(bare.partition(" #")[0].rstrip(), variables, warn)
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    return chr(int(escape[1], 8)) if len(escape[1]) > 1 else _ESCAPES.get(escape[1], escape[0])

@@ -14,11 +14,13 @@ from typing import Any, cast
 
 from knarr.ctl.lib.console.text_files import read_stdin, read_text, text_of
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose import scalars
 from knarr.ctl.projects.compose.interpolation import Warn, interpolate, parse_env_file
 from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
 from knarr.ctl.projects.compose.merge import KeyPath, merge
+from knarr.ctl.projects.compose.portability import portability_warnings
 from knarr.ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
-from knarr.ctl.projects.compose.schema import FILE, Data, long_form, unknown_mount_options
+from knarr.ctl.projects.compose.schema import FILE, Data, Expander
 from knarr.formats import yaml_reader
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -44,6 +46,12 @@ class Options:
     defaults: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The values of the variables that the environment and the env files leave empty."""
     stand_in: StandIn | None = None
+    is_for_printing: bool = False
+    """Whether to keep what only ``config`` shows: ``label_file``, and the spelling of absolute paths."""
+    reads_env_files: bool = True
+    """Whether to replace the ``env_file`` of each service with its variables."""
+    checks_consistency: bool = True
+    """Whether to refuse a project that cannot run, for example because it uses an undefined volume."""
 
 
 @dataclass(frozen=True)
@@ -71,12 +79,53 @@ def load(
 
     ``sources`` receives the paths of the files that were read or looked for, also after an error.
     """
+    reader, files, documents = _open(options, cwd, environment, warn, sources)
+    variables = reader.variables
+    name = variables["COMPOSE_PROJECT_NAME"]
+    merged = reader.merged(documents)
+    for warning in portability_warnings(merged):
+        warn(warning)
+    model = apply_defaults(merged, name)
+    if model.get("models"):
+        warn("ctl compose ignores the unsupported top-level key models")
+    profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
+    inactive = {
+        key: model["services"].pop(key)
+        for key, service in list(model["services"].items())
+        if service.get("profiles") and not profiles & {"*", *service["profiles"]}
+    }
+    project = Project(name, reader.directory, files, variables, model, inactive)
+    selected = project.choose([*project.services, *names], options.checks_consistency)
+    if options.checks_consistency:
+        check(selected)
+    for key, service in (selected.services | selected.inactive).items():
+        untyped = cast(Data, service)  # it still has the keys that only the loader knows
+        own_reader = untyped.pop(_READER, reader)
+        if key not in selected.inactive:
+            with _error_context(f'service "{key}"'):
+                _read_environment(key, untyped, own_reader)
+    return selected
+
+
+def load_uninterpolated(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn) -> Data:
+    """Return the merged files with their variables left in place, and without defaults. Raises CtlError."""
+    reader, _, documents = _open(options, cwd, environment, warn, None)
+    model = replace(reader, interpolates=False).merged(documents)
+    for service in model["services"].values():
+        service.pop(_READER, None)
+    return {"name": reader.variables["COMPOSE_PROJECT_NAME"], **model}
+
+
+def _open(
+    options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn, sources: set[Path] | None
+) -> tuple["_Reader", list[Path], list[tuple[Path, Any]]]:
+    """Find and read the project's files. Return a reader that has its variables, the files, and their documents."""
     env_files = options.env_files or [*filter(None, environment.get("COMPOSE_ENV_FILES", "").split(","))]
     start = _absolute(cwd, options.project_directory)
     if options.files and not options.project_directory:
         start = _absolute(cwd, options.files[0]).parent
-    reader = _Reader(start, dict(environment), warn, Budget(), set() if sources is None else sources)
-    reader = replace(reader, stand_in=options.stand_in)
+    reader = _Reader(start, {"PWD": str(cwd), **environment}, warn, Budget(), set() if sources is None else sources)
+    reader = replace(reader, options=options)
     reads_dot_env = not env_files and not is_true(environment, "COMPOSE_DISABLE_ENV_FILE")
     if env_files or reads_dot_env:
         reader = reader.with_env_files(start, [cwd / name for name in env_files])
@@ -93,25 +142,7 @@ def load(
     documents = reader.documents(files)
     name = _project_name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
     variables["COMPOSE_PROJECT_NAME"] = name
-    model = apply_defaults(reader.merged(documents), name)
-    if model.get("models"):
-        warn("ctl compose ignores the unsupported top-level key models")
-    profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
-    inactive = {
-        key: model["services"].pop(key)
-        for key, service in list(model["services"].items())
-        if service.get("profiles") and not profiles & {"*", *service["profiles"]}
-    }
-    project = Project(name, directory, files, variables, model, inactive)
-    selected = project.choose([*project.services, *names])
-    check(selected)
-    for key, service in (selected.services | selected.inactive).items():
-        untyped = cast(Data, service)  # it still has the keys that only the loader knows
-        own_reader = untyped.pop(_READER, reader)
-        if key not in selected.inactive:
-            with _error_context(f'service "{key}"'):
-                _read_environment(key, untyped, own_reader)
-    return selected
+    return reader, files, documents
 
 
 @contextmanager
@@ -155,7 +186,10 @@ def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: 
     if not explicit:
         for file, document in documents:
             if isinstance(document, dict) and "name" in document:
-                name = reader.parse(file, {"name": document["name"]})[0].get("name") or name
+                written = reader.parse(file, {"name": document["name"]})[0].get("name")
+                if document["name"] and not written:
+                    reader.warn(f"{file}: name is empty. {scalars.REFUSED_BY_COMPOSE}: set its variable")
+                name = written or name
     name = explicit or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
     return name or fail(f"cannot derive a project name from {reader.directory}: set one with -p")
 
@@ -167,7 +201,7 @@ def _read_environment(key: str, service: Data, reader: "_Reader") -> None:
         name: variables.get(name) if value is None else value for name, value in service.get("environment", {}).items()
     }
     environment: dict[str, str] = {}
-    for file in service.pop("env_file", ()):
+    for file in service.pop("env_file", ()) if reader.options.reads_env_files else ():
         if "path" not in file:
             raise ValueError("an item of env_file needs a path")
         reader.sources.add(Path(file["path"]))
@@ -176,8 +210,13 @@ def _read_environment(key: str, service: Data, reader: "_Reader") -> None:
             environment |= reader.env_file(reader.locate(Path(file["path"]), key), known, "format" in file)
     if environment or inline:
         service["environment"] = environment | inline
-    for file in reversed(service.pop("label_file", ())):
-        service["labels"] = reader.env_file(Path(file), variables) | service.get("labels", {})
+    labels: dict[str, str] = {}
+    for file in service.get("label_file", ()):
+        labels |= reader.env_file(Path(file), labels)
+    if labels:
+        service["labels"] = labels | service.get("labels", {})
+    if not reader.options.is_for_printing:
+        service.pop("label_file", None)
     if arguments := service.get("build", {}).get("args"):
         values = {name: variables.get(name) if value is None else value for name, value in arguments.items()}
         service["build"]["args"] = {name: value for name, value in values.items() if value is not None}
@@ -195,7 +234,8 @@ class _Reader:
     sources: set[Path]
     including: tuple[Path, ...] = ()
     """The files that include these."""
-    stand_in: StandIn | None = None
+    options: Options = field(default_factory=Options)
+    interpolates: bool = True
     _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
     """Cache of the parsed files that ``extends`` refers to."""
 
@@ -215,7 +255,8 @@ class _Reader:
 
     def locate(self, file: Path, service: str) -> Path:
         """An env file, or its stand-in if it does not exist."""
-        return self.stand_in(file, service) if self.stand_in and not os.path.lexists(file) else file
+        stand_in = self.options.stand_in
+        return stand_in(file, service) if stand_in and not os.path.lexists(file) else file
 
     def env_file(self, file: Path, variables: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
         """The variables that an env file sets."""
@@ -226,6 +267,7 @@ class _Reader:
         with _error_context(file):
             if is_raw:
                 values = dict(re.findall(r"^[ \t]*([^#=\s][^=\n]*)=(.*)", text, re.MULTILINE))
+                values |= {name: variables[name] for name in map(str.strip, text.splitlines()) if name in variables}
             else:
                 values = parse_env_file(text, variables, self.warn)
             self.budget.charge(text, values)
@@ -264,20 +306,27 @@ class _Reader:
                 service["build"].setdefault("context", str(self.directory))
             if self.including:
                 service.setdefault(_READER, self)
-        for options in (volume.get("driver_opts", {}) for volume in model.get("volumes", {}).values()):
+        for key, volume in model.get("volumes", {}).items():
+            options = volume.get("driver_opts", {})
             if options.get("o") == "bind" and "device" in options:
-                options["device"] = long_form(options["device"], Path, self.directory)
+                if volume.get("driver") != "local" and not options["device"].startswith(("/", "$")):
+                    self.warn(f"volumes.{key}: add 'driver: local', or Docker Compose will not resolve the device")
+                options["device"] = self._expander(self.warn).expand(options["device"], scalars.path)
         return {key: value for key, value in model.items() if key not in ("name", "version")}
 
-    def _merge(self, base: Data, later: Data, resets: Sequence[KeyPath] = ()) -> Data:
+    def _expander(self, warn: Warn) -> Expander:
+        return Expander(self.directory, warn, self.options.is_for_printing, keeps_variables=not self.interpolates)
+
+    def _merge(self, base: Data, later: Data, resets: Sequence[KeyPath] = (), at: KeyPath = ()) -> Data:
         self.budget.charge(base, later)
-        return merge(base, later, resets)
+        return merge(base, later, resets, at)
 
     def parse(self, file: Path, document: object) -> tuple[Data, list[KeyPath]]:
         """Return a document in its long form, and the paths of its ``!reset`` and ``!override`` tags."""
         resets: list[KeyPath] = []
         with _error_context(file):
-            return long_form(self._interpolate(document, (), resets), FILE, self.directory), resets
+            interpolated = self._interpolate(document, (), resets)
+            return self._expander(partial(self._warn_about, file)).expand(interpolated, FILE), resets
 
     def _interpolate(self, value: object, at: KeyPath, resets: list[KeyPath]) -> object:
         if isinstance(value, _Tagged):
@@ -289,13 +338,11 @@ class _Reader:
         if isinstance(value, list):
             return [self._interpolate(item, (*at, "[]"), resets) for item in value if item != _Tagged(None)]
         try:
-            value = interpolate(value, self.variables, self.warn) if isinstance(value, str) else value
+            if isinstance(value, str) and self.interpolates:
+                value = interpolate(value, self.variables, self.warn)
             self.budget.charge(value)
-            if at[-2:] == ("ports", "[]"):
+            if at[:1] == ("services",) and at[2:] == ("ports", "[]"):
                 self.budget.charge_port_range(str(value))
-            if at[:1] == ("services",) and at[2:] == ("volumes", "[]"):
-                for option in unknown_mount_options(str(value)):
-                    self.warn(f'service "{at[1]}": the option {option} of the volume {value} has no effect')
         except ValueError as err:
             raise ValueError(f"{'.'.join(at)}: {err}") from err
         return value
@@ -320,10 +367,12 @@ class _Reader:
                 self._bases[file] = reader.parse(*reader.documents([file])[0])
             model, resets = self._bases[file]
         base = reader._resolve_extends(file, model, resets, extends.get("service", ""), (*chain, step))
-        return self._merge(base, service, own_resets)
+        return self._merge(base, service, own_resets, ("services", key))
 
-    def _include(self, file: Path, include: Data, model: Data) -> None:
+    def _include(self, file: Path, include: Data | str, model: Data) -> None:
         """Add the services and resources of another project to ``model``, whose own values override them."""
+        if isinstance(include, str):
+            fail(f"{file}: cannot include {include} without interpolating its variables")
         files = [Path(path) for path in include.get("path", ())] or fail(f"{file}: an include has no path")
         chain = (*self.including, file)
         if repeated := next((path for path in files if path in chain), None):
@@ -339,6 +388,6 @@ class _Reader:
             imported = included.get(kind, {})
             local = model.get(kind, {})
             overridden = {
-                key: self._merge({key: imported[key]}, {key: local[key]})[key] for key in imported if key in local
+                key: self._merge(imported[key], local[key], at=(kind, key)) for key in imported if key in local
             }
             model[kind] = imported | local | overridden

@@ -1,10 +1,12 @@
 """Merges a later Compose file into an earlier one, or a service into the one that it extends. Pure.
 
-Both sides are in their long form. Mappings are merged and lists are joined. An item replaces an earlier one with the
-same identity, such as the target of a mount.
+Both sides are in their long form. Mappings are merged and lists are joined. In some lists, an item replaces an earlier
+one with the same identity, such as the target of a mount.
+
+The rules depend on the whole path of a key. So they never apply to a key of the same name inside an ``x-`` key.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from copy import deepcopy
 from typing import Any
 
@@ -13,21 +15,26 @@ from knarr.ctl.projects.compose.schema import Data
 KeyPath = tuple[str, ...]
 """The keys that lead to a value."""
 
-_REPLACED = ("command", "entrypoint", "test")
-_IDENTITIES: dict[str, Callable[[Data], Any]] = {
-    "volumes": lambda mount: mount["target"],
-    "devices": lambda device: device.get("target") or repr(device),
-    "secrets": lambda secret: secret.get("target") or f"/run/secrets/{secret.get('source')}",
-    "configs": lambda config: config.get("target") or f"/{config.get('source')}",
-    "ports": lambda port: tuple(port.get(key) for key in ("host_ip", "published", "target", "protocol")),
-    "env_file": lambda file: file.get("path"),
-    "config": lambda pool: pool.get("subnet"),
+_REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.test")
+_MAY_REPEAT = ("services.post_start", "services.pre_start", "services.pre_stop", "services.develop.watch")
+_IDENTITIES: dict[str, Callable[[Data], object]] = {
+    "services.volumes": lambda mount: mount["target"],
+    "services.devices": lambda device: device["target"],
+    "services.secrets": lambda secret: secret.get("target") or f"/run/secrets/{secret.get('source')}",
+    "services.configs": lambda config: config.get("target") or f"/{config.get('source')}",
+    "services.ports": lambda port: (
+        port.get("host_ip", "0.0.0.0"),
+        *map(port.get, ("published", "target", "protocol")),
+    ),
+    "services.env_file": lambda file: file.get("path"),
 }
 
 
-def merge(base: Data, later: Data, resets: Iterable[KeyPath] = ()) -> Data:
-    """Return a copy of ``base`` with the values of ``later``. ``resets`` are the paths that have ``!reset`` or
-    ``!override`` in ``later``; their values in ``base`` are discarded."""
+def merge(base: Data, later: Data, resets: Iterable[KeyPath] = (), at: KeyPath = ()) -> Data:
+    """Return a copy of ``base`` with the values of ``later``. ``at`` is the path of both within a Compose file.
+
+    ``resets`` are the paths that have ``!reset`` or ``!override`` in ``later``. Their values in ``base`` are discarded.
+    """
     base = deepcopy(base)
     for *parents, last in resets:
         parent: Any = base
@@ -35,17 +42,18 @@ def merge(base: Data, later: Data, resets: Iterable[KeyPath] = ()) -> Data:
             parent = parent.get(key) if isinstance(parent, dict) else None
         if isinstance(parent, dict):
             parent.pop(last, None)
-    return dict(_merge_values("", base, later))
+    return dict(_merge_values(at, base, later))
 
 
-def _merge_values(key: str, base: object, later: object) -> Any:
+def _merge_values(at: KeyPath, base: object, later: object) -> Any:
+    field = ".".join(at[:1] + at[2:])  # the path without the name of the service or resource
     if isinstance(later, dict):
-        if not isinstance(base, dict) or (key == "logging" and _has_other_driver(base, later)):
+        if not isinstance(base, dict) or (field == "services.logging" and _has_other_driver(base, later)):
             base = {}
-        return base | {name: _merge_values(name, base.get(name), value) for name, value in later.items()}
-    if isinstance(later, list) and key not in _REPLACED:
-        return _unique(key, [*(base if isinstance(base, list) else ()), *later])
-    return later
+        return base | {name: _merge_values((*at, name), base.get(name), value) for name, value in later.items()}
+    if not isinstance(later, list) or field in _REPLACED:
+        return later
+    return _merge_lists(field, base if isinstance(base, list) else [], later)
 
 
 def _has_other_driver(base: Data, later: Data) -> bool:
@@ -53,6 +61,12 @@ def _has_other_driver(base: Data, later: Data) -> bool:
     return "driver" in base and later.get("driver", base["driver"]) != base["driver"]
 
 
-def _unique(key: str, items: Sequence[Any]) -> list[Any]:
-    identity = _IDENTITIES.get(key, repr)
-    return list({identity(item) if isinstance(item, dict) else repr(item): item for item in items}.values())
+def _merge_lists(field: str, base: list[Any], later: list[Any]) -> list[Any]:
+    if field in _MAY_REPEAT or any(key.startswith("x-") for key in field.split(".")):
+        return [*base, *later]
+    if field == "networks.ipam.config":
+        # The later file decides which subnets there are, but each subnet keeps its earlier settings.
+        earlier = {pool.get("subnet"): pool for pool in base if isinstance(pool, dict)}
+        return [earlier.get(pool.get("subnet"), {}) | pool if isinstance(pool, dict) else pool for pool in later]
+    identity = _IDENTITIES.get(field, repr)
+    return list({identity(item) if isinstance(item, dict) else repr(item): item for item in (*base, *later)}.values())

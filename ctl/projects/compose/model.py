@@ -215,7 +215,7 @@ class RestartPolicy(TypedDict, total=False):
 
 
 class Deploy(TypedDict, total=False):
-    """Replicas and resources. The fields of type Any are for swarms, and are not validated."""
+    """Replicas and resources. The fields of type Any are for swarms, and are only printed."""
 
     replicas: int
     labels: Labels
@@ -329,7 +329,7 @@ class Service(TypedDict, total=False):
     oom_score_adj: int
     pids_limit: int
     ulimits: dict[str, int | Ulimit]
-    # Not supported, so not validated: see ``supported_keys.REFUSED``
+    # These are not supported, and are only printed: see ``supported_keys.REFUSED``
     use_api_socket: bool
     blkio_config: Any
     credential_spec: Any

@@ -23,6 +23,7 @@ from knarr.ctl.projects.compose.model import (
     Service,
 )
 from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.short_syntax import clean_path
 from knarr.storage.user_files import BYTES_MAX, read_repeatably
 
 FILE_KINDS: tuple[FileKind, ...] = ("secrets", "configs")
@@ -171,8 +172,6 @@ def apply_defaults(model: Data, name: str) -> Model:
             model["networks"].setdefault("default", {})
     for kind in RESOURCES:
         for key, resource in model[kind].items():
-            if isinstance(external := resource.get("external"), dict):  # the form of version 2
-                resource.update(external=True, name=external.get("name", resource.get("name", key)))
             resource.setdefault("name", key if resource.get("external") else f"{name}_{key}")
             if kind in ("secrets", "configs") and not resource.keys() & {"file", "environment", "content", "external"}:
                 fail(f"{kind}.{key} has no source: specify a file or an environment variable")
@@ -184,14 +183,14 @@ def apply_defaults(model: Data, name: str) -> Model:
 
 
 def _complete_service(service: Data) -> None:
-    if not service.get("network_mode") and not service.get("networks"):
+    if not any(map(service.get, ("network_mode", "networks", "provider"))):
         service["networks"] = {"default": {}}
     if "build" in service and "dockerfile_inline" not in service["build"]:
         service["build"].setdefault("dockerfile", "Dockerfile")
     for secret in service.get("secrets", ()):
         secret.setdefault("target", f"/run/secrets/{secret.get('source')}")
     for mount in service.get("volumes", ()):
-        mount["target"] = os.path.normpath(mount["target"])
+        mount["target"] = clean_path(mount["target"])
     implied: Data = {link.partition(":")[0]: {"restart": True} for link in service.get("links", ())}
     for key in ("network_mode", "ipc", "pid", "uts", "cgroup"):
         if service.get(key, "").startswith("service:"):
@@ -218,6 +217,20 @@ def check(project: Project) -> None:
         for port in service.get("ports", ()):
             if "target" not in port or not re.fullmatch(r"(\d+(-\d+)?)?", port.get("published", "")):
                 fail(f'service "{name}": a port needs a target, and "published" must be a number or a range')
+        if any("command" not in hook for hook in (*service.get("post_start", ()), *service.get("pre_stop", ()))):
+            fail(f'service "{name}": each hook of post_start and pre_stop needs a command')
+        for source in service["build"].get("additional_contexts", {}).values() if "build" in service else ():
+            base = source.removeprefix("service:")
+            if base != source and "build" not in (project.services | project.inactive).get(base, {}):
+                fail(f'service "{name}" is built on "{base}", which must be another service with a build section')
         for kind, key in project.references(name):
             if key not in project.model[kind]:
                 fail(f'service "{name}" refers to undefined {kind[:-1]} {key}: add it to the top-level {kind}')
+
+
+def check_container_names(project: Project) -> None:
+    """Raise CtlError if two of the selected services have the same ``container_name``."""
+    owners: dict[str, str] = {}
+    for name, service in project.services.items():
+        if (container := service.get("container_name")) and owners.setdefault(container, name) != name:
+            fail(f'the services "{owners[container]}" and "{name}" have the container_name {container}: rename one')

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.client.docker.container_rows import name_of
 from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.errors import DaemonError, errors_about
 from knarr.ctl.client.docker.streams import execute
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
@@ -135,7 +135,9 @@ def remove_resource(client: Client, kind: str, name: str) -> None:
 def run_hooks(client: Client, container: Container, service: Service, kind: HookKind) -> None:
     """Run the ``post_start`` or ``pre_stop`` commands of a service. Raises CtlError if one fails."""
     for hook in service.get(kind, ()):
-        if code := execute(client, container.id, exec_body(hook)):
+        with errors_about(f"the {kind} hook of {container.name}"):
+            code = execute(client, container.id, exec_body(hook))
+        if code:
             fail(f"the {kind} hook of {container.name} exited with code {code}")
 
 

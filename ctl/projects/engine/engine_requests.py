@@ -277,8 +277,8 @@ def _mounts(project: Project, service: Service) -> Data:
     for mount in service.get("volumes", ()):
         source = mount.get("source", "")
         bind = mount.get("bind", {})
-        volume = mount.get("volume", {})
-        if bind.get("create_host_path") and "recursive" not in bind:
+        volume = mount.get("volume", {}) if mount["type"] == "volume" else {}
+        if mount["type"] == "bind" and bind.get("create_host_path") and "recursive" not in bind:
             options = ["ro" if mount.get("read_only") else "rw", bind.get("selinux"), bind.get("propagation")]
             binds.append(f"{source}:{mount['target']}:{','.join(filter(None, options))}")
             continue

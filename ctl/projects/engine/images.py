@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.errors import DaemonError, errors_about
 from knarr.ctl.client.docker.pull import pull
 from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
 from knarr.ctl.projects.compose.build import build
@@ -38,7 +38,7 @@ def ensure_images(
     builds: bool | None,
     policy: str | None,
     quiet_pull: bool = False,
-    quiet_build: bool = False,
+    build_flags: Sequence[str] = (),
 ) -> None:
     """Pull or build the images that are missing, and those that a pull policy asks for.
 
@@ -50,13 +50,15 @@ def ensure_images(
         pull_policy = policy or service.get("pull_policy")
         can_build = "build" in service and builds is not False
         reference = project.image_of(name)
-        is_missing = not find(client.inspect_image, reference)
+        with errors_about(f'service "{name}"'):
+            is_missing = not find(client.inspect_image, reference)
         if can_build and (builds or pull_policy == "build" or (is_missing and pull_policy != "always")):
             unbuilt.append(name)
         elif "image" in service and (
             pull_policy == "always" or (is_missing and pull_policy != "never" and reference not in built)
         ):
             report_progress(f"Image {reference} Pulling")
-            pull(client, reference, project.platform_of(service), quiet_pull)
+            with errors_about(f'service "{name}"'):
+                pull(client, reference, project.platform_of(service), quiet_pull)
     with redirect_thread_stdout(sys.stderr):  # stdout is for the containers
-        build(context, project, unbuilt, ["--quiet"] if quiet_build else [])
+        build(context, project, unbuilt, build_flags)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Literal
 
 from knarr.containers import id_sharing
 from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import errors_about
 from knarr.ctl.client.images.docker_config import with_proxies
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
@@ -90,7 +91,8 @@ class Up:
                 fail(f"service {name} was not started, because the command was interrupted")
             self._changes += 1
         try:
-            yield
+            with errors_about(f'service "{name}"'):
+                yield
         finally:
             with self._changed:
                 self._changes -= 1
@@ -105,7 +107,8 @@ class Up:
             for key, resource in self._project.used(section).items():
                 warn_unsupported_keys(section[:-1], key, engine_requests.ignored_resource_keys(section, resource))
         for change in plan_changes(self._client, self._project, self._graph.keys() - untouched, may_delete):
-            apply_change(self._client, self._project, change, self._timeout, self.resource_labels)
+            with errors_about(f"{change.kind} {change.body['Name']}"):
+                apply_change(self._client, self._project, change, self._timeout, self.resource_labels)
 
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
         """Scale each service to its replica count, and recreate containers whose settings or image have changed.
@@ -259,7 +262,7 @@ class Up:
             "/containers/create", body, name=name, platform=self._project.platform_of(service)
         )
         for warning in created.get("Warnings") or ():
-            report_progress(f"Warning: {warning}")
+            warn(f'service "{body["Labels"][labels.SERVICE]}": {warning}')
         try:
             if has_files:
                 self._client.open("PUT", f"/containers/{created['Id']}/archive", [archive.getvalue()], path="/").read()

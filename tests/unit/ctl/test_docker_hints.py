@@ -75,7 +75,8 @@ def test_commands_named_in_hints_exist() -> None:
     [
         (["build", "."], 'unknown command "build" for "ctl": use \'ctl image build\''),
         (["container", "images"], "use 'ctl image ls'"),
-        (["container", "run", "--annotation", "a=b", "x"], "No such option '--annotation': use --label"),
+        (["container", "run", "--oom-kill-disable", "x"], "No such option '--oom-kill-disable': use --oom-score-adj"),
+        (["compose", "up", "-f", "a.yaml"], "put it before the command, as in 'ctl compose -f ... up'"),
         (["image", "build", "-m", "1g", "."], "No such option '-m': RUN has no limits"),
         (["container", "info"], "use 'ctl container system info'"),
         (["image", "save", "--platform", "x", "y"], "'ctl image pull --platform'"),
@@ -88,4 +89,4 @@ def test_the_error_suggests_a_replacement(words: list[str], says: str) -> None:
 
 
 def test_kubectl_style_commands_get_no_docker_hints() -> None:
-    assert advice(["run"], "--annotation") == advice(["get"], "images") == ""
+    assert advice(["run"], "--oom-kill-disable") == advice(["get"], "images") == ""

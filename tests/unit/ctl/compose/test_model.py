@@ -1,7 +1,7 @@
 """The types of ``model.py`` describe what ``schema.py`` produces."""
 
 from types import UnionType
-from typing import get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
 
 import pytest
 
@@ -12,6 +12,8 @@ APPLIED_BY_LOADER = {"extends", "env_file", "label_file"}
 
 def differences(annotation, shape, at):
     """The keys that only the type or only the shape has, at any depth."""
+    if annotation is Any:  # such a key is validated and printed, but no code reads its content
+        return set()
     while isinstance(shape, tuple):
         shape = shape[1]
     if get_origin(annotation) is UnionType:

@@ -55,7 +55,9 @@ def test_a_changed_volume_is_recreated_only_with_consent(project, monkeypatch, c
     monkeypatch.setattr(creation, "confirm", lambda warning: reply)
     monkeypatch.setattr(creation, "ensure_images", lambda *_: None)
     engine = engine_with(CREATORS.get(creator, OWN | {PROJECT: "blog"}))
-    Creation(yes=yes).create(SimpleNamespace(client=engine, context=None), project(FILE))
+    Creation(yes=yes).create(
+        SimpleNamespace(client=engine, context=None, is_quiet=False, build_flags=[]), project(FILE)
+    )
     assert ("has data" not in engine.volumes["shop_rows"]) == (agrees and creator in CREATORS)
 
 

@@ -80,7 +80,7 @@ def requests_of(project, scratch):
         if "build" in service:
             engine.sent.append(build._build_args(project, name, service, scratch))
         for kind in ("post_start", "pre_stop"):
-            run_hooks(engine, type("Container", (), {"id": kind}), service, kind)
+            run_hooks(engine, type("Container", (), {"id": kind, "name": kind}), service, kind)
     return engine.sent
 
 
