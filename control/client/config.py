@@ -23,7 +23,7 @@ class ConfigError(ValueError):
 
 
 class HttpApiRequired(ConfigError):
-    """Raised when a kubeconfig has only a gRPC address, but the user lacks the client certificate that gRPC requires."""
+    """Raised when a kubeconfig has only a gRPC address, but the user lacks the required client certificate."""
 
     def __init__(self, path: Path, server: str) -> None:
         super().__init__(

@@ -42,7 +42,7 @@ Step = Callable[[Any], None]
 
 
 class Steps(NamedTuple):
-    """The changes that the server makes to an object before mutating admission (``receive``) and after (``prepare``)."""
+    """The server's changes to an object before mutating admission (``receive``) and after (``prepare``)."""
 
     receive: Sequence[Step]
     prepare: Sequence[Step]

@@ -96,7 +96,7 @@ def _default_objects(namespace: str, ca: str) -> Iterator[ServiceAccount | Confi
 
 
 def _extension_auth_objects(ca: str) -> Iterator[ConfigMap | Role]:
-    """Yield the ConfigMap with authentication settings for extension API servers, and the Role that allows reading it."""
+    """Yield the ConfigMap with authentication settings for extension API servers, and a Role for reading it."""
     name, namespace = "extension-apiserver-authentication", "kube-system"
     headers = {
         "username-headers": "X-Remote-User",

@@ -414,7 +414,7 @@ def _filter_matching(selection: Selection, items: Sequence[Stored]) -> list[Stor
 
 
 def event_type(selection: Selection, change: Change) -> str:
-    """Return ADDED, MODIFIED or DELETED for a change as seen through ``selection``, or "" if the change is not visible."""
+    """Return ADDED, MODIFIED or DELETED for a change as seen through ``selection``, or "" if it is filtered out."""
     if not change.key.startswith(selection.prefix):
         return ""
     is_in = change.now is not None and selection.matches(change.now)

@@ -94,7 +94,7 @@ def check_written(obj: ApiObject, subresource: str) -> None:
 
 
 def type_error_message(data: JSON, message: type[Any], path: str) -> str:
-    """Return Go's message for the wrongly typed value at ``path``, such as ``json: cannot unmarshal string into ...``."""
+    """Return Go's message for a type error at ``path``, such as ``json: cannot unmarshal string into ...``."""
     return _value_message(*_locate(data, message, path))
 
 

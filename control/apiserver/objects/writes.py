@@ -132,7 +132,7 @@ class Update:
         return Steps((self._record_owner,), (self._check_version, self._restore_server_fields))
 
     def steps_around_webhooks(self) -> Steps:
-        """Return the steps to run before and after the mutating webhooks, which see the object with defaults applied."""
+        """Return the steps to run before and after the mutating webhooks, which see the defaulted object."""
         return Steps((self._record_owner, self._set_defaults), (self._check_version, self._restore_server_fields))
 
     def _record_owner(self, new: ApiObject) -> None:

@@ -282,7 +282,7 @@ class Aggregator:
         return extension_discovery.extend_discovery(document, self._sorted_resources())
 
     def api_group(self, group: str) -> dict[str, Any] | None:
-        """Return the APIGroup document of an aggregated API group, or None if no extension API server serves the group."""
+        """Return the APIGroup document of an aggregated API group, or None if no extension API server serves it."""
         return extension_discovery.api_group(group, self._sorted_resources())
 
     def _sorted_resources(self) -> dict[str, extension_discovery.Resources]:
@@ -330,7 +330,7 @@ class Aggregator:
 
 
 def forwarded_headers(request: web.Request, user: User) -> list[tuple[str, str]]:
-    """Return the headers for a proxied request, replacing any client-supplied identity headers with those of ``user``."""
+    """Return the headers for a proxied request, replacing the client's identity headers with those of ``user``."""
     sent = [(name, value) for name, value in forwardable_headers(request) if not name.lower().startswith(REMOTE)]
     return sent + identity_headers(user)
 

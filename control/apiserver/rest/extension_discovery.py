@@ -64,7 +64,7 @@ def sort_by_priority(served: Mapping[str, Resources], services: Iterable[APIServ
 
 
 def _entries(resources: Resources, group: str, version: str) -> list[dict[str, Any]]:
-    """Convert APIResourceList entries to the aggregated discovery format, which nests subresources under their parents."""
+    """Convert APIResourceList entries to the aggregated discovery format, which nests subresources."""
     entries: dict[str, dict[str, Any]] = {}
     for resource in sorted(resources, key=lambda resource: resource["name"]):
         plural, _, subresource = resource["name"].partition("/")

@@ -113,7 +113,7 @@ PRETTY = Parameter(
 
 
 def schemas_for(kinds: Sequence[Kind], others: Iterable[type[Any]] = ()) -> dict[str, Schema]:
-    """Return the schemas needed by the operations on ``kinds``, plus the schemas of the message classes in ``others``."""
+    """Return the schemas needed by the operations on ``kinds``, and by the message classes in ``others``."""
     bodies = [_message_of(gvk) for kind in kinds for name, gvk, _ in subresources_of(kind) if name in WITH_OWN_BODY]
     lists = [kind for kind in kinds if "list" in verbs_of(kind)]
     return schemas_of(kinds, lists, [*bodies, *MESSAGES, *others])

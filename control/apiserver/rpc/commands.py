@@ -224,7 +224,7 @@ def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[
 
 
 def _require_supported(kind: Kind | None) -> Kind:
-    """Return ``kind``. Raises BadRequest for unknown kinds, CRDs and Nodes, which ctl must handle on the client side."""
+    """Return ``kind``. Raises BadRequest for unknown kinds, CRDs and Nodes, which ctl must handle itself."""
     if kind is None or kind.native in ("CustomResourceDefinition", "Node"):
         raise errors.BadRequest(f"ctl must do this itself for objects of kind {kind.kind if kind else 'unknown'}")
     return kind

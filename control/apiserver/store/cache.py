@@ -158,7 +158,7 @@ class Cache:
         self._append(Change(item.key, item.revision, item, before))
 
     def exchange(self, key: str, obj: ApiObject, converted: ApiObject) -> None:
-        """Replace the cached ``obj`` with a copy converted to another API version, unless the object has changed since."""
+        """Replace the cached ``obj`` with a copy converted to another API version, unless ``obj`` is outdated."""
         item = self._objects.get(key)
         if item is not None and item.obj is obj:
             self._objects[key] = replace(item, obj=converted)

@@ -72,7 +72,7 @@ class Host:
             log.info("the web UI will show no containers", extra={"cause": str(err)})
 
     def accepts(self, secret: str, proof: str) -> bool:
-        """Return whether ``proof`` was derived from the sign-in secret and the key file, which proves access to Docker."""
+        """Return whether ``proof`` was derived from the sign-in secret and the key file, proving Docker access."""
         expected = proof_of(self._key, secret).encode()
         return bool(self._key) and hmac.compare_digest(expected, proof.encode(errors="replace"))
 

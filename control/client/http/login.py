@@ -181,7 +181,7 @@ class Credentials:
         return context
 
     def is_context_outdated(self) -> bool:
-        """Return whether a new TLS context is needed because the exec plugin's certificate is expiring or was renewed."""
+        """Return whether the TLS context is stale because the exec plugin's certificate is expiring or was renewed."""
         return self._loaded is not None and (self._loaded is not self._issued or time.time() > self._renew_at)
 
     def written_at(self) -> int:

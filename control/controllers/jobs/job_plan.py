@@ -227,7 +227,7 @@ def _pods_to_create(
 def _skipped_backoffs(
     job: batch.Job, free: Sequence[core.Pod], create: Sequence[core.Pod], predecessors: dict[int, core.Pod], now: float
 ) -> Iterable[tuple[Leniency, str]]:
-    """Yield a portability warning for each pod or index where Kubernetes would wait for a backoff but knarr does not."""
+    """Yield a portability warning for each pod or index where knarr skips a backoff that Kubernetes applies."""
     if job.spec.HasField("backoffLimitPerIndex"):
         highest = max(indexes_of(create), default=0)
         for index, pod in predecessors.items():

@@ -150,7 +150,7 @@ def _fails_index(job: batch.Job, pod: core.Pod) -> bool:
 
 
 def releasable_pods(job: batch.Job, tally: Tally) -> Iterable[core.Pod]:
-    """Yield the pods whose tracking finalizer can be removed, because their result is already stored or does not count."""
+    """Yield the pods whose tracking finalizer can be removed, because their result is stored or does not count."""
     uncounted = job.status.uncountedTerminatedPods
     done = {*uncounted.succeeded, *uncounted.failed, *tally.ignored}
     completed = _merge_indexes(job, job.status.completedIndexes)

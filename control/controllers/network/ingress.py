@@ -1,4 +1,4 @@
-"""The Ingress status controller, which creates one shared LoadBalancer Service and reports its address in each Ingress."""
+"""Create one shared LoadBalancer Service for Ingresses, and report its address in each Ingress's status."""
 
 from knarr.control.api import meta
 from knarr.control.api.networking.ingress import (

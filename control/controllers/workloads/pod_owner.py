@@ -37,7 +37,7 @@ class PodOwner(Controller):
         self.pods.add_handler(self._pod_changed)
 
     def settled(self, key: str) -> bool:
-        """Return whether the cache reflects all pod creations and deletions that were requested for the owner ``key``."""
+        """Return whether the cache reflects all pod creations and deletions requested for the owner ``key``."""
         is_satisfied = self.expectations.is_satisfied(key, self.env.now())
         if not is_satisfied:
             self.queue.add_after(key, TIMEOUT_S)  # in case the event never comes

@@ -79,7 +79,7 @@ def owners_of(
 
 
 def has_other_controller(owner: apps.StatefulSet, claim: core.PersistentVolumeClaim, pod: core.Pod) -> bool:
-    """Return whether the claim has another controller, or is owned by an earlier StatefulSet or pod of the same name."""
+    """Return whether the claim has another controller, or belongs to an older StatefulSet or pod of the same name."""
     own = {("StatefulSet", owner.metadata.name), ("Pod", pod.metadata.name)}
     return any(other.controller or (other.kind, other.name) in own for other in _other_owners(owner, claim, pod))
 

@@ -21,7 +21,7 @@ export function command(text) {
   return [el("code", {}, text), el("button", { class: "quiet", "aria-label": `Copy ${text}`, onclick: copy }, "Copy")];
 }
 
-/** The changes that an object allows. */
+/** Return the actions that are available for an object. */
 export function actions({ plural, namespace, name, object }) {
   if (moment() || !DELETABLE.includes(plural) || object.metadata.deletionTimestamp) return null;
   const what = `${singularOf(plural)}/${name}${namespace === "default" ? "" : ` -n ${namespace}`}`;
@@ -42,7 +42,7 @@ export function actions({ plural, namespace, name, object }) {
   return isOn ? el("div", {}, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
 }
 
-/** Ask `ctl dev` to rebuild a service, or without one the project. It confirms the request by deleting its key. */
+/** Ask `ctl dev` to rebuild a service, or the whole project if none is given. `ctl dev` confirms by deleting the request's key. */
 export async function requestRebuild(project, service) {
   const path = `/api/v1/namespaces/${project.namespace}/configmaps/${project.configMap}`;
   const [key, token] = [service ? `rebuild.${service.name}` : "rebuild", crypto.randomUUID()];
@@ -62,7 +62,7 @@ export async function requestRebuild(project, service) {
   if (confirmation.isConnected) byId("toast").hidden = true;
 }
 
-/** Run `work`, which returns a function that reverts it, or the reason why it cannot be reverted. */
+/** Run an action. `work` returns either an undo function or the reason why the action cannot be undone. */
 async function run(text, work, done = "Done:") {
   try {
     const revert = await work();
@@ -84,7 +84,7 @@ function report(message, text, button = null) {
   button?.focus();
 }
 
-/** A write. It has a trace ID like a command, so that `ctl undo` can also revert it. */
+/** Send a write request with a trace ID, so that `ctl undo` can revert it. */
 async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
   const headers = { "Content-Type": type, traceparent: `00-${id}-${id.slice(0, 16)}-01` };

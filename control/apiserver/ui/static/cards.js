@@ -80,7 +80,7 @@ function drawFindings(parts) {
   reconcile(parts.reasons, reasons.map((text) => el("li", {}, text)));
 }
 
-/** The texts of a card. Without an explanation, as in the past, they quote the pod's status. */
+/** Return a card's texts. If there is no explanation, as for a past moment, they quote the pod's status. */
 export function findingsOf(state, why) {
   if (!why) return { summary: state.summary, detail: state.detail ?? "", lastLine: "", reasons: [] };
   const summary = why.summary.replace(` Last log line: ${why.lastLine}`, "");

@@ -9,7 +9,7 @@ import { appLinks } from "./services.js";
 import { HEALTH } from "./status.js";
 import { containerUrls } from "./urls.js";
 
-/** The state of a container, in the terms of pods. `docker stop` causes the exit codes 137 and 143. */
+/** Map a container's state to a pod health value. Exit codes 137 and 143 result from `docker stop`. */
 function healthOf({ state, status }) {
   if (state === "running") return status.includes("(unhealthy)") ? "failing" : status.includes("(health: starting)") ? "starting" : "ready";
   if (state === "exited") return /\((0|137|143)\)/.test(status) ? "completed" : "failing";

@@ -1,6 +1,6 @@
 // The details panel of one object. The URL selects it: #/pods/NAMESPACE/NAME, or for example #/.../NAME/log.
 // Docker containers have the kind "docker", and the projects of `ctl dev` "dev".
-// While the slider is in the past, so is everything here.
+// If the time slider selects a past moment, the panel shows that moment too.
 
 import { followContainerLog, renderContainer } from "./containers.js";
 import { ProjectPanel } from "./devpanel.js";
@@ -22,13 +22,13 @@ const TABS = { "": "Overview", log: "Log", terminal: "Terminal", yaml: "YAML" };
 
 export class Details {
   #target = null; // {plural, namespace, name, part, container, previous}
-  #moment = null; // for which the lists below were made
+  #moment = null; // the point in time for which the lists below were loaded
   #list = null; // a list with only this object, for kinds that the main view does not watch
   #events = null;
   #insight = null;
   #last = null; // the object as it was last seen: it may be gone
-  #part = null; // what shows a log or a terminal
-  #isDrawn = false; // whether a part that does not change is there
+  #part = null; // the open log or terminal view
+  #isDrawn = false; // whether static content has already been rendered
   #opener = null;
 
   constructor(root, { lists, past, usage, model, host, projects }) {
@@ -163,7 +163,7 @@ export class Details {
     else renderContainer(this.body, container, this.host.network);
   }
 
-  /** The object if it is a pod, or else its pods. */
+  /** Return the object itself if it is a pod, or else the object's pods. */
   #pods() {
     if (!WITH_LOG.includes(this.#target.plural)) return [];
     return this.#target.plural === "pods" ? [this.#last] : selectedBy(this.#last, this.past.objects?.pods ?? this.lists.pods.items);
@@ -190,7 +190,7 @@ export class Details {
     try {
       const response = await request(pastList || `${path}/${encodeURIComponent(name)}`, { headers: { Accept: "application/yaml" } });
       const whole = await response.text();
-      const yaml = pastList ? onlyItem(whole) : whole; // only lists have a past
+      const yaml = pastList ? onlyItem(whole) : whole; // past versions can only be read with a list request
       setText(text, yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)*/m, ""));
     } catch (err) {
       setText(text, err.message);
@@ -205,5 +205,5 @@ function onlyItem(list) {
   return /^kind: /m.test(item) ? item : type + item;
 }
 
-/** Events of a node carry its name in place of its uid. */
+/** Whether an event is about an object. Events about a node have the node's name in the uid field. */
 const isAbout = ({ involvedObject }, { metadata }) => [metadata.uid, metadata.name].includes(involvedObject.uid);

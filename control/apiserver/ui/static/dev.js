@@ -62,7 +62,7 @@ export function problemOf(project, service) {
   return error ? el("div", { class: "problem" }, health === "failing" ? errorText(error) : stripControls(error)) : null;
 }
 
-/** The button that rebuilds a service, or without one the whole project; null if `ctl dev` cannot do that. */
+/** Return the button that rebuilds a service, or the project if no service is given. Return null if a rebuild is not possible. */
 export function rebuildButton(project, service) {
   if (!project.canRebuild || (service && !service.canRebuild)) return null;
   const isAllowed = byId("allow-changes").checked;

@@ -53,7 +53,7 @@ class ServiceLog extends LogBuffer {
 /** The prefix of a line: the service's name, with the end of the replica's name if there are several. */
 const labelOf = (service, replicas, name) => (replicas.length > 1 ? `${service.name}-${name.split("-").at(-1)}` : service.name);
 
-/** The node keeps the last two runs of each container. */
+/** Return the log sources of a pod. The node keeps the logs of each container's last two runs. */
 function podSources(service, pod) {
   const { metadata, spec, status } = pod;
   return [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].flatMap(({ name, state = {}, lastState, restartCount = 0 }) => {

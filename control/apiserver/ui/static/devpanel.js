@@ -9,7 +9,7 @@ import { LogView, Poller } from "./log.js";
 import { merge, stripControls } from "./logbuffer.js";
 import { hasEngineAccess } from "./session.js";
 
-/** The responses for a container that is being created or removed. */
+/** The HTTP status codes that are expected while a container is being created or removed. */
 const TRANSIENT_CODES = [400, 404];
 
 export class ProjectPanel {

@@ -1,4 +1,4 @@
-// Reads the ConfigMap in which `ctl dev` reports a project. Pure. Any user who may write ConfigMaps controls its content.
+// Reads the ConfigMap in which `ctl dev` reports a project. This module does no I/O. Any user who may write ConfigMaps controls its content.
 
 export const STATUS_LABEL = "knarr.dev/dev-status";
 
@@ -36,7 +36,7 @@ export function readProject({ metadata, data }) {
 /** The projects of these ConfigMaps, by name. */
 export const readProjects = (configMaps) => configMaps.map(readProject).filter(Boolean).sort((a, b) => a.name.localeCompare(b.name) || a.namespace.localeCompare(b.namespace));
 
-/** Release 0.2 wrote none of the fields from `url` on. */
+/** Parse a service's status. `url` and the fields after it are missing if release 0.2 wrote the status. */
 function readService(service) {
   const urls = [...list(service.urls), service.url].map(text).filter(Boolean);
   const { workload } = service;
@@ -61,7 +61,7 @@ function readService(service) {
   };
 }
 
-/** What the headline says about the projects: [{text, health, project, service}]. The rest of it covers their pods. */
+/** Return the projects' part of the headline, as [{text, health, project, service}]. */
 export function projectHeadline(projects) {
   const all = projects.flatMap((project) => project.services.map((service) => ({ project, service })));
   const phrase = (matches, health, one, many) => {

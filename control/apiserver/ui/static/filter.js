@@ -39,7 +39,7 @@ export class Filter {
     return this.input.value.trim().toLowerCase();
   }
 
-  /** Take the text from the URL, if it is one of `linkToFilter`. */
+  /** Set the filter's text from the URL, if the URL is a filter link. */
   route() {
     if (!location.hash.startsWith(ADDRESS)) return;
     this.input.value = decodeURIComponent(location.hash.slice(ADDRESS.length));

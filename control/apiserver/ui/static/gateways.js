@@ -1,4 +1,4 @@
-// Gateways and their routes, as the service list and the details panel show them. Pure.
+// Gateways and their routes, as the service list and the details panel show them. This module does no I/O.
 
 import { GATEWAY_API } from "./kinds.js";
 import { nodePortOf } from "./urls.js";

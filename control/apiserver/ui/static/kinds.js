@@ -63,7 +63,7 @@ export function pluralWithDetails({ apiVersion, kind }) {
   return [...discovered].find(([, entry]) => entry.group === group && entry.kind === kind)?.[0] ?? null;
 }
 
-/** The name of a kind that no other API group can claim. */
+/** Return an unambiguous resource name, by adding the API group to Gateway API kinds. */
 export const resourceOf = (name) => (isBuiltIn(name, GATEWAY_API) ? `${name}.${GATEWAY_API}` : name);
 
 /** The path of a kind in the API. */

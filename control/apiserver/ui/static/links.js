@@ -15,7 +15,7 @@ export const PROJECT = "dev";
 export const linkToProject = ({ namespace, configMap }, service, tab = "log") =>
   linkTo({ metadata: { namespace, name: configMap } }, PROJECT, tab) + (service ? `/${encodeURIComponent(service.name)}` : "");
 
-/** The URL of what matters most about a service: its failed build, or else its log. */
+/** Return the URL of a service's build output if the build failed, or else of its log. */
 export const linkToService = (project, service) => linkToProject(project, service, service.buildFailed ? "build" : "log");
 
 /** The decoded parts of the current URL's fragment, after "#/". */

@@ -37,7 +37,7 @@ async function lines({ metadata }, query, until = "9", limit = MAX_KEPT) {
   return kept;
 }
 
-/** Like `readLog`, for a Docker container. It may repeat lines of the second of `after`. */
+/** Like `readLog`, for a Docker container. Lines from the same second as `after` may be returned again. */
 export async function readContainerLog(id, after) {
   const response = await request(`/ui/host/containers/${id}/log?since=${Date.parse(`${after.slice(0, 19)}Z`) / 1000 || 0}`);
   return (await response.text()).split("\n").filter(Boolean).map(parseLine);

@@ -1,4 +1,4 @@
-// Merges the logs of several containers, and keeps their lines after the containers are gone. Pure.
+// Merges the logs of several containers, and keeps their lines after the containers are gone. This module does no I/O.
 //
 // A source is one run of a container: {key, run, label, title, opening, isFinal, read(after)}.
 //

@@ -33,7 +33,7 @@ const SOURCES = {
   namespaces: ["v1", "namespaces"],
   projects: ["v1", "configmaps", `labelSelector=${encodeURIComponent(STATUS_LABEL)}`],
 };
-/** These are followed while their CRDs are installed. */
+/** The kinds that are watched only while their CRDs are installed. */
 const OPTIONAL = ["gateways", "httproutes", "grpcroutes"];
 const CLUSTER_WIDE = ["nodes", "namespaces"];
 const REDRAW_MS = 5000; // the texts contain durations
@@ -210,7 +210,7 @@ function fillNamespaces() {
   select.value = selected;
 }
 
-/** Users who may not list namespaces type the name of theirs. */
+/** Show a text field for the namespace, for users who may not list namespaces. */
 function useNamespaceInput() {
   const select = byId("namespace");
   if (select.matches("input")) return;
@@ -243,7 +243,7 @@ function showNotice(text) {
   setText(box, text);
 }
 
-/** Without a session there is nothing to watch. What was drawn stays. */
+/** Stop watching because there is no session. The current view stays visible. */
 function stop(why) {
   Object.values(lists).forEach((list) => list.close());
   host?.close();

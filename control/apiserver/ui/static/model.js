@@ -1,4 +1,4 @@
-// The view model, computed from the cluster's objects. Pure.
+// The view model, computed from the cluster's objects. This module does no I/O.
 
 import { addressesOf as gatewayAddresses, backendsOf, isSame, parentsOf, routeTargets } from "./gateways.js";
 import { parseQuantity, podRequests } from "./quantities.js";
@@ -42,7 +42,7 @@ export function buildModel(objects, namespace, network, projects = []) {
 }
 
 const compareNames = new Intl.Collator("en", { numeric: true }).compare;
-/** The cluster's own services come after those of users. */
+/** Whether a service belongs to the cluster itself. Such services are listed last. */
 const isSystem = ({ name, namespace }) => namespace === "kube-system" || (namespace === "default" && name === "kubernetes");
 const compareNamespaces = (a, b) => a.startsWith("kube-") - b.startsWith("kube-") || compareNames(a, b);
 const byApp = (a, b) =>

@@ -39,7 +39,7 @@ const untilShown = (samples = []) => samples.filter(({ at }) => at <= now());
 
 const OVERVIEWS = { pods: ofPod, nodes: ofNode, services: ofService, ingresses: ofIngress, gateways: ofGateway, httproutes: ofRoute, grpcroutes: ofRoute };
 
-/** The findings of `ctl why`, with reasons and next steps. `state` applies if there are none, as in the past. */
+/** Render the findings of `ctl why`. If there are none, as for a past moment, render `state` instead. */
 function statusBlock(state, insight) {
   const { isProblem, isProgressing, observations, summary, lastLine } = insight.why ?? {};
   if (isProgressing) return [el("p", { class: "summary", "data-health": "starting" }, summary), reasons(insight)];

@@ -1,4 +1,4 @@
-// Kubernetes' quantities as numbers, and human-readable formats for numbers. Pure.
+// Kubernetes' quantities as numbers, and human-readable formats for numbers. This module does no I/O.
 
 const UNITS = { n: 1e-9, u: 1e-6, m: 1e-3, "": 1, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15, E: 1e18 };
 const BINARY = { Ki: 2 ** 10, Mi: 2 ** 20, Gi: 2 ** 30, Ti: 2 ** 40, Pi: 2 ** 50, Ei: 2 ** 60 };
@@ -9,13 +9,13 @@ export function parseQuantity(quantity) {
   return Number(digits) * (BINARY[unit] ?? UNITS[unit] ?? 1);
 }
 
-/** "0.25", "12": a number of CPUs. */
+/** Format a number of CPUs, such as "0.25" or "12". */
 export function formatCpu(count) {
   if (count === 0) return "0";
   return count < 0.01 ? "under 0.01" : String(Number(count.toPrecision(count < 1 ? 2 : 3)));
 }
 
-/** "12 MiB". */
+/** Format a size, such as "12 MiB". */
 export function formatBytes(bytes) {
   const names = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
   let step = 0;
@@ -26,7 +26,7 @@ export function formatBytes(bytes) {
   return `${Number(bytes.toPrecision(bytes < 10 ? 2 : 3))} ${names[step]}`;
 }
 
-/** "8 s", "5 min", "3 h", "12 days". */
+/** Format a duration, such as "8 s", "5 min", "3 h" or "12 days". */
 export function formatDuration(ms) {
   const s = Math.max(0, Math.round(ms / 1000));
   if (s < 90) return `${s} s`;
@@ -35,12 +35,12 @@ export function formatDuration(ms) {
   return `${Math.round(s / 86400)} days`;
 }
 
-/** "one pod", "3 pods". */
+/** Format a count with its noun, such as "one pod" or "3 pods". */
 export function count(number, noun, plural = `${noun}s`) {
   return number === 1 ? `one ${noun}` : `${number} ${plural}`;
 }
 
-/** "a", "a and b", "a, b and c". */
+/** Join texts as "a", "a and b" or "a, b and c". */
 export function joinList(texts) {
   return texts.length < 2 ? (texts[0] ?? "") : `${texts.slice(0, -1).join(", ")} and ${texts.at(-1)}`;
 }

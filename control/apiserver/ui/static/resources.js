@@ -29,7 +29,7 @@ export class ResourceList {
     Object.assign(this, { scope, filter, select: byId("kind"), root: byId("resources") });
   }
 
-  /** Take the kind from the URL, if it is #/resources/KIND. Without a kind, that is the overview. */
+  /** Select the kind in a URL of the form #/resources/KIND. If the kind is omitted, select the overview. */
   route() {
     const [view, kind = ""] = currentRoute();
     if (view !== "resources" || (kind && !kindNamed(kind))) return;
@@ -87,7 +87,7 @@ export class ResourceList {
     this.#timer = setTimeout(() => this.#poll(), POLL_MS);
   }
 
-  /** A function for the health of a row. Pods and services have the same as in the overview. */
+  /** Return a function that computes a row's health. Pods and services get the same health as in the overview. */
   #healthOf(columns) {
     const pods = this.#view.pods.map(({ pod, state }) => [pod.metadata.uid, state.health]);
     const known = new Map([...pods, ...this.#view.services.map((entry) => [entry.service.metadata.uid, serviceHealth(entry)])]);

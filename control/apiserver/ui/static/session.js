@@ -141,7 +141,7 @@ export const hasEngineAccess = () => Boolean(signedIn?.engine);
 
 export const hasSockets = () => "WebSocket" in window;
 
-/** A WebSocket to the cluster. `protocol` is one of Kubernetes' names; the token travels as another one. */
+/** Open a WebSocket with a Kubernetes subprotocol. The token is sent as an additional subprotocol. */
 export function connect(path, protocol) {
   const token = btoa(signedIn?.token ?? "").replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
   return new WebSocket(`${location.origin.replace("http", "ws")}${path}`, [protocol, BEARER + token]);

@@ -1,4 +1,4 @@
-// The states of pods and nodes, as their status reports them. Pure.
+// The states of pods and nodes, as their status reports them. This module does no I/O.
 //
 // Causes and next steps come only from the server, which also serves `ctl why`: see why.js.
 

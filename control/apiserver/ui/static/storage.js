@@ -1,8 +1,8 @@
-// The host's images and Docker volumes (../host.py), as tables for resources.js. Pure.
+// The host's images and Docker volumes (../host.py), as tables for resources.js. This module does no I/O.
 
 import { formatBytes, formatDuration } from "./quantities.js";
 
-/** Their entries in the list of kinds. `toTable` takes the items of the response, and the entries of the model's pods. */
+/** The menu entries for images and volumes. `toTable` takes the response's items and the model's pods. */
 export const HOST_KINDS = new Map([
   ["host-images", { kind: "Image", apiVersion: "on this host, for pods and containers", path: "/ui/host/images", toTable: imageTable }],
   ["host-volumes", { kind: "Volume", apiVersion: "of docker and Compose; those of pods are under Storage", path: "/ui/host/volumes", toTable: volumeTable }],

@@ -1,4 +1,4 @@
-// How the lists of objects are presented: the groups of kinds, and which rows are unhealthy. Pure.
+// How the lists of objects are presented: the groups of kinds, and which rows are unhealthy. This module does no I/O.
 
 /** Built-in kinds by topic, in the order of the menu. A name with a leading dot stands for a whole API group. */
 const TOPICS = {

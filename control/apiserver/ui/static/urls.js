@@ -1,4 +1,4 @@
-// The URLs at which this browser reaches services, routes and containers. Pure.
+// The URLs at which this browser reaches services, routes and containers. This module does no I/O.
 //
 // The rules are those of `ctl url` (ctl/client/urls), for a client that cannot set a Host header. `network` has:
 //
@@ -20,7 +20,7 @@ function schemeOf(port, protocol = "") {
   return port === 443 || port === 8443 ? "https" : "http";
 }
 
-/** The sockets of the host, as [address, port], that lead to one of the cluster. The most stable is first. */
+/** Return the host's [address, port] pairs that lead to a cluster address and port, with the most stable first. */
 function socketsOf(address, port, { forwardedPorts }) {
   if (!address || !port) return [];
   if (!forwardedPorts) return [[address === ANY ? LOCALHOST : address, port]];

@@ -31,7 +31,7 @@ export class Insight {
     clearTimeout(this.#timer);
   }
 
-  /** The object is now at this version. */
+  /** Report the object's current version, so that the explanation is fetched again if needed. */
   follow(version) {
     const isNew = version !== this.#version;
     const isStale = !moment() && !document.hidden && Date.now() - this.#fetchedAt > STALE_MS;
@@ -49,7 +49,7 @@ export class Insight {
       this.data = { ...this.data, [name]: response };
       this.changed();
     });
-    await Promise.allSettled(work); // another cluster, or a user without the permission, has none of them
+    await Promise.allSettled(work); // these requests fail on other clusters, or without the permission
   }
 }
 
@@ -106,7 +106,7 @@ export function timeline({ trace }) {
   return el("details", {}, el("summary", {}, title), el("ol", { class: "spans" }, trace.spans.map(row)));
 }
 
-/** What the object owns or leads to. */
+/** Render the tree of owned and related objects. */
 export function tree({ tree: found }) {
   if (!found?.root?.children.length) return null;
   const branch = ({ object, relation, state, isProblem, children }) => {
