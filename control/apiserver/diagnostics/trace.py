@@ -1,6 +1,5 @@
 """Builds the trace of a pod from the journal of writes and the kubelet's calls to the runtime."""
 
-import re
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Any
 
@@ -24,7 +23,6 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 ENDPOINTS = by_name("endpoints")
 NODES = by_name("nodes")
-PULLED = re.compile(r'Successfully pulled image "([^"]+)".* Image size: (\d+) bytes')
 CAUSE_S = 60.0
 """An owner's write counts as the cause of a pod only if it is at most this many seconds older."""
 SERVICES = 5
@@ -50,7 +48,6 @@ async def trace_pod(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.Tra
     response = pb.TraceResponse(trace_id=pod.metadata.uid.replace("-", ""))
     calls = await _calls(registry, pod, response)
     events = snapshots.current_snapshot(registry, user).events(pod)
-    _measure_pulls(calls, events)
     causes = await _causes(registry, user, pod, seconds(versions[0].time)) if versions[0].time else []
     served = [version async for version in _endpoint_writes(registry, user, pod, int(versions[0].resource_version))]
     response.spans.extend(timeline(causes, versions, calls, served, _first_connection(events)))
@@ -68,15 +65,6 @@ async def _calls(registry: Registry, pod: Pod, response: pb.TraceResponse) -> Se
     except errors.ApiError as err:
         response.missing.append(f"kubelet of {pod.spec.nodeName}: {err.message}")
         return ()
-
-
-def _measure_pulls(calls: Sequence[pb.Span], events: Iterable[Any]) -> None:
-    """Add the sizes of pulled images, which events have."""
-    sizes = [match for event in events if (match := PULLED.search(event.message))]
-    for call in calls:
-        for name, size in (match.groups() for match in sizes):
-            if call.name == "PullImage" and call.detail == name:
-                call.detail = f"{name}, {int(size) / 1e6:.1f} MB"
 
 
 def _first_connection(events: Iterable[Any]) -> Iterator[pb.Span]:

@@ -223,6 +223,7 @@ class Images:
         backoffs.pop(name, None)
         if present is None:
             raise ImagePullError("ErrImagePull", f"{name} was pulled but is missing", self._now() + BACKOFF_INITIAL_S)
+        self._runtime.spans.add_image_size(name, present.size_bytes)
         now = self._now()
         record_event(
             "Normal",

@@ -63,6 +63,14 @@ class Spans:
         finally:
             self._calls.append(_Call(uid, name, began, time.monotonic() - clock, _detail(request), failed))
 
+    def add_image_size(self, image: str, size_bytes: int) -> None:
+        """Add the image's size to the current pod's most recent pull of that image."""
+        for index in reversed(range(len(self._calls))):
+            call = self._calls[index]
+            if (call.uid, call.name, call.detail) == (pod_uid.get(), "PullImage", image):
+                self._calls[index] = call._replace(detail=f"{image}, {size_bytes / 1e6:.1f} MB")
+                return
+
     def of(self, uid: str) -> list[pb.Span]:
         """The recorded calls for a pod."""
         return [

@@ -7,6 +7,7 @@ import pytest
 
 from knarr.control.kubelet.cri.images import Backoffs, ImagePullError, Images
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.cri.spans import Spans, pod_uid
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -18,13 +19,16 @@ class Node:
         self.refusal = refusal
         self.here = False
         self.now = 0.0
+        self.size = 7
+        self.spans = Spans()
 
     async def call(self, name: str, request: Any, timeout_s: float | None = 1) -> Any:
         """ImageStatus and PullImage."""
         if name == "ImageStatus":
-            return cri.ImageStatusResponse(image=cri.Image(id="sha256:1", size=7) if self.here else None)
-        if self.refusal:
-            raise RuntimeCallError(name, grpc.StatusCode.UNKNOWN, self.refusal)
+            return cri.ImageStatusResponse(image=cri.Image(id="sha256:1", size=self.size) if self.here else None)
+        with self.spans.measured(name, request):
+            if self.refusal:
+                raise RuntimeCallError(name, grpc.StatusCode.UNKNOWN, self.refusal)
         self.here, self.now = True, self.now + 2
         return cri.PullImageResponse(image_ref="sha256:1")
 
@@ -106,3 +110,15 @@ async def test_an_image_that_another_node_has_is_copied_from_there(policy: str) 
     assert warning[:2] == ("Warning", "NotPortable")
     assert (await pull_events(images, "Always"))[0][1] == "Pulling"  # the registry may have a newer one
     assert fetched == ["web:v1"]
+
+
+async def test_the_trace_of_a_successful_pull_has_the_image_size() -> None:
+    node = Node(refusal="denied")
+    node.size = 42_140_000
+    images = Images(cast(Runtime, node))
+    token = pod_uid.set("web")
+    await pull_events(images)
+    node.refusal = ""
+    await pull_events(images)
+    pod_uid.reset(token)
+    assert [span.detail for span in node.spans.of("web")] == ["web:v1", "web:v1, 42.1 MB"]
