@@ -5,7 +5,7 @@ from typing import Any
 
 from knarr.control.api import errors
 from knarr.control.api.cluster.events import FIRST_CONNECTION
-from knarr.control.api.kinds import by_name
+from knarr.control.api.kinds import UnknownKind, by_name
 from knarr.control.api.meta import ApiObject
 from knarr.control.apiserver.auth.authorization import is_allowed
 from knarr.control.apiserver.diagnostics import snapshots
@@ -25,7 +25,7 @@ ENDPOINTS = by_name("endpoints")
 NODES = by_name("nodes")
 CAUSE_S = 60.0
 """An owner's write counts as the cause of a pod only if it is at most this many seconds older."""
-SERVICES = 5
+SERVICES_MAX = 5
 
 
 def pod_of(registry: Registry, user: User, obj: ApiObject) -> pb.ObjectRef:
@@ -75,12 +75,17 @@ def _first_connection(events: Iterable[Any]) -> Iterator[pb.Span]:
             yield pb.Span(service="proxy", name="makes the first connection to it", begin=begin)
 
 
-async def _causes(registry: Registry, user: User, obj: ApiObject, time_s: float) -> list[pb.Version]:
+async def _causes(
+    registry: Registry, user: User, obj: ApiObject, time_s: float, seen: tuple[str, ...] = ()
+) -> list[pb.Version]:
     """Return each owner's last write before ``obj`` was created, starting with the top-level owner."""
     owner = next((owner for owner in obj.metadata.ownerReferences if owner.controller), None)
-    if owner is None:
+    if owner is None or owner.uid in seen:  # owner references can form a cycle
         return []
-    kind = registry.feed.kinds.by_kind(owner.apiVersion, owner.kind)
+    try:
+        kind = registry.feed.kinds.by_kind(owner.apiVersion, owner.kind)
+    except UnknownKind:  # for example, the owner's CRD has been deleted
+        return []
     namespace = obj.metadata.namespace
     if not is_allowed(user, Attributes.of("get", kind, namespace, owner.name), registry.feed):
         return []
@@ -96,14 +101,14 @@ async def _causes(registry: Registry, user: User, obj: ApiObject, time_s: float)
     if cause is None or time_s - seconds(cause.time) > CAUSE_S:
         return []
     owner_object = kind.message.FromString(cause.content.value)
-    return [*await _causes(registry, user, owner_object, seconds(cause.time)), cause]
+    return [*await _causes(registry, user, owner_object, seconds(cause.time), (*seen, owner.uid)), cause]
 
 
 async def _endpoint_writes(registry: Registry, user: User, pod: Pod, since: int) -> AsyncIterator[pb.Version]:
     """For each service of a pod, the first write of its Endpoints that contained the pod's address."""
     cluster = snapshots.current_snapshot(registry, user)
     services = [s for s in cluster.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, cluster)]
-    for service in services[:SERVICES]:
+    for service in services[:SERVICES_MAX]:
         past, _ = await registry.past(ENDPOINTS, service.metadata.namespace, service.metadata.name)
         later = (entry for entry in past if entry.revision > since and entry.stored is not None)
         hit = next((entry.revision for entry in later if _has(entry.stored.obj, pod.metadata.uid)), 0)  # type: ignore[union-attr]

@@ -142,3 +142,14 @@ async def test_a_collector_gets_the_trace_of_a_pod_that_is_ready(
     assert "create pod traced" in names
     await server.stop()
     await runner.cleanup()
+
+
+@pytest.mark.parametrize(("api_version", "kind"), [("example.com/v1", "Uninstalled"), ("v1", "Pod")])
+async def test_the_trace_of_a_pod_stops_at_an_unknown_owner_or_a_cycle(
+    client: Client, api_version: str, kind: str
+) -> None:
+    _, pod, _, _ = from_yaml_documents(OBJECTS)
+    pod.metadata.ownerReferences.add(apiVersion=api_version, kind=kind, name="web", uid="1", controller=True)
+    await client.create(pod)
+    response = await client.trace(pb.TraceRequest(object=WEB))
+    assert "create pod web" in [span.name for span in response.spans]
