@@ -29,6 +29,7 @@ from knarr.control.apiserver.identity import MASTERS, User
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.requests.request import Attributes
 from knarr.control.apiserver.rest import extension_discovery
+from knarr.control.apiserver.rest.options import flag
 from knarr.control.apiserver.rest.proxy import AUTO_HEADERS, CONNECT_S, HOP_BY_HOP, forwardable_headers
 from knarr.control.apiserver.store.backends import (
     SERVICE_LABEL,
@@ -254,7 +255,7 @@ class Aggregator:
             try:
                 await self._registry.update(changed, "status")
             except errors.ApiError as err:
-                log.debug("cannot write the status of an API service", extra={"name": name, "cause": err.message})
+                log.debug("cannot write the status of an API service", extra={"service": name, "cause": err.message})
         return error
 
     async def _read(self, service: APIService, path: str, method: str = "GET") -> dict[str, Any]:
@@ -360,7 +361,7 @@ def attributes(method: str, url: URL) -> Attributes | None:
     plural, name, subresource = [*rest, "", "", ""][:3]
     verb = VERBS.get(method, method.lower())
     if verb == "get" and plural and not name:
-        verb = "watch" if url.query.get("watch") in ("true", "1") else "list"
+        verb = "watch" if flag(url.query, "watch") else "list"
         name = required_value(url.query.get("fieldSelector", ""), "metadata.name")
     elif verb == "delete" and not name:
         verb = "deletecollection"

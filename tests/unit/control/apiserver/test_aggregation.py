@@ -10,11 +10,13 @@ import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import AsyncMock, Mock
 
 import aiohttp
 import pytest
 from aiohttp import web
 from support.waiting import until_async
+from yarl import URL
 
 from knarr.control.api.codec import from_json
 from knarr.control.apiserver.identity import User
@@ -379,3 +381,20 @@ def test_discovery_follows_the_priorities_of_api_services() -> None:
     served = sort_by_priority({service.metadata.name: [] for service in services}, services)
     assert list(served) == ["v1beta1.b", "v2.b", "v1.b", "v1.a"]
     assert (api_group("b", served) or {})["preferredVersion"]["version"] == "v1beta1"
+
+
+@pytest.mark.parametrize(("value", "verb"), [("true", "watch"), ("True", "watch"), ("False", "list"), ("0", "list")])
+def test_any_spelling_of_watch_needs_the_verb_watch(value: str, verb: str) -> None:
+    attributes = aggregation.attributes("GET", URL(f"{GROUP}/flunders?watch={value}"))
+    assert attributes is not None
+    assert attributes.verb == verb
+
+
+async def test_a_status_conflict_is_logged_at_debug_level(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    aggregator = aggregation.Aggregator(Mock(update=AsyncMock(side_effect=errors.Conflict("modified"))), None)
+    monkeypatch.setattr(aggregator, "_read", AsyncMock(side_effect=OSError("down")))
+    with caplog.at_level("DEBUG", aggregation.log.name):
+        assert await aggregator._check(APIService(metadata={"name": NAME})) == "down"
+    assert "cannot write the status of an API service" in caplog.messages
