@@ -1,4 +1,4 @@
-"""``python -m knarr.ctl`` is ``ctl``."""
+"""Runs ``ctl`` as ``python -m knarr.ctl``."""
 
 from knarr.ctl.main import main
 

@@ -1,7 +1,7 @@
-"""Applies a new address of this host, or a new range for load balancers, while pods keep running.
+"""Applies a change of this host's IP address, or of the load balancer range, while pods keep running.
 
-``resolve_settings`` chooses new settings. This module stops the components with the old ones, and notifies the nodes of
-their control plane's new address. The supervisor triggers this through ``ctl.admin.service`` when it detects a change.
+This module stops the components that still use the old values, and notifies the other nodes if their control plane has
+moved. The supervisor triggers this through ``ctl.admin.service`` when it detects a change.
 """
 
 import asyncio
@@ -35,13 +35,13 @@ if TYPE_CHECKING:
 TIMEOUT_S = 10.0
 """How long a node may take to respond."""
 GRACE_S = 2.0
-"""How long a component may take to exit. Its connections from the old address would never drain."""
+"""How long a component may take to exit. The time is short because connections from a lost address never drain."""
 
 
 def stop_outdated_components(cluster: LocalCluster, report: Reporter) -> None:
-    """Stop the components that run with another address or range than ``settings`` have.
+    """Stop the components that still use the host's previous IP address or the previous load balancer range.
 
-    Raises LocalClusterError before it stops any, if the host has no address or other settings also differ.
+    Raises LocalClusterError, without stopping anything, if the host has no address or other settings have also changed.
     """
     layout = cluster.layout
     settings = cluster.settings
@@ -59,6 +59,7 @@ def stop_outdated_components(cluster: LocalCluster, report: Reporter) -> None:
     }
     if not changed:
         return
+    # This call raises if a component that keeps running has different settings.
     missing(layout, [component for component in components(cluster) if component.name not in changed])
     if stored.node_ip != settings.node_ip:
         report(f"this host's address changed from {stored.node_ip} to {settings.node_ip}")
@@ -74,8 +75,7 @@ async def _stop(running: Iterable[processes.Process]) -> None:
 
 
 def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
-    """Before a joined host starts, check the state of its node. Raises LocalClusterError if another host has taken it
-    over."""
+    """Check a joined host's Node before it starts. Raises LocalClusterError if another host has taken the Node over."""
     from knarr.protos.k8s.core_v1_pb2 import Node
 
     settings = cluster.settings
@@ -89,7 +89,7 @@ def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
         return
     try:
         node = asyncio.run(own_node())
-    except NotFound:  # it gets a new range of pod addresses; without a bridge, no pod has one of the recorded range
+    except NotFound:  # The node will get a new pod CIDR. If there is no bridge, no pod still uses the old CIDR.
         if not Path("/sys/class/net", settings.bridge).exists():
             (cluster.layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
         return
@@ -115,9 +115,9 @@ def add_control_plane(layout: Layout, host: str) -> None:
 
 
 async def notify_nodes(cluster: LocalCluster) -> list[str]:
-    """Notify the kubelets of all other hosts that this control plane has moved, since they may know no other.
+    """Send this control plane's new address to the kubelets of all other hosts.
 
-    Returns the nodes that did not respond. Raises ApiError.
+    Returns the names of the nodes that did not respond. Raises ApiError.
     """
     import grpc
 
@@ -145,7 +145,7 @@ async def notify_nodes(cluster: LocalCluster) -> list[str]:
 
 
 def lan_range_error(cluster: LocalCluster) -> str:
-    """Why services of type LoadBalancer cannot have the addresses of ``settings.lan``; empty if they can."""
+    """Return the reason why the configured load balancer range is unusable, or an empty string if it is usable."""
     settings = cluster.settings
     if settings.joined:
         is_shared = settings.lan == resolve_settings(cluster.layout).lan

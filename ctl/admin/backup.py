@@ -72,7 +72,7 @@ def create(
     if file is None:
         _create(context, None, is_full)
         return
-    # A full backup is written through a link, and a file replaces it.
+    # A full backup follows a symbolic link at the destination, whereas a backup file replaces the link.
     path = Path(os.path.realpath(file)) if is_full else Path(os.path.realpath(file.parent), file.name)
     if is_full:
         full.check_location(path, context.layout)
@@ -111,7 +111,7 @@ def _write_automatic(context: Context, settings: Settings) -> None:
 
 
 def _write(context: Context, settings: Settings, file: Path, name: Path) -> None:
-    """``name`` is the path under which the user knows ``file``."""
+    """Write a backup without images and volumes to ``file``. Messages show the path ``name`` instead."""
     with partial_file(file, name) as partial:
         _write_archive(context, settings, partial, partial.parent)
     cli.echo(f"saved the cluster to {name} ({file.stat().st_size >> 10} KiB), without images and volumes")
@@ -119,7 +119,7 @@ def _write(context: Context, settings: Settings, file: Path, name: Path) -> None
 
 
 def _write_archive(context: Context, settings: Settings, file: Path, scratch: Path, is_stopped: bool = False) -> None:
-    """Write the objects, keys and settings. ``is_stopped``: read the files of the built-in store."""
+    """Archive the cluster's objects, keys and settings. If ``is_stopped``, read the built-in store from disk."""
     layout = context.layout
     cluster = LocalCluster(layout, settings)
     snapshot = scratch / STORE
@@ -216,7 +216,7 @@ def _is_up(running: set[str]) -> bool:
 
 @contextmanager
 def _stopped(cluster: LocalCluster) -> Iterator[None]:
-    """Keep the cluster stopped and locked during the block, so that objects and volumes are of the same moment."""
+    """Keep the cluster stopped and locked during the block, so that objects and volumes are saved consistently."""
     layout = cluster.layout
     supervisor_client.interrupt(layout)
     with exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
@@ -246,8 +246,7 @@ def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
 
 
 def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
-    """Write the cluster's objects in etcd to a snapshot of the built-in store's format. Raises LocalClusterError,
-    OSError."""
+    """Export the cluster's objects from an external etcd to a snapshot file. Raises LocalClusterError, OSError."""
     from knarr.ctl.local.external_etcd.transfer import read_objects
     from knarr.raftstore.snapshot import write
 
@@ -328,9 +327,12 @@ def _read_full(directory: Path) -> full.Contents:
 
 @contextmanager
 def _restoring(layout: Layout, file: Path, contents: full.Contents | None) -> Iterator[Layout]:
-    """Check the state directory and a full backup's files, and then stage the new cluster. Raises LocalClusterError."""
+    """Check that the backup can be restored, and yield a staging directory to restore into.
+
+    Raises LocalClusterError.
+    """
     with unfinished.recorded(layout.state_dir, unfinished.RESTORE) as attempt:
-        attempt.is_undone = True  # by the staging
+        attempt.is_undone = True  # staged() rolls back after a failure
         try:
             with staged(layout) as stage:
                 check_free(layout, ("pki", "store", *(full.RESTORED if contents else ())))

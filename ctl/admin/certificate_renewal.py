@@ -1,6 +1,6 @@
-"""Renews this host's certificates and their copies. Used by the supervisor, and in part by ``ctl up``.
+"""Renews this host's certificates, including the copies in kubeconfig files.
 
-Components need no signal: servers and clients check their files when they open a connection.
+Running components need not be notified, because they check their certificate files when they open a connection.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from knarr.ctl.local.state.settings_file import read_settings
 
 
 def renew_certificates(layout: Layout) -> None:
-    """Renew what is due. The caller holds the lock of the state directory. Raises LocalClusterError."""
+    """Renew the certificates that expire soon. The caller must lock the state directory. Raises LocalClusterError."""
     settings = read_settings(layout)
     cluster = LocalCluster(layout, settings)
     try:
@@ -41,7 +41,7 @@ def renew_certificates(layout: Layout) -> None:
 
 
 def renew_logins(cluster: LocalCluster) -> list[str]:
-    """Renew the users' certificates, and update the copies in kubeconfigs. Returns what failed."""
+    """Renew the users' certificates, and update the copies in kubeconfigs. Returns a message for each failure."""
     from knarr.control.client import errors
 
     revoked = cache(lambda: asyncio.run(_read_revocations(cluster)))

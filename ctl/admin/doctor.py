@@ -1,4 +1,4 @@
-"""``ctl doctor``, and the warnings of ``ctl up`` before it starts a cluster."""
+"""Implements ``ctl doctor``, and the warnings that ``ctl up`` prints before it starts a cluster."""
 
 from typing import TYPE_CHECKING
 

@@ -37,9 +37,9 @@ from knarr.ctl.local.state.reservations import release
 from knarr.ctl.local.state.settings_file import read_settings
 
 STOP_BEFORE_PODS = ("hollow", "controllers", "scheduler")
-"""The kubelets stop before these, so that they do not restart pods."""
+"""The components that are stopped after the kubelets and before the pods."""
 STOP_AFTER_PODS = ("proxy", "addons", "apiserver", "store", "registry")
-"""Pods may need these while they terminate. The runtimes stop last, because they remove the pods."""
+"""The components that are stopped after the pods, because terminating pods may still need them."""
 DELETE_HOLLOW_TIMEOUT_S = 120.0
 
 
@@ -122,15 +122,17 @@ def _purge_and_report(layout: Layout, lost: str) -> None:
 
 
 def _parse_timeout(text: str) -> float:
-    """Seconds of a duration, or of a number as in 'docker stop --timeout'. Raises CtlError."""
+    """Convert a duration such as "5m", or a plain number, to seconds. Raises CtlError."""
     if (seconds := float(text) if text.isdecimal() else parse_duration(text)) < 0:
         raise CtlError(f"--timeout must not be negative, got {text}: use 0 to kill at once, or a duration such as 5m")
     return seconds
 
 
 def _check_purge(layout: Layout) -> None:
-    """Raise LocalClusterError if the cluster is still running on other hosts. Its store would wait for this host's
-    member."""
+    """Refuse to purge a control plane while other control planes are running. Raises LocalClusterError.
+
+    The replicated store would keep waiting for the purged member.
+    """
     settings = read_settings(layout)
     if not settings.members:
         return
@@ -144,8 +146,7 @@ def _check_purge(layout: Layout) -> None:
 
 
 def _containers_and_volumes(layout: Layout) -> str:
-    """The data that the user loses with the state directory besides the cluster: containers and volumes of ``ctl
-    container``."""
+    """Return a phrase that counts the Docker containers and volumes that a purge deletes, or "" if there are none."""
     counts = []
     for directory, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
         count = len(list(directory.iterdir())) if directory.is_dir() else 0
@@ -154,7 +155,7 @@ def _containers_and_volumes(layout: Layout) -> str:
 
 
 def _objects_in_etcd(layout: Layout) -> str:
-    """The note about objects in an external etcd cluster, which knarr never removes."""
+    """Return a note on how to delete the objects left in an external etcd, or "" if the cluster uses none."""
     if not layout.settings.exists() or not (settings := read_settings(layout)).store:
         return ""
     from knarr.ctl.local.external_etcd.ownership import removal_command
@@ -169,11 +170,10 @@ class _Running:
 
 
 def bring_down(layout: Layout, report: Reporter, keep: bool = True, timeout_s: float = TIMEOUT_S) -> bool:
-    """Stop the cluster of ``layout``. Returns whether there was anything to stop. Raises Leftovers, NetworkTaken,
-    LocalClusterError.
+    """Stop the cluster, and return whether there was anything to stop.
 
-    ``keep``: stop the containers of ``ctl container``, but do not remove them as pods are. ``timeout_s`` limits all
-    grace periods.
+    Pods are always removed. Docker containers are only stopped if ``keep`` is true, and are removed otherwise.
+    ``timeout_s`` limits all grace periods. Raises Leftovers, NetworkTaken, LocalClusterError.
     """
     settings = read_settings(layout)
     cluster = LocalCluster(layout, settings)
@@ -212,7 +212,7 @@ def finish_interrupted_stop(layout: Layout, report: Reporter) -> None:
 
 
 def check_not_purged(layout: Layout) -> None:
-    """Raise LocalClusterError if the state directory has only the remains of a cluster."""
+    """Raise LocalClusterError if an interrupted ``ctl down --purge`` has partly deleted the state directory."""
     if layout.purging.exists():
         raise LocalClusterError(
             f"'ctl down --purge' was interrupted, and has removed a part of {layout.state_dir}: run it again"
@@ -220,7 +220,7 @@ def check_not_purged(layout: Layout) -> None:
 
 
 def _sweep(cluster: LocalCluster) -> None:
-    """Remove what no running process owns any more, and check that nothing is left. Raises Leftovers."""
+    """Remove a stopped cluster's routes, firewall rules, cgroups and mounts. Raises Leftovers if anything remains."""
     docker_socket.unlink(cluster.layout)
     cleanup.remove_routes(cluster.settings)
     firewall.remove(cluster.settings)
@@ -271,7 +271,7 @@ async def _stop(running: _Running, report: Reporter) -> None:
 
 
 async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: float) -> None:
-    """Stop the pods and containers of all nodes concurrently. What is left afterwards is killed by its removal."""
+    """Gracefully stop the pods and containers of all nodes concurrently."""
     from knarr.cri_runtime.pod.extensions import is_restartable
     from knarr.ctl.local.host import pod_shutdown
     from knarr.ctl.local.host.external_runtime import OWNER
@@ -294,7 +294,8 @@ async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: fl
             containers = [pod for pod in pods if is_restartable(pod.sandbox)]
             stops |= {pod.name: partial(pod.stop, timeout_s, report) for pod in pods if pod not in containers}
             if containers:  # the engine stops them, since it would restart them otherwise
-                with suppress(OSError):  # it must not exit when idle, because its successor would restart them too
+                # An open connection keeps the engine from exiting when idle. A new engine would restart them.
+                with suppress(OSError):
                     stack.enter_context(socket.socket(socket.AF_UNIX)).connect(str(files.engine_socket))
                 stopping = pod_shutdown.in_daemon_thread(partial(_stop_containers, files, report, timeout_s))
                 stack.callback(stopping.cancel)
@@ -304,7 +305,7 @@ async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: fl
 
 
 async def _revive_runtime(layout: Layout, files: Layout, node_runtime: Component) -> bool:
-    """Start a node's runtime once more if it was killed. Returns False if it has not run since the last stop."""
+    """Restart a node's runtime if it was killed. Returns False if the runtime has not run since the last shutdown."""
     if not (files.run / "cri").exists():
         return False
     if not is_listening(str(files.runtime_socket)) and (process := processes.find(node_runtime, layout)):
@@ -314,7 +315,7 @@ async def _revive_runtime(layout: Layout, files: Layout, node_runtime: Component
 
 
 async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, report: Reporter, keep: bool) -> None:
-    """Stop and remove every pod sandbox of a node. ``keep``: only stop those of ``ctl container``."""
+    """Stop and remove every pod sandbox of a node. If ``keep`` is true, Docker containers are only stopped."""
     if not await _revive_runtime(layout, files, node_runtime):
         return
     from knarr.cri_runtime.pod.extensions import is_restartable
@@ -337,7 +338,7 @@ async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, r
 
 
 def _stop_containers(files: Layout, report: Reporter, timeout_s: float) -> int:
-    """Have the engine stop its containers, and return how many it has. If it fails, the teardown kills them."""
+    """Ask the Docker engine to stop its containers, and return their number. On failure, report it and return 0."""
     try:
         engine = Client(str(ensure_engine(files, files.runtime_endpoint)))
         return int(engine.post("/knarr/shutdown", t=math.ceil(timeout_s))["Containers"])
@@ -355,7 +356,7 @@ async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
 
 
 async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -> None:
-    """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
+    """Run the runtime with ``--teardown``, which removes its bridge, packet filter rules, cgroups and mounts."""
     argv = [*node_runtime.argv, "--teardown"]
     with layout.log(node_runtime.name).open("ab") as log:
         # It has a session of its own, because this command may outlive its terminal.
@@ -376,10 +377,10 @@ async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -
 
 
 def purge_state(layout: Layout) -> list[str]:
-    """Remove knarr's files, and the state directory if that leaves it empty. Returns the names of the other files.
+    """Delete knarr's files from the state directory, and return the names of the files that remain.
 
-    Raises LocalClusterError if it never had a cluster, and Leftovers if something is still mounted there. Nothing is
-    removed then.
+    The directory is removed if it ends up empty. Before deleting anything, this raises LocalClusterError if the
+    directory never held a cluster, and Leftovers if something is still mounted there.
     """
     entries = set(layout.state_dir.iterdir())
     rootless_paths = {layout.rootless, layout.logs} if layout.rootless in entries else set()
@@ -414,7 +415,7 @@ def purge_state(layout: Layout) -> list[str]:
 
 
 async def delete_hollow_nodes(cluster: LocalCluster) -> None:
-    """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
+    """Delete the Node objects of all hollow (simulated) nodes. Does nothing if the API server is down."""
     from knarr.control.api.cluster.nodes import HOLLOW
     from knarr.control.client import errors
     from knarr.protos.k8s import core_v1_pb2 as core

@@ -14,11 +14,14 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings_file import read_settings
 
 DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")
-"""With these, Docker's clients would expect TLS or use another daemon."""
+"""The environment variables that would make Docker clients expect TLS or use another daemon."""
 OTHER_OVERRIDES = ("HELM_KUBE", "KUBERNETES_MASTER", "ETCDCTL_DISCOVERY_SRV")
 """Prefixes of the variables that select another cluster or user."""
 TESTCONTAINERS = {"TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1", "TESTCONTAINERS_CONNECTION_MODE": "docker_host"}
-"""In a container, Testcontainers would connect to the bridge's gateway, which without root is in another network."""
+"""Environment variables that make Testcontainers connect to localhost.
+
+Inside a container, Testcontainers defaults to the bridge's gateway, which is unreachable if knarr runs without root.
+"""
 
 
 @cli.command()
@@ -63,7 +66,7 @@ def _print_kind_variables() -> None:
 
 
 def _start_engine(layout: Layout) -> None:
-    """Start the engine for a script that builds images or downloads the real kind. ``ctl kind`` works without it."""
+    """Start the Docker engine, or print a warning if that fails. Scripts that use kind often run docker too."""
     from knarr.ctl.lib.errors import CtlError, Failure
     from knarr.ctl.local.host.runtime import ensure_runtime
 

@@ -154,7 +154,7 @@ def join(
 
 
 def _already_joined_message(before: Settings) -> str:
-    """Why a host with these settings cannot join, and what to do. Pure."""
+    """Return the error message for a host that cannot join because it already belongs to a cluster."""
     if before.is_founding_host:
         return (
             "this host has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
@@ -165,14 +165,13 @@ def _already_joined_message(before: Settings) -> str:
 
 
 def _address_for(server: str) -> str:
-    """This host's address in the cluster: the one from which it reaches ``server``, unless that is on loopback."""
+    """Return the local IP address used to reach ``server``, or the host's main address if that is a loopback address."""
     address = source_for(server)
     return node_address() if ip_address(address).is_loopback else address
 
 
 def _check_network(node: Settings, needs_store: bool) -> None:
-    """Raise LocalClusterError if this host cannot reach the ports of the control planes, or its address is a
-    service's."""
+    """Raise LocalClusterError if the control planes are unreachable, or the node IP is in the load balancer range."""
     if node.lan and ip_address(node.node_ip) in ip_network(node.lan):
         raise LocalClusterError(
             f"the cluster reserves {node.lan} for load balancers: this host needs an address outside that range"
@@ -200,7 +199,10 @@ def _reset_membership(layout: Layout) -> None:
 
 
 def _fetch_shared_settings(cluster: DiscoveredCluster, local: Settings) -> Settings | None:
-    """``local`` with the cluster's shared settings. None if it is not a knarr cluster. Raises LocalClusterError."""
+    """Return ``local`` merged with the cluster-wide settings, or None if the cluster does not run knarr.
+
+    Raises LocalClusterError.
+    """
     path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
     try:
         return read_shared(local, cluster.api.call("GET", path)["data"])

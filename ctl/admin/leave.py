@@ -37,7 +37,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 DELETION_S = 25.0
 """How long a leaving host waits for the controller to delete its node, in seconds."""
 CLAIM_LOOKUP_S = 10.0
-"""The timeout for looking up the names of claims."""
+"""The timeout for looking up which PersistentVolumeClaims use this host's volumes."""
 
 
 @cli.command()
@@ -95,7 +95,7 @@ def leave(
 
 @contextmanager
 def _ignore_errors_if(force: bool) -> Iterator[None]:
-    """Ignore a failure of the block if ``force``, else raise LocalClusterError."""
+    """Suppress all errors in the block if ``force`` is true. Otherwise convert expected errors to LocalClusterError."""
     try:
         yield
     except Exception as err:
@@ -124,7 +124,7 @@ async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
 
 
 async def _claims(context: Context, node: str) -> dict[str, str]:
-    """The claims that have local volumes on a node, by volume path. Empty if the cluster does not respond."""
+    """Map the path of each local volume to its claim. Returns an empty dict if the cluster does not respond."""
     try:
         async with asyncio.timeout(CLAIM_LOOKUP_S), context.client() as client:
             selector = "" if client.is_http else f"{claims.NODE_FIELD}={node}"  # Kubernetes lacks this field
@@ -139,9 +139,9 @@ async def _claims(context: Context, node: str) -> dict[str, str]:
 
 
 async def _drain_and_delete(context: Context, settings: Settings) -> bool:
-    """Cordon this host's node, evict its pods, and delete the node. Returns whether it is deleted.
+    """Drain and delete this host's node, and return whether the node was deleted.
 
-    A node of this name at another address is kept. It belongs to the host that has replaced this one.
+    If the node has a different IP address, another host has taken it over, so it is left alone.
     """
     is_deleted = True
     may_delete = not settings.control_plane.is_upstream  # Kubernetes does not let a node delete itself
@@ -156,7 +156,10 @@ async def _drain_and_delete(context: Context, settings: Settings) -> bool:
 
 
 async def _delete_node(client: Client, name: str) -> bool:
-    """Delete a node, or ask the node controller to, since a node may not delete itself. Returns whether it is gone."""
+    """Delete a node, and return whether it is gone.
+
+    If the request is forbidden, ask the node controller to delete it.
+    """
     with suppress(errors.Forbidden):
         await client.delete(core.Node, name)
         return True
@@ -173,7 +176,7 @@ async def _delete_node(client: Client, name: str) -> bool:
 
 
 async def _stop_kubelet(cluster: LocalCluster, node: Node) -> None:
-    """Stop the kubelet, which would register its node again, and first the supervisor, which would start it again."""
+    """Stop the supervisor and then the kubelet, so that the node is not registered again after its deletion."""
     supervisor_client.stop(cluster.layout)
     if (process := processes.find(kubelet(cluster, node), cluster.layout)) is not None:
         await processes.stop(process, STOP_GRACE_S)

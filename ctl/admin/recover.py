@@ -116,7 +116,7 @@ def _own_member(settings: Settings) -> str:
 
 
 def _put_back_store(layout: Layout) -> None:
-    """Undo an attempt that has moved the store aside, but not replaced it. Raises OSError."""
+    """Move the old store directory back if an interrupted recovery left the host without a store. Raises OSError."""
     store = layout.state_dir / "store"
     before = layout.state_dir / "store.before"
     if before.exists() and not store.exists():
@@ -148,7 +148,10 @@ def _remove_keys(layout: Layout) -> None:
 
 
 async def _delete_other_nodes(cluster: LocalCluster, new_keys: bool) -> list[str]:
-    """Delete the nodes that cannot continue, and return their names. With ``new_keys``, also the join tokens."""
+    """Delete the nodes of the other control planes, and return their names.
+
+    If ``new_keys`` is true, also delete the nodes of all other hosts, and all join tokens.
+    """
     local_nodes = {node.name for node in nodes(cluster.settings)}
     dropped = []
     async with client_of(cluster) as client:

@@ -30,8 +30,8 @@ from knarr.ctl.local.upstream import choice
 def start(layout: Layout) -> None:
     """Start the cluster when the host boots, or when systemd has restarted the supervisor.
 
-    Do nothing if the supervisor was stopped meanwhile, for example by ``ctl down``. Do nothing either if it already has
-    components: then a command started it through systemd, perhaps only for the runtime, as ``ctl image build`` does.
+    A system unit does nothing if the supervisor has since been stopped, or already manages components. In the latter
+    case, a command such as ``ctl image build`` started the unit, and may not want the whole cluster.
     """
     for name, value in read_environment(layout).items():
         os.environ.setdefault(name, value)
@@ -45,14 +45,13 @@ def start(layout: Layout) -> None:
 
 
 def stop(layout: Layout) -> None:
-    """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has exited; then do
-    nothing."""
+    """Stop the cluster when its systemd unit is stopped, but not when only the supervisor has exited."""
     if IS_USER_UNIT or _is_supervisor_alive():
         shutdown(layout)
 
 
 def shutdown(layout: Layout) -> None:
-    """Stop the cluster, as at logout and when the host shuts down: see ``knarr.ctl.local.host.stop_unit``."""
+    """Stop the cluster. This runs when the user logs out or the host shuts down."""
     if layout.settings.exists():
         with exclusive(layout):
             bring_down(layout, print)
@@ -79,7 +78,7 @@ def _is_supervisor_alive() -> bool:
 
 
 def main() -> None:
-    """Run one of the commands."""
+    """Run the action that is given on the command line."""
     action, state_dir = sys.argv[1:]
     try:
         if action == "docker":

@@ -32,9 +32,9 @@ def save(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
 
 @contextmanager
 def partial_file(file: Path, name: Path) -> Iterator[Path]:
-    """A path in a scratch directory that is renamed to ``file`` if the block succeeds.
+    """Yield a temporary path that is renamed to ``file`` if the block succeeds.
 
-    Raises CtlError, which calls the file ``name``.
+    Raises CtlError. Error messages show the path ``name`` instead of ``file``.
     """
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
         raise CtlError(f"cannot write {name}: it is not a regular file")
