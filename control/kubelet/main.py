@@ -65,7 +65,7 @@ RUNTIME_WAIT_S = 0.2
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The flags of ``kubelet``."""
+    """Add the kubelet's command-line flags."""
     add_client_flags(parser)
     add = parser.add_argument
     add("--node-name", required=True, help="name of this node")
@@ -132,7 +132,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _tunnel(args: argparse.Namespace) -> str:
-    """The ``KEY:PORT`` that other hosts need to encrypt traffic to this one. Raises OSError, ValueError."""
+    """Return this host's WireGuard public key and port as ``KEY:PORT``, or "" if no key is configured.
+
+    Raises OSError or ValueError.
+    """
     if args.wireguard_key is None:
         return ""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -177,7 +180,7 @@ async def serve(args: argparse.Namespace) -> None:
 
 
 def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Load:
-    """Loads the HTTP API when its first client connects."""
+    """Return a function that imports the HTTP API lazily, when its first client connects."""
 
     def load() -> "Callable[[], web.Server]":
         from knarr.control.kubelet.api.access import Access
@@ -191,7 +194,10 @@ def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Lo
 
 
 def _certificates_to_rotate(args: argparse.Namespace) -> list[NodeCertificate]:
-    """The certificates that this kubelet renews. Exits with an error message if they are not in files."""
+    """Return the certificates that the kubelet must renew.
+
+    Exit with an error if the certificates are not stored in files.
+    """
     if not args.rotate_certificates:
         return []
     tls = client_tls(args)
@@ -218,17 +224,15 @@ def _settings(args: argparse.Namespace) -> Settings:
 
 
 def prepare(root: Path) -> None:
-    """Create the kubelet's directories. Only root may read ``pods``, since it holds secrets.
-
-    The manifests of drivers mount the plugin directories, and expect them to exist.
-    """
+    """Create the kubelet's directories. The ``pods`` directory is private because it holds secrets."""
+    # The manifests of CSI drivers and device plugins expect the plugin directories to exist.
     for name in ("pods", "logs", "plugins", "plugins_registry", "device-plugins"):
         (root / name).mkdir(parents=True, exist_ok=True)
     (root / "pods").chmod(0o700)
 
 
 def _node_files(args: argparse.Namespace, root: Path) -> NodeFiles:
-    """The node's own files, which are created if the node is new."""
+    """Return the directory tree that serves as the node's file system, creating the tree if the node is new."""
     files = NodeFiles.of(root, Path(args.runtime_endpoint.removeprefix("unix://")), args.node_mount)
     files.create(args.node_name)
     return files
@@ -238,7 +242,7 @@ def _node_files(args: argparse.Namespace, root: Path) -> NodeFiles:
 async def services(
     args: argparse.Namespace, settings: Settings = DEFAULTS
 ) -> AsyncIterator[tuple[Services, Informer[core.Service]]]:
-    """The services that all pod workers share, open for the duration of the block. Waits until the runtime responds."""
+    """Wait for the container runtime, and yield the clients and managers that all pod workers share."""
     root: Path = args.root_dir.absolute()
     prepare(root)
     files = _node_files(args, root) if args.node_files else None
@@ -300,7 +304,8 @@ async def services(
 
 
 def own_cgroup(root_dir: Path) -> str:
-    """The default cgroup root, derived from ``root_dir``. It has no dashes: systemd reads them as levels."""
+    """Return the default parent cgroup for pods, named after a hash of ``root_dir``."""
+    # The name contains no dashes, because systemd treats them as hierarchy separators.
     return f"/knarr_{hashlib.sha256(os.fsencode(root_dir)).hexdigest()[:8]}"
 
 

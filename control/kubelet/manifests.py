@@ -1,7 +1,4 @@
-"""Reads the manifests of static pods. ``static_pod`` is pure.
-
-Source: Kubernetes' task "Create static Pods".
-"""
+"""Reads the manifests of static pods. See Kubernetes' task "Create static Pods"."""
 
 import hashlib
 import logging
@@ -27,7 +24,7 @@ class BadManifest(Exception):
 
 
 def manifests(source: Path) -> Iterator[Path]:
-    """The files to read: ``source`` itself, or the files in that directory except dotfiles. Raises OSError."""
+    """Yield ``source`` if it is a file, or else the non-hidden files in that directory. Raises OSError."""
     if source.is_file():
         yield source
     elif source.exists():
@@ -35,7 +32,7 @@ def manifests(source: Path) -> Iterator[Path]:
 
 
 def read(path: Path, node: str) -> core.Pod:
-    """The pod that a file describes. Raises BadManifest, OSError."""
+    """Read a static pod from a manifest file. Raises BadManifest or OSError."""
 
     def warn(message: str) -> None:
         log.warning("a static pod's manifest loses a value", extra={"path": str(path), "cause": message})
@@ -47,10 +44,10 @@ def read(path: Path, node: str) -> core.Pod:
 
 
 def static_pod(text: str, path: str, node: str, warn: Callable[[str], None] | None = None) -> core.Pod:
-    """The pod of a manifest, as the kubelet of ``node`` runs it. Raises BadManifest, DecodeError.
+    """Parse and validate a static pod manifest. Raises BadManifest or DecodeError.
 
-    Its uid is a hash of the manifest, so a restarted kubelet finds its containers again, and a changed manifest is
-    another pod.
+    The pod's UID is a hash of the manifest. It stays the same across kubelet restarts, and changes when the manifest
+    changes.
     """
     documents = yaml_documents(text, warn=warn)
     if len(documents) != 1:
@@ -75,7 +72,7 @@ def static_pod(text: str, path: str, node: str, warn: Callable[[str], None] | No
 
 
 def _references(pod: core.Pod) -> Iterator[str]:
-    """The pod's references to API objects. A static pod must be able to start without the API server."""
+    """Yield the API objects that a pod refers to. Static pods must not refer to any."""
     maps, secrets = objects_of_variables(containers_of(pod.spec))
     mounted_maps, mounted_secrets = objects_of_volumes(pod.spec.volumes)
     maps |= mounted_maps

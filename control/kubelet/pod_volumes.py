@@ -31,15 +31,15 @@ from knarr.control.kubelet.tokens import Tokens
 from knarr.protos.k8s import core_v1_pb2 as core
 
 REFRESH_S, REFRESH_S_MIN = 60.0, 2.0
-"""The interval of updates, and the first one after a jump of the clock, seconds."""
+"""The normal interval between volume updates, and the shorter interval that is used after a clock jump, in seconds."""
 
 
 class MountError(Exception):
-    """A volume cannot be set up now. An event has reported it."""
+    """A volume could not be set up. The failure has already been recorded as an event."""
 
 
 class PodVolumes:
-    """Sets up, updates and unmounts the volumes of one pod. Their paths are in ``subject.volume_paths``."""
+    """Sets up the volumes of one pod, and keeps their contents up to date."""
 
     def __init__(self, subject: PodState) -> None:
         self._subject = subject
@@ -53,9 +53,10 @@ class PodVolumes:
         """The PersistentVolumes of the claims that are set up, by claim name."""
 
     async def mount(self, pod: core.Pod, starting: core.Container | None = None, update: bool = False) -> None:
-        """Set up the volumes of the pod's containers; those of an ephemeral one only if it is ``starting``.
+        """Set up the volumes that the pod's containers use. Raises MountError.
 
-        ``update``: also update those that are set up. Raises MountError.
+        An ephemeral container is included only if it is passed as ``starting``. With ``update``, existing volumes are
+        refreshed too.
         """
         specs = [*pod.spec.initContainers, *pod.spec.containers, *filter(None, [starting])]
         async with self._lock:
@@ -73,8 +74,11 @@ class PodVolumes:
                 raise MountError(failures.get(volume.name, "the pod has terminated"))
 
     def update_soon(self, repeats: bool = False) -> None:
-        """Update the volumes now. ``repeats``: and again soon, because after a jump of the clock the API server may
-        need new certificates, or still have the old time."""
+        """Request an immediate update of the volumes.
+
+        With ``repeats``, more updates follow at short intervals. This helps after a clock jump, when the API server may
+        need time to recover.
+        """
         if repeats:
             self._interval_s = REFRESH_S_MIN
         self._is_due.set()
@@ -92,7 +96,7 @@ class PodVolumes:
             await self._update()
 
     async def close(self) -> None:
-        """Wait for the current update, and start no other: the volumes are about to be unmounted."""
+        """Stop updating the volumes, and wait for any update in progress. Call this before unmounting."""
         self._is_closed = True
         async with self._lock:
             self._subject.volume_paths.clear()
@@ -113,7 +117,7 @@ class PodVolumes:
         return runtime is not None and not all(container.over for container in runtime.containers)
 
     async def _set_up_all(self, pod: core.Pod, volumes: Sequence[core.Volume]) -> dict[str, str]:
-        """Set up or update the volumes, and return the messages of those that fail, by name."""
+        """Set up or update the volumes, and return an error message for each failed volume, by name."""
         claiming = [volume for volume in volumes if claims.name_for(pod, volume)]
         others = [volume for volume in volumes if volume not in claiming]
         results = await asyncio.gather(
@@ -126,11 +130,12 @@ class PodVolumes:
         return failures
 
     async def _set_up_claims(self, pod: core.Pod, volumes: Sequence[core.Volume]) -> dict[str, str]:
-        """Claims are acquired together: otherwise two pods could each hold a ReadWriteOncePod volume of the other."""
+        """Set up the volumes that use PersistentVolumeClaims, and return any error messages by volume name."""
         if not volumes:
             return {}
         try:
             claimed = await fetch_claimed_volumes(self._services.client, _with_volumes(pod, volumes))
+            # Acquire all claims together, or two pods could each hold a ReadWriteOncePod volume that the other needs.
             self._acquire(pod, claimed)
         except (ConfigError, errors.ApiError, OSError) as err:
             return {volume.name: str(err) for volume in volumes}
@@ -141,7 +146,10 @@ class PodVolumes:
         return failures
 
     def _acquire(self, pod: core.Pod, claimed: nfs.Claimed) -> None:
-        """Raises ConfigError, OSError. What a pod already runs with is not refused."""
+        """Reserve the pod's ReadWriteOncePod volumes, and reject block volumes.
+
+        Raises ConfigError only if the pod is not running yet. May also raise OSError.
+        """
         is_new = not self._is_running()
         if is_new:
             refuse_block_volumes(pod, claimed)
@@ -151,7 +159,7 @@ class PodVolumes:
             raise ConfigError(f"volume {taken} uses the {mode} access mode and is already in use by another pod")
 
     async def _try(self, pod: core.Pod, volume: core.Volume, claimed: nfs.Claimed) -> dict[str, str]:
-        """Set up or update one volume. Returns the cause by the volume's name if that fails."""
+        """Set up or update one volume. Return ``{volume name: error message}`` on failure, or else an empty dict."""
         try:
             self._subject.volume_paths[volume.name] = await self._set_up(pod, volume, claimed)
         except (ConfigError, errors.ApiError, OSError, ValueError, OverflowError) as err:  # ValueError: a bad field
@@ -183,12 +191,12 @@ class PodVolumes:
 
 
 def _changes(pod: core.Pod, volume: core.Volume) -> bool:
-    """Whether a volume needs updates. A storage driver may have to expand its volume, or to get new tokens."""
+    """Return whether a volume needs periodic updates, for example for new file contents, tokens or expansion."""
     return is_projected(volume) or volume.volumeSource.HasField("csi") or bool(claims.name_for(pod, volume))
 
 
 def _is_created(volume: core.Volume) -> bool:
-    """Whether a volume is a host path that is created if it is missing. The user may have deleted it since."""
+    """Return whether a volume is a hostPath of a type that is created when missing."""
     source = volume.volumeSource
     return source.HasField("hostPath") and source.hostPath.type in ("", "DirectoryOrCreate", "FileOrCreate")
 
@@ -201,7 +209,7 @@ def _with_volumes(pod: core.Pod, volumes: Sequence[core.Volume]) -> core.Pod:
 
 
 def affects_volumes(old: core.Pod, new: core.Pod) -> bool:
-    """Whether a change of the pod updates its volumes at once. Users set an annotation to that end. Pure."""
+    """Return whether a pod's labels, annotations or spec changed. Any such change triggers a volume update."""
     if old.metadata.labels != new.metadata.labels or old.metadata.annotations != new.metadata.annotations:
         return True
     return old.spec != new.spec

@@ -1,4 +1,4 @@
-"""Sets the cgroup limits of running containers, and those that a pod's containers share."""
+"""Applies resource limits to the cgroups of running containers and pods."""
 
 import logging
 
@@ -39,7 +39,10 @@ async def resize_pod(subject: PodState, pod: core.Pod, action: ResizePod) -> Non
 
 
 async def limit_pod(subject: PodState, pod: core.Pod, sandbox_id: str, limits: Limits) -> None:
-    """Limit the cgroup of a sandbox that has a container. Needs knarr's runtime. Raises RuntimeCallError."""
+    """Set the limits of a pod's cgroup, which must already exist.
+
+    Only knarr's runtime supports this. Raises RuntimeCallError.
+    """
     request = SetLimitsRequest(pod_sandbox_id=sandbox_id, resources=qos.to_cri(limits))
     request.resources.hugepage_limits.extend(hugepages.limits(pod, None, ()))
     try:
@@ -52,7 +55,7 @@ async def limit_pod(subject: PodState, pod: core.Pod, sandbox_id: str, limits: L
 
 
 def sync_cpu_weight(subject: PodState) -> None:
-    """Give the pod the CPU weight of its request, for as long as it is active."""
+    """Set the pod's CPU weight from its CPU request, or release the weight if the pod has finished."""
     weights = subject.services.cpu_weights
     pod = subject.pod
     if weights is None:
@@ -67,6 +70,6 @@ def sync_cpu_weight(subject: PodState) -> None:
 
 
 def _check_usage(what: str, limits: Limits, used: int) -> None:
-    """Reject a memory limit that would kill processes. Raises OSError."""
+    """Raise OSError if a new memory limit is below the current usage."""
     if used > limits.memory_bytes:
         raise OSError(f"cannot set {what} memory limit ({limits.memory_bytes}) below current usage ({used})")

@@ -13,9 +13,9 @@ log = logging.getLogger(__name__)
 
 
 async def follow(client: Client, file: Path) -> None:
-    """Write the list after each change, until canceled. A cluster with one API server may have none.
+    """Keep a file up to date with the cluster's API server addresses, until canceled.
 
-    The range for load balancers is written to a file next to it, which the host's supervisor reads.
+    The address range for load balancers is written to a second file, which the host's supervisor reads.
     """
 
     def changed(old: core.ConfigMap | None, new: core.ConfigMap | None) -> None:
@@ -30,7 +30,7 @@ async def follow(client: Client, file: Path) -> None:
 
 
 def move(file: Path, before: Collection[str], now: str) -> None:
-    """Replace the former addresses of one server in the list. Raises OSError."""
+    """Replace an API server's old addresses with its new address in the server list file. Raises OSError."""
     known = file.read_text().split()
     if now not in known:  # else the list is newer, and another server may have a former address
         _write(file, "".join(f"{now if server in before else server}\n" for server in known))

@@ -37,10 +37,10 @@ class NodeCertificate:
     signer: str
     hosts: Sequence[str] = ()
     address: str = ""
-    """The entry of ``hosts`` that the certificate must contain to be usable."""
+    """The IP address that the certificate must be valid for, or "" if no address is required."""
 
     def renew_at(self) -> float:
-        """When it should be renewed, as Unix time. Raises OSError, ValueError."""
+        """Return the Unix time at which the certificate should be renewed. Raises OSError or ValueError."""
         certificate = x509.load_pem_x509_certificate(self.cert.read_bytes())
         if self.address and not nodecertificates.is_valid_for(certificate, self.address):
             return 0.0
@@ -66,7 +66,10 @@ async def run_rotation(client: Client, node: str, certificate: NodeCertificate) 
 
 
 async def renew(client: Client, node: str, certificate: NodeCertificate) -> None:
-    """Get a new certificate for a new key, and replace the files. Raises the errors that run_rotation logs."""
+    """Request a certificate for a new key, and replace the key and certificate files.
+
+    Raises ApiError, OSError, ValueError or TimeoutError.
+    """
     key = nodecertificates.generate_key()
     request = await client.create(nodecertificates.request_for(node, certificate.signer, key, certificate.hosts))
     async with asyncio.timeout(SIGNING_S):

@@ -1,4 +1,4 @@
-"""Reports what a node of a named cluster ignores, although a node of the real kind would act on it."""
+"""Warns about files, settings and pod features that work on real kind nodes but have no effect in knarr."""
 
 import asyncio
 import logging
@@ -18,11 +18,13 @@ log = logging.getLogger(__name__)
 
 RETRY_S = 2.0
 SCAN_DELAYS_S = (1.0, 4.0, 15.0, 60.0)
-"""The pauses between scans of the node's files after a pod has changed. The last one repeats."""
+"""The delays between scans of the node's files after a pod has changed. The final delay is repeated."""
 
 
 class DifferenceReporter:
-    """Adds to the node's list of differences, and publishes the list (``knarr/containers/kind/differences.py``)."""
+    """Records the ways in which this node differs from a real kind node, and publishes them as an annotation and
+    events.
+    """
 
     def __init__(
         self, client: Client, recorder: EventRecorder, node: str, files: NodeFiles, settings: Settings
@@ -64,7 +66,10 @@ class DifferenceReporter:
             log.warning("cannot record a difference from kind", extra={"cause": str(err)})
 
     async def _scan_files(self, pods: Informer[core.Pod]) -> None:
-        """Look for ignored files while the node has a pod that could write one, such as a pod that mounts ``/``."""
+        """Scan the node for files that kind would act on but knarr ignores.
+
+        Scans repeat while any pod has a hostPath volume.
+        """
         delays = iter(SCAN_DELAYS_S)
         while True:
             runs_static_pods = bool(self._settings.static_pods)

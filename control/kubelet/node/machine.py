@@ -27,9 +27,9 @@ class Machine:
     os_image: str
     architecture: str
     hugepages: tuple[tuple[str, int], ...] = ()
-    """(size of a page, reserved bytes) for each size of huge pages."""
+    """The page size and the number of reserved bytes for each huge page size."""
     simulated: frozenset[str] = frozenset()
-    """The resources whose capacity is not the host's. Only what the node's pods use counts against it."""
+    """The resources ("cpu" or "memory") whose capacity is simulated with ``--capacity``."""
 
 
 def read_machine(storage: Path) -> Machine:
@@ -50,7 +50,7 @@ def read_machine(storage: Path) -> Machine:
 
 
 def parse_capacity(text: str) -> dict[str, int]:
-    """The millicores and bytes of ``cpu=500m,memory=1Gi``, by resource. Pure. Raises ValueError."""
+    """Parse text such as ``cpu=500m,memory=1Gi`` into millicores and bytes. Raises ValueError."""
     capacity = {}
     for name, _, amount in (word.partition("=") for word in text.split(",") if word):
         capacity[name] = quantity.milli(amount) if name == "cpu" else quantity.ceil_value(amount)
@@ -60,7 +60,7 @@ def parse_capacity(text: str) -> dict[str, int]:
 
 
 def with_capacity(machine: Machine, capacity: Mapping[str, int]) -> Machine:
-    """A machine of another size, given as ``parse_capacity`` returns it. Pure."""
+    """Return a copy of ``machine`` with a simulated CPU or memory capacity, given in millicores and bytes."""
     if "cpu" in capacity:
         machine = replace(machine, cpus=capacity["cpu"] / 1000)
     if "memory" in capacity:  # the host's huge pages are not part of it
@@ -69,21 +69,20 @@ def with_capacity(machine: Machine, capacity: Mapping[str, int]) -> Machine:
 
 
 def read_memory() -> tuple[int, int]:
-    """(available, total), bytes. Available is what the kernel could give to new processes without swapping. Unlike the
-    cgroups' numbers it includes all page cache that can be dropped."""
+    """Return the host's available and total memory in bytes. Available memory includes reclaimable page cache."""
     info = procfs.meminfo()
     return info.get("MemAvailable", 0), info.get("MemTotal", 0)
 
 
 def read_processes() -> tuple[int, int]:
-    """(free process ids, maximum number of process ids)."""
+    """Return the number of free process IDs, and the maximum number of process IDs."""
     limit = int(_text("/proc/sys/kernel/pid_max"))
     return max(limit - procfs.thread_count(), 0), limit
 
 
 @dataclass(frozen=True)
 class CpuTimes:
-    """Busy time of all CPUs together since boot, nanoseconds, and when it was read."""
+    """The total CPU time used since boot, and the time of the measurement, both in nanoseconds."""
 
     busy_ns: int
     at_ns: int

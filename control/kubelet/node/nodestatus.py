@@ -1,7 +1,7 @@
-"""Node status reporting: registers the Node, and updates its status and its Lease. ``node_status`` is pure.
+"""Registers the Node, and keeps its status and Lease up to date.
 
-There are two heartbeats, as in Kubernetes: a small Lease in namespace kube-node-lease every 10 s, and the full status
-when it has changed or every 5 minutes.
+As in Kubernetes, there are two heartbeats. The Lease is renewed every 10 seconds. The full status is written when it
+changes, and at least every 5 minutes.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ from knarr.protos.k8s.coordination_v1_pb2 import Lease
 log = logging.getLogger(__name__)
 
 DECLARED_FEATURES = ("InPlacePodLevelResourcesVerticalScaling", "RestartAllContainersOnContainerExits")
-"""Kubernetes' control plane allows these only on nodes that declare them. Sorted, as the API requires."""
+"""The features that this node lists in ``status.declaredFeatures``. The API requires the list to be sorted."""
 
 MINOR = int(KUBERNETES_MINOR.removeprefix("1."))
 VERSION = f"v{KUBERNETES_MINOR}.0{VERSION_SUFFIX}"
@@ -50,20 +50,20 @@ HEARTBEAT_S = 10.0
 STATUS_EVERY_S = 300.0
 RETRY_S = 1.0
 POD_CIDR_POLL_S = 0.03
-"""The first pause of a new node until it checks for its pod CIDR, which the control plane is about to allocate."""
+"""The initial interval at which a new node polls for its pod CIDR."""
 RUNTIME_GRACE_S = 30.0
 """How long the runtime may be unreachable before the node is reported as not ready, seconds.
 
 Pods keep running while the runtime restarts, and services must keep sending them traffic."""
 PODS_MAX = 110
 IMAGES_MAX, IMAGE_NAMES_MAX = 50, 5
-"""The status lists the largest images, each with a few of its names."""
+"""The maximum number of images in the node's status, and the maximum number of names per image."""
 PRESSURES = {
     MEMORY: ("KubeletHas{}Memory", "{} memory available", "Insufficient", "Sufficient"),
     DISK: ("KubeletHas{}DiskPressure", "{}disk pressure", "", "No"),
     PIDS: ("KubeletHas{}PID", "{} PID available", "Insufficient", "Sufficient"),
 }
-"""Per pressure condition: reason and message, and the word to put into both if it is true, and if it is false."""
+"""The reason and message templates for each pressure condition, followed by the words to insert for True and False."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +81,7 @@ class Identity:
     machine_ip: str = ""
     """The address of the node's host, if other hosts cannot reach ``ip``."""
     taints: tuple[core.Taint, ...] = ()
-    """The taints with which it registers. Later they belong to the cluster's users."""
+    """The node's initial taints. They are applied only when the Node object is created."""
     release: str = ""
     """The version of knarr."""
     tunnel: str = ""
@@ -90,7 +90,10 @@ class Identity:
 
 @dataclass(frozen=True)
 class RuntimeHealth:
-    """The runtime's version and health. ``problem``: why the node is not ready, or ""."""
+    """The container runtime's version and health.
+
+    ``problem`` explains why the node is not ready, and is otherwise empty.
+    """
 
     version: str = ""
     problem: str = ""
@@ -98,13 +101,16 @@ class RuntimeHealth:
 
 
 def kubelet_version(server_version: str) -> str:
-    """The version to report to an API server. Kubernetes' version skew policy forbids one newer than the server's."""
+    """Return the kubelet version to report.
+
+    Kubernetes' version skew policy forbids a version newer than the API server's.
+    """
     match = re.match(r"v1\.(\d+)\.\d+", server_version)
     return match[0] + VERSION_SUFFIX if match and int(match[1]) <= MINOR else VERSION
 
 
 def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
-    """The labels that every node has, and those of ``--node-labels``."""
+    """Return the standard node labels, together with the labels from ``--node-labels``."""
     return {
         "kubernetes.io/hostname": identity.name,
         "kubernetes.io/os": "linux",
@@ -125,9 +131,12 @@ def node_status(
     now: float,
     devices: Mapping[str, tuple[int, int]] | None = None,
 ) -> core.NodeStatus:
-    """The status to report. ``pressures``: the pressure conditions that are true. ``old``: the last reported status,
-    for the transition times of conditions that have not changed, and for what others write into it. ``devices``:
-    (all, healthy) devices by the resource of their plugin."""
+    """Compute the node's status.
+
+    ``old`` is the previous status, which supplies transition times and the fields that other components write.
+    ``pressures`` lists the active pressure conditions. ``devices`` holds the total and healthy device counts by
+    resource.
+    """
     status = core.NodeStatus()
     # Users advertise extended resources by adding them to the capacity.
     for name, text in {
@@ -176,12 +185,12 @@ def image_statuses(images: Iterable[cri.Image]) -> list[core.ContainerImage]:
 
 
 def node_allocatable(identity: Identity, machine: Machine) -> dict[str, str]:
-    """The node's built-in resources for pods, as quantities."""
+    """Return the node's allocatable resources, including the maximum number of pods."""
     return allocatable_of(machine) | {"pods": quantity.canonical(str(identity.pods_max))}
 
 
 def allocatable_of(machine: Machine) -> dict[str, str]:
-    """The resources that a container may request. Huge pages are not part of the memory."""
+    """Return the allocatable CPU, memory, storage and huge pages. Huge pages are subtracted from the memory."""
     amounts = {
         "cpu": str(machine.cpus),
         "memory": _kibibytes(machine.memory_bytes - sum(total for _, total in machine.hugepages)),
@@ -242,7 +251,7 @@ def health_of(version: cri.VersionResponse, status: cri.StatusResponse) -> Runti
 
 
 def _set_pod_cidr(node: core.Node, pod_cidr: str) -> None:
-    """Set the pod CIDR of a node whose runtime already has one. It cannot change later."""
+    """Set the node's pod CIDR if it is still unset. The field is immutable afterwards."""
     if pod_cidr and not node.spec.podCIDR:
         node.spec.podCIDR = pod_cidr
         node.spec.podCIDRs[:] = [pod_cidr]
@@ -260,7 +269,7 @@ class NodeReporter:
         now: Callable[[], float] = time.time,
         network: PodNetwork | None = None,
     ) -> None:
-        """``network``: for a runtime whose pod network the kubelet must configure."""
+        """Pass ``network`` if the kubelet must write the runtime's CNI configuration."""
         self._network = network
         self.client = client
         self.runtime = runtime
@@ -268,9 +277,9 @@ class NodeReporter:
         self.machine = machine
         self.now = now
         self.pressures: Callable[[], Collection[str]] = frozenset
-        """Returns the pressure conditions that are true. ``Kubelet`` sets it."""
+        """A callback that returns the node's active pressure conditions."""
         self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
-        """Returns the numbers of devices that plugins offer. ``Kubelet`` sets it."""
+        """A callback that returns the total and healthy device counts for each device plugin resource."""
         self.node: core.Node | None = None
         self._reported_at = 0.0
         self._last_report: tuple[str | None, core.NodeStatus] = None, core.NodeStatus()
@@ -283,7 +292,7 @@ class NodeReporter:
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
-        """Report immediately: something in the status may have changed."""
+        """Request an immediate check of the node's status."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -312,7 +321,7 @@ class NodeReporter:
             self._changed.clear()
 
     async def _report(self) -> None:
-        """Write the status if it differs from the API's: a controller may have marked the node as unreachable."""
+        """Write the node's status if it differs from the stored status, or if a periodic update is due."""
         if self.client.is_http:  # each time, since the control plane may have been upgraded
             self.identity = replace(self.identity, version=kubelet_version((await self.client.version()).version))
         self.node = await (self._read() if self.node is not None else self._register())
@@ -337,7 +346,7 @@ class NodeReporter:
             self._last_report = (self.node.metadata.resourceVersion, changed.status)
 
     def _log_readiness(self, problem: str) -> None:
-        """Log each change, because ``ctl up`` quotes this log while it waits for the node."""
+        """Log changes in the node's readiness. ``ctl up`` shows these messages while it waits for the node."""
         if problem and problem != self._logged_problem:
             log.info("node is not ready", extra={"cause": problem})
         elif self._logged_problem and not problem:
@@ -388,9 +397,10 @@ class NodeReporter:
         return existing if desired == existing else await self.client.update(desired)
 
     async def _update_runtime_cidr(self, pod_cidr: str) -> None:
-        """Pass the pod CIDR that the control plane has allocated to this node to the runtime.
+        """Pass the node's pod CIDR to the runtime.
 
-        A node whose runtime rejects it is not ready: its pods would get addresses that belong to another node.
+        If the runtime rejects the CIDR, the node is reported as not ready, because its pods would get another node's
+        addresses.
         """
         if pod_cidr and pod_cidr != self._runtime_cidr:
             network = cri.NetworkConfig(pod_cidr=pod_cidr)
@@ -432,7 +442,7 @@ class NodeReporter:
             await asyncio.sleep(until_tick(wait_s))
 
     async def _renew(self) -> None:
-        """Renew the lease from the last written version. Read it only if another client has written it since."""
+        """Renew or create the node's Lease. A cached copy normally avoids the need to read the Lease first."""
         lease, self._lease = self._lease, None
         if lease is not None:
             with suppress(errors.Conflict, errors.NotFound):
@@ -446,7 +456,7 @@ class NodeReporter:
             self._lease = await self.client.update(self._with_renewal(lease))
 
     def _with_renewal(self, lease: Lease) -> Lease:
-        """The lease, renewed now. The node owns it, so the garbage collector deletes it with the node."""
+        """Set the Lease's renewal time to now, make the node its owner, and return the Lease."""
         lease.metadata.name, lease.metadata.namespace = self.identity.name, LEASE_NAMESPACE
         if self.node is not None and not lease.metadata.ownerReferences:
             node = self.node.metadata

@@ -28,10 +28,7 @@ async def run_hook(
     runtime: Runtime,
     http: Http,
 ) -> None:
-    """Run ``handler``: exec in the container, httpGet to the pod's address, or sleep. Raises HookFailed.
-
-    The caller limits the time.
-    """
+    """Run an exec, httpGet or sleep lifecycle hook. The caller must apply a timeout. Raises HookFailed."""
     try:
         if handler.HasField("exec"):
             await _exec(list(handler.exec.command), container_id, runtime)
@@ -46,7 +43,10 @@ async def run_hook(
 
 
 def describe_pre_stop(spec: core.Container, ip: str) -> "PreStop | None":
-    """The preStop hook as a part of the container's stop plan; None if it has no hook that can run. Pure."""
+    """Convert a container's preStop hook to the form that the runtime stores.
+
+    Return None if there is no usable hook.
+    """
     handler = spec.lifecycle.preStop
     if handler.exec.command:
         return {"command": list(handler.exec.command)}
@@ -58,7 +58,7 @@ def describe_pre_stop(spec: core.Container, ip: str) -> "PreStop | None":
 
 
 async def _get(http: Http, url: str, headers: dict[str, str]) -> None:
-    """As in Kubernetes, any response is a success, whatever its status."""
+    """Send a lifecycle hook's HTTP request. As in Kubernetes, any status code counts as success."""
     async with http.get(url, headers=headers, ssl=False):
         pass
 

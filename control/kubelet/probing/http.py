@@ -1,6 +1,6 @@
-"""The kubelet's HTTP client for probes, hooks and the runtime's streams, created on first use.
+"""The kubelet's HTTP client for probes, hooks and runtime streams.
 
-aiohttp would take most of the memory of a kubelet that does not need it, and most nodes rarely do.
+aiohttp is imported on first use, because it takes a lot of memory and many nodes never need it.
 """
 
 from pathlib import Path
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     import aiohttp
 
 PAGE_S = 10.0
-"""The timeout for fetching a page, seconds."""
+"""The timeout for an HTTP request to the container runtime, in seconds."""
 
 
 class Http:
-    """An HTTP client without limits, pooling or decompression. An async context manager.
+    """An HTTP client without connection limits, pooling or decompression. Use it as an async context manager.
 
-    ``host_netns``: the node's host network, if it is not the network of this process. See ``loopback.py``.
+    ``host_netns`` is the network namespace of hostNetwork pods, if that differs from the kubelet's namespace.
     """
 
     def __init__(self, host_netns: Path | None = None) -> None:
@@ -36,11 +36,11 @@ class Http:
             await self._session.close()
 
     def get(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientResponse]":
-        """See aiohttp's ClientSession. Raises http_error(), OSError."""
+        """Send a GET request, with the options and exceptions of aiohttp's ``ClientSession.get``."""
         return self._get_session().get(url, **options)
 
     def ws_connect(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]":
-        """See aiohttp's ClientSession. Raises http_error(), OSError."""
+        """Open a WebSocket, with the options and exceptions of aiohttp's ``ClientSession.ws_connect``."""
         return self._get_session().ws_connect(url, **options)
 
     def _get_session(self) -> "aiohttp.ClientSession":
@@ -53,7 +53,7 @@ class Http:
 
 
 async def fetch_page(endpoint: str, path: str) -> str:
-    """Fetch a page that the server at a unix socket serves next to its gRPC services. Raises OSError if it has none."""
+    """Fetch an HTTP path from the runtime's Unix socket, and return the body. Raises OSError on failure."""
     import aiohttp
 
     connector = aiohttp.UnixConnector(endpoint.removeprefix("unix:").removeprefix("//"))

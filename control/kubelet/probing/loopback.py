@@ -18,8 +18,7 @@ T = TypeVar("T")
 
 
 async def from_node(http: Http, host: str, request: Callable[[Http], Awaitable[T]]) -> T:
-    """Run ``request`` with a client that reaches ``host`` as a process of the node would. ``host`` is empty for the
-    pod's address. Raises OSError, and what ``request`` raises."""
+    """Run ``request`` with an HTTP client, inside the node's network namespace if ``host`` is a local address."""
     if (host == "localhost" or resolver.is_local(host)) and http.host_netns:
         return await _run_in(http.host_netns, request)
     return await request(http)

@@ -1,8 +1,8 @@
-"""Liveness, readiness and startup probes. ``Streak`` is pure; ``Prober`` runs the probes.
+"""Runs liveness, readiness and startup probes.
 
-The other probes wait until the startup probe has succeeded once. If a liveness or startup probe fails
-``failureThreshold`` times in a row, the container must be restarted. Readiness can change in both directions. A
-probe that cannot be run at all says nothing about the container, and counts neither way.
+Liveness and readiness probes begin once the startup probe has succeeded. If a liveness or startup probe fails
+``failureThreshold`` times in a row, the container must be restarted. A probe that cannot be run at all counts as
+neither a success nor a failure.
 """
 
 import asyncio
@@ -34,10 +34,10 @@ from knarr.protos.k8s.intstr_pb2 import IntOrString
 log = logging.getLogger(__name__)
 
 OUTPUT_MAX = 10 << 10
-"""How much of a probe's output is kept, as in Kubernetes. Of a command it is the end, which has the error."""
+"""The maximum number of bytes of probe output to keep, as in Kubernetes."""
 
 ReportProbe = Callable[[core.Container, str, str], None]
-"""(container, kind of probe, message): reports the failure or warning of a probe."""
+"""A callback that reports a probe failure or warning, given the container, the probe's kind and a message."""
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Streak:
     failures: int = 0
 
     def after(self, ok: bool, success_threshold: int, failure_threshold: int) -> "Streak":
-        """The streak after one more result."""
+        """Return the updated state after one more probe result."""
         successes, failures = (self.successes + 1, 0) if ok else (0, self.failures + 1)
         result = self.result
         if successes >= success_threshold:
@@ -65,7 +65,7 @@ class ProbeResult:
 
     ok: bool
     message: str = ""
-    """Why it failed; with ``ok`` a warning."""
+    """The reason for a failure, or a warning if the probe succeeded."""
     is_unknown: bool = False
     """The probe could not be run."""
 
@@ -75,7 +75,10 @@ class UnknownPort(OSError):
 
 
 class Prober:
-    """Probes running containers, one task for each. ``on_failure`` gets failures, ``warn`` the warnings of passes."""
+    """Runs the probes of a pod's containers.
+
+    Failures go to ``on_failure``, and warnings from successful probes go to ``warn``.
+    """
 
     def __init__(
         self,
@@ -93,12 +96,14 @@ class Prober:
         self._tasks: dict[str, asyncio.Future[None]] = {}
         self.results: dict[str, ProbeState] = {}
         self.result_counts: Counter[tuple[str, str, str]] = Counter()
-        """How often each probe had which result, by container and kind: for metrics."""
+        """The number of probe results by (container, probe kind, result), for metrics."""
         self._is_terminating = False
 
     def sync(self, pod: core.Pod, running: Mapping[str, Container], ip: str, tasks: asyncio.TaskGroup) -> None:
-        """Probe exactly the containers in ``running`` (by name). For a terminating pod only readiness matters, because
-        services that have no other pod may still route to it."""
+        """Start and stop probe tasks to match the running containers.
+
+        A terminating pod keeps only its readiness probes, because a Service may still route to the pod.
+        """
         self._is_terminating = meta.is_deleting(pod)
         live = {container.id for container in running.values()}
         for container_id in [known for known in self._tasks if known not in live]:
@@ -156,7 +161,10 @@ class Prober:
     async def _repeat(
         self, spec: core.Container, container: Container, ip: str, kind: str, probe: core.Probe
     ) -> AsyncGenerator[bool, None]:
-        """Run a probe once per period, and yield each known result. The delay counts from the container's start."""
+        """Run a probe periodically after its initial delay, and yield whether each run succeeded.
+
+        Unknown results are skipped.
+        """
         age_s = max(0.0, time.time() - container.started_s)
         await asyncio.sleep(max(0.0, probe.initialDelaySeconds - age_s))
         while True:
@@ -239,9 +247,7 @@ def _has_probe(spec: core.Container) -> bool:
 
 
 def _initial_state(pod: core.Pod, spec: core.Container, container: Container) -> ProbeState:
-    """The state before the first probe: neither ready nor started, if there are probes for that, unless an earlier
-    kubelet reported this instance as such.
-    """
+    """Return a container's probe state before its first probe. After a kubelet restart, the reported state is kept."""
     reported = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     known = next((s for s in reported if s.containerID.endswith(container.id)), None)
     if pod.status.reason == interception.REASON:  # the status describes the host's program, not this new process
@@ -257,7 +263,7 @@ def _grace(probe: core.Probe) -> int | None:
 
 
 def http_url(action: core.HTTPGetAction, ip: str, port: int) -> str:
-    """The URL of an httpGet action: on the pod's address unless the action names another host."""
+    """Return the URL for an httpGet action. The host defaults to the pod's IP address."""
     host = action.host or ip
     url_host = f"[{host}]" if ":" in host else host
     path = action.path if action.path.startswith("/") else f"/{action.path}"
@@ -265,7 +271,7 @@ def http_url(action: core.HTTPGetAction, ip: str, port: int) -> str:
 
 
 def http_headers(action: core.HTTPGetAction, purpose: str) -> dict[str, str]:
-    """The headers of an httpGet action. Names are case-insensitive, and the values of a repeated one are joined."""
+    """Return the request headers for an httpGet action. Repeated headers are joined with commas."""
     values: dict[str, list[str]] = {}
     for header in action.httpHeaders:
         values.setdefault(header.name.title(), []).append(header.value)
@@ -273,7 +279,7 @@ def http_headers(action: core.HTTPGetAction, purpose: str) -> dict[str, str]:
 
 
 def port_number(spec: core.Container, port: IntOrString) -> int:
-    """A probe's port: a number, or the name of one of the container's ports. Raises UnknownPort."""
+    """Resolve a numeric or named container port to a number. Raises UnknownPort."""
     if port.type == 0:
         return port.intVal
     number = next((p.containerPort for p in spec.ports if p.name == port.strVal), None)

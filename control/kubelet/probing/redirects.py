@@ -15,18 +15,18 @@ BODY_MAX = 10 << 10
 
 
 class TooManyRedirects(OSError):
-    """The server redirected the probe ``REDIRECTS_MAX`` times."""
+    """An HTTP probe exceeded the limit on redirects."""
 
 
 class Response(NamedTuple):
-    """The last response. A status of 3xx is a redirect that was not followed."""
+    """The final response to an HTTP probe. A 3xx status means that a redirect was not followed."""
 
     status: int
     body: str
 
 
 async def get(http: Http, url: str, headers: Mapping[str, str]) -> Response:
-    """GET ``url``. Raises TooManyRedirects, OSError, ValueError, http_error()."""
+    """Send a GET request, following only redirects to the same host. Raises OSError, ValueError or an aiohttp error."""
     from yarl import URL  # part of aiohttp, which is loaded only if a probe needs it
 
     sent = dict(headers)
