@@ -88,7 +88,7 @@ def status(context: Context) -> None:
 
 
 async def machines(layout: Layout) -> list[overview.Machine]:
-    """All hosts of the cluster, as far as its API servers respond."""
+    """Query the API servers, and return the status of every host that they know of."""
     settings = read_settings(layout)
     cluster = LocalCluster(layout, settings)
     servers = api_servers(cluster)
@@ -106,7 +106,10 @@ async def machines(layout: Layout) -> list[overview.Machine]:
 
 
 async def _nodes(cluster: LocalCluster, working: Sequence[str]) -> Sequence[Any] | None:
-    """The nodes, from the first API server that lists them; None if none does. ``working``: those with a leader."""
+    """List the nodes from the first API server that responds, or return None if none does.
+
+    ``working`` lists the servers to try. If it is empty, the cluster's default client is used.
+    """
     from knarr.control.client import Client, errors
     from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -119,7 +122,7 @@ async def _nodes(cluster: LocalCluster, working: Sequence[str]) -> Sequence[Any]
 
 
 async def _names(cluster: LocalCluster) -> dict[str, str]:
-    """The names of the store's members by their hosts, if this host has one of them."""
+    """Map host addresses to store member names. The result is empty unless this host runs a member."""
     from knarr.ctl.local.membership.members import connect
     from knarr.raftstore.errors import EtcdError
 
@@ -135,7 +138,7 @@ async def _names(cluster: LocalCluster) -> dict[str, str]:
 
 
 async def _member(layout: Layout, server: str) -> overview.Member | None:
-    """The store member next to an API server; None if the server does not respond."""
+    """Return the status of the store member on an API server's host, or None if the server does not respond."""
     from knarr.raftstore.client import Client, errors
 
     try:
@@ -177,7 +180,6 @@ async def _row(layout: Layout, component: Component, history: Mapping[str, Any])
 
 
 def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
-    """The row of an external runtime."""
     from knarr.ctl.local.host.external_runtime import health
 
     is_healthy, detail = health(settings.runtime)
@@ -185,7 +187,6 @@ def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
 
 
 async def _etcd_row(cluster: LocalCluster) -> tuple[str, ...]:
-    """The row of an external etcd cluster."""
     from knarr.ctl.local.external_etcd.connection import health
 
     is_healthy, detail = await health(cluster)
@@ -198,7 +199,7 @@ def _is_forwarder(pid: int, keeper_pid: int) -> bool:
 
 
 def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
-    """The rows of the port forwarder of a rootless cluster, and of pasta or slirp4netns."""
+    """Return the status rows for a rootless cluster's network helpers: the port forwarder, and pasta or slirp4netns."""
     keeper_pid = read_record(layout).pid
     pid = next((pid for pid in procfs.pids() if _is_forwarder(pid, keeper_pid)), 0)
     helpers = [("forwarder", pid, outside.history(keeper_pid, layout.logs))]
@@ -232,13 +233,13 @@ def _cells(
 
 
 def stopped_status(history: Mapping[str, Any]) -> str:
-    """The status of a component that is not running: stopped, or about to be restarted. Pure."""
+    """Return "BackOff" with the remaining delay if the component will be restarted, and "Stopped" otherwise."""
     wait_s = history.get("starts_in_s")
     return "Stopped" if wait_s is None else f"BackOff ({human_duration(wait_s)})"
 
 
 def restart_cells(history: Mapping[str, Any], now: float) -> tuple[str, str]:
-    """How often a component was restarted, and how it last exited. Pure."""
+    """Return the RESTARTS and REASON cells of a component's status row."""
     if not history.get("reason"):
         return "0", ""
     return str(history["restarts"]), f"{human_duration(max(0.0, now - history['ended_at']))} ago: {history['reason']}"

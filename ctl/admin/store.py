@@ -147,7 +147,7 @@ def status(context: Context) -> None:
 
 
 def _print(data: bytes) -> None:
-    """Print a line of bytes: unchanged for programs, without control characters on a terminal."""
+    """Print bytes as one line. Control characters are escaped only if stdout is a terminal."""
     if sys.stdout.isatty():
         return cli.echo(data.decode(errors="backslashreplace"))
     sys.stdout.flush()

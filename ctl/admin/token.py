@@ -23,7 +23,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 DAY_S = 86400.0
 SIGNATURE_TIMEOUT_S = 30.0
-"""How long to wait for the controllers, in seconds. New ones lead once the previous leader's lease expires (15 s)."""
+"""How long to wait for a controller to sign a new token. This allows for a leader election, which can take 15 s."""
 CONTROL_PLANE_TTL_S = 7200.0
 """How long the cluster's keys remain available to a new control plane, as with kubeadm."""
 
@@ -74,7 +74,7 @@ async def create(
 
 
 async def _is_signed(client: Client, token: jointokens.Token) -> bool:
-    """Wait for the signature by which ``ctl join`` recognizes the cluster. Controllers need a moment to start."""
+    """Wait until a controller has signed the cluster-info ConfigMap with the token. Returns False on timeout."""
     deadline = time.monotonic() + SIGNATURE_TIMEOUT_S
     while time.monotonic() < deadline:
         info = await client.get(core.ConfigMap, jointokens.INFO, jointokens.INFO_NAMESPACE)
@@ -93,7 +93,10 @@ def _api_servers(context: Context, settings: Settings) -> str:
 async def _send_keys(
     context: Context, client: Client, settings: Settings, token: jointokens.Token, stored: core.Secret
 ) -> str:
-    """Store what a new control plane needs, encrypted, and return the key. The store listens for others from now on."""
+    """Upload the encrypted keys and settings for a new control plane, and return the decryption key.
+
+    This also makes the local store accept connections from peers.
+    """
     from knarr.ctl.local.membership import join_bundle, members
 
     layout = context.layout

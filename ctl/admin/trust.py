@@ -1,4 +1,4 @@
-"""``ctl trust``: adds the local CA to the stores of the browsers and of the system, and removes it."""
+"""``ctl trust``: installs or removes the local CA in the trust stores of the browsers and the system."""
 
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
@@ -77,9 +77,9 @@ def trust(
 
 
 def add_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = False) -> None:
-    """Add a CA to the stores that lack it; ``replacement`` describes the steps for a legacy CA.
+    """Add the CA in ``directory`` to all trust stores of the given kinds. A CA from knarr 0.3 is replaced.
 
-    Raises OSError, or CtlError after it has tried all stores.
+    If a store fails, the others are still tried before CtlError is raised. May also raise OSError.
     """
     is_legacy = ensure_ca(directory).is_legacy
     source = ensure_successor(directory) if is_legacy else directory
@@ -112,7 +112,10 @@ def add_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = Fals
 
 
 def remove_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = False) -> None:
-    """Remove the recorded certificates, also those of earlier CAs. Raises CtlError after it has tried all."""
+    """Remove every certificate that ``ctl trust`` installed in the given kinds of trust store.
+
+    If a store fails, the others are still tried before CtlError is raised.
+    """
     entries = _removable_entries(directory, kinds)
     if not entries:
         other = "without" if sudo_user() else "with"
@@ -135,7 +138,7 @@ def _print_root(directory: Path) -> None:
 
 
 def _removable_entries(directory: Path, kinds: Collection[str]) -> list[Entry]:
-    """The recorded entries, and one for the copy that the undo of knarr 0.3 has left in Java's keystore."""
+    """Return the certificates that knarr has installed, including any copy that 0.3 left behind in Java's keystore."""
     entries = read_record()
     legacy = _legacy_fingerprint(directory)
     is_recorded = any(entry.kind == SYSTEM and entry.fingerprint == legacy for entry in entries)
@@ -153,7 +156,7 @@ def _legacy_fingerprint(directory: Path) -> str:
 
 
 def _find_stores(kinds: Collection[str], superseded: Sequence[Entry]) -> list[stores.Store]:
-    """The stores of this host, and those that got the old CA, possibly in another environment."""
+    """Return the trust stores found on this host, plus any store in which a superseded CA was installed."""
     found: list[stores.Store] = []
     if BROWSER in kinds:
         databases = find_databases()
@@ -196,7 +199,7 @@ def _remove(entry: Entry, dry_run: bool) -> None:
 
 
 def _remove_all(entries: Sequence[Entry], dry_run: bool) -> list[str]:
-    """Try all entries, and return the errors."""
+    """Remove each certificate from its trust store, and return the error messages."""
     problems = []
     for entry in entries:
         try:

@@ -76,7 +76,7 @@ if TYPE_CHECKING:
 
 
 def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
-    """Resolve ``--kubernetes`` before entering a rootless cluster's namespaces: a download needs the host's network."""
+    """Decorate a command so that ``--kubernetes`` is resolved first, while downloads can still use the host network."""
 
     @wraps(command)
     def run(context: Context, **requested: Any) -> None:
@@ -148,7 +148,7 @@ def up(
         if settings.store:
             etcd.install_tls_files(layout.pki, settings, files)
         with upgrade_notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
-            if files and find(api := apiserver(cluster), layout):  # it has read the old ones
+            if files and find(api := apiserver(cluster), layout):  # the API server has loaded the old TLS files
                 asyncio.run(restart_components(cluster, [api], cli.echo))
             if settings.control_plane.is_upstream_here:
                 changed = _start_upstream(cluster)
@@ -173,7 +173,11 @@ def up(
 
 
 def _start_upstream(cluster: LocalCluster) -> bool:
-    """Like ``bring_up``, for programs that may refuse the user's flags only after other components have started."""
+    """Start a cluster that runs the upstream Kubernetes control plane. Returns False if it was already up.
+
+    The Kubernetes binaries may reject a flag after other components have started. In that case, a cluster that was down
+    is stopped again.
+    """
     layout = cluster.layout
     for warning in gate_warnings(cluster.settings.feature_gates):
         cli.echo(f"warning: {warning}", err=True)
@@ -212,9 +216,9 @@ def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
 
 @contextmanager
 def configure_boot(layout: Layout, enable: bool | None) -> Iterator[None]:
-    """Install or remove the systemd unit, as ``enable`` requests; None changes nothing. Raises LocalClusterError.
+    """Enable or disable starting the cluster at boot. If ``enable`` is None, keep the current choice.
 
-    If a cluster does not come up the first time, remove the unit again.
+    A newly installed systemd unit is removed again if the block fails. Raises LocalClusterError.
     """
     was_installed = systemd.is_installed(layout)
     program = supervisor_client.supervisor(layout).argv
@@ -237,9 +241,10 @@ def configure_boot(layout: Layout, enable: bool | None) -> Iterator[None]:
 
 
 def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] | None = None) -> bool:
-    """Start what is missing, and restart what is ``old``: by default the components with flags of another version.
+    """Start the stopped components, and restart those in ``old``. Returns False if there was nothing to do.
 
-    Returns False if everything was up already. Raises LocalClusterError, and then leaves what ran before unchanged.
+    ``old`` defaults to the components that run with the flags of another knarr version. Raises LocalClusterError on
+    failure, without shutting down a cluster that was already running.
     """
     layout = cluster.layout
     settings = cluster.settings
@@ -301,7 +306,7 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
 
 
 def _ensure_keys(cluster: LocalCluster, report: Reporter, overdue: Set[Path], is_starting: bool) -> None:
-    """Create or renew certificates and keys. ``overdue``: the files that were due for renewal. Raises OSError."""
+    """Create or renew certificates and keys, and report how many ``overdue`` files were renewed. Raises OSError."""
     layout = cluster.layout
     settings = cluster.settings
     if not settings.joined:  # otherwise the joined cluster has signed the certificates
@@ -329,7 +334,7 @@ def _renew_worker(cluster: LocalCluster) -> None:
 
 
 def _announce_address(cluster: LocalCluster, report: Reporter) -> bool:
-    """Notify the other hosts of this one's new address. Returns whether all know it, and then drops the former ones."""
+    """Notify the other hosts if this host's address has changed. Returns False if some did not respond."""
     if not cluster.settings.moved_from:
         return True
     if not cluster.settings.joined and (unreachable := asyncio.run(address_change.notify_nodes(cluster))):
@@ -342,10 +347,7 @@ def _announce_address(cluster: LocalCluster, report: Reporter) -> bool:
 
 
 def write_configs(cluster: LocalCluster) -> None:
-    """Write the admin's config. Do this when the cluster is up, because it would be of no use before.
-
-    Also write kubectl's config if the HTTP API is served.
-    """
+    """Write the administrator's config file for ctl, and a kubeconfig for kubectl if the HTTP API is served."""
     layout = cluster.layout
     settings = cluster.settings
     _write_config(layout, layout.config, settings.api_server)
@@ -435,7 +437,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
 
 
 def _wait_for_borrowed_port(cluster: LocalCluster) -> None:
-    """Wait until the forwarder has opened the registry's borrowed port, which a script may use next."""
+    """Wait until the port forwarder has opened the registry's extra port, since a script may push to it right away."""
     port = cluster.settings.borrowed_port
     if is_free(IPPROTO_TCP, "127.0.0.1", port):  # otherwise it is another program's, and stays closed
         is_forwarded(cluster.layout.logs, f"127.0.0.1:{port}")

@@ -1,4 +1,4 @@
-"""``ctl upgrade``: this host's part of a rolling upgrade. It restarts the components with the installed version."""
+"""``ctl upgrade``: restarts this host's components with the installed version, as one step of a rolling upgrade."""
 
 import asyncio
 import time
@@ -91,7 +91,7 @@ def upgrade(
 def _replace_cluster(
     cluster: LocalCluster, running: Sequence[Component], old: Sequence[Component], force: bool
 ) -> list[Machine]:
-    """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
+    """Upgrade this host after checking that the other hosts allow it. Returns all hosts of the cluster."""
     with upgrade_lock(cluster, force):
         hosts = _list_hosts(cluster.layout)
         # While its own API server is stopped, as after an interrupted upgrade, this host is listed by its address.
@@ -108,7 +108,7 @@ def _replace_cluster(
 
 
 def _replace_runtimes(cluster: LocalCluster, running: Sequence[Component], old: Sequence[Component]) -> None:
-    """Upgrade a host that runs only containers. No other host depends on it, and its cluster stays stopped."""
+    """Upgrade a host on which only the container runtime is running, without starting the rest of the cluster."""
     prepare(cluster)
     try:
         with _new_supervisor(cluster, running):
@@ -130,7 +130,7 @@ def _list_hosts(layout: Layout) -> list[Machine]:
 
 @contextmanager
 def _new_supervisor(cluster: LocalCluster, running: Sequence[Component]) -> Iterator[None]:
-    """Replace the supervisor, for a block that replaces the components."""
+    """Restart the supervisor with the installed version before running the block."""
     with configure_boot(cluster.layout, None):
         supervisor_client.stop(cluster.layout)
         supervisor_client.ensure(cluster.layout)
@@ -139,7 +139,7 @@ def _new_supervisor(cluster: LocalCluster, running: Sequence[Component]) -> Iter
 
 
 def _rollback_advice(settings: Settings, hosts: Sequence[Machine]) -> str:
-    """The advice for when the new version does not come up."""
+    """Return instructions for continuing or rolling back a failed upgrade."""
     previous = next((release_of(host.node) for host in hosts if host.name == settings.node_name and host.node), "")
     return (
         f"The other components are running. Fix the cause and run 'ctl upgrade' to continue; to roll back, install "
@@ -148,7 +148,7 @@ def _rollback_advice(settings: Settings, hosts: Sequence[Machine]) -> str:
 
 
 def next_steps(settings: Settings, hosts: Sequence[Machine]) -> list[str]:
-    """The next steps, if other hosts have an older version: the control planes first."""
+    """Return a hint about which host to upgrade next, if any. Control planes come first."""
     local_nodes = {node.name for node in nodes(settings)}  # with 'ctl up --nodes', one host has several
     left = [
         host

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def find_candidates(cursor: Cursor, sections: Sections) -> Iterator[Candidate]:
-    """Yield the candidates at ``cursor``, each with its description."""
+    """Yield the completion candidates at ``cursor``, each with its description."""
     from knarr.ctl.completion import values
 
     summaries = {name: text for section in sections.values() for name, (_, text) in section.items()}
@@ -39,8 +39,7 @@ def _summary(command: object) -> str:
 
 
 def flags(cursor: Cursor) -> Iterator[Candidate]:
-    """The long names of options, the command's own before the global ones. An option without a long name has its short
-    one."""
+    """Yield the command's options and then the global options. Short names are used only if there is no long name."""
     load(cursor)
     for option in reversed(cursor.parameters):
         if option.kind != "option" or option.attributes.get("hidden"):

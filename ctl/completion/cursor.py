@@ -20,9 +20,10 @@ LAZY_COMMANDS = frozenset(
         *("explain", "logs", "exec", "attach", "port-forward", "cp", "cordon", "uncordon", "drain", "taint"),
     )
 )
-"""Commands whose arguments can be completed without importing their modules, which would take most of the time. The
-module is imported to look up an option that is not global. So these commands must not have options with the names of
-global ones."""
+"""The commands whose arguments are completed without importing their modules, which saves time.
+
+These commands must not reuse the name of a global option, because only an unknown option triggers the import.
+"""
 
 
 class Cursor:
@@ -33,20 +34,20 @@ class Cursor:
         self.command: Any = root
         """The group or command that the preceding words select."""
         self.place = ""
-        """The location of that command (``module:name``) until it is imported."""
+        """The ``module:name`` of the selected command if it has not been imported yet, or else an empty string."""
         self.path: tuple[str, ...] = ()
         self.parameters: list[Parameter] = [*root.parameters]
         self.arguments: list[str] = []
         """The command's arguments so far, without options."""
         self.given: dict[str, list[str]] = {}
-        """The values of options so far, by their names in the function."""
+        """The option values typed so far, keyed by parameter name."""
         self.option: Parameter | None = None
         """The option whose value is being typed."""
         self.only_arguments = False
-        """Whether only arguments can follow: after ``--``, or in a command line for another program."""
+        """Whether options are no longer allowed at the cursor, for example after ``--``."""
         self.before = ""
         self.word = word
-        """For a word like ``--output=js``: the part up to ``=``, and the part that is being typed."""
+        """The text being completed. For ``--output=js``, this is ``js``, and ``before`` is ``--output=``."""
 
 
 def split(text: str) -> list[str]:
@@ -63,7 +64,7 @@ def split(text: str) -> list[str]:
 
 
 def locate_cursor(root: Group, words: Sequence[str]) -> Cursor:
-    """Locate the cursor. ``words`` follow the program's name; the last one is at the cursor."""
+    """Parse the words after the program name, and return the position of the last word, which is being completed."""
     cursor = Cursor(root, words[-1])
     for word in words[:-1]:
         _consume(cursor, word)
@@ -77,7 +78,7 @@ def locate_cursor(root: Group, words: Sequence[str]) -> Cursor:
 
 
 def _consume(cursor: Cursor, word: str) -> None:
-    """Process a complete word."""
+    """Advance the cursor past one fully typed word."""
     if cursor.option is not None:
         cursor.given.setdefault(cursor.option.name, []).append(word)
         cursor.option = None

@@ -1,6 +1,6 @@
 """Supports the completion scripts of earlier ctl versions, which users may have saved.
 
-Such a script sets ``_CTL_COMPLETE``, and gets type, word and description of each completion (the protocol of click).
+These scripts use click's protocol. They set ``_CTL_COMPLETE``, and read each completion's type, text and description.
 """
 
 import os
@@ -17,7 +17,7 @@ VARIABLE = "_CTL_COMPLETE"
 
 
 def complete_legacy(root: Group, sections: "Sections") -> str:
-    """The completions for the command line in the environment."""
+    """Return the completions for the command line in ``$COMP_WORDS``, in click's format."""
     shell = os.environ[VARIABLE].partition("_")[0]
     line = os.environ["COMP_WORDS"]
     index = os.environ["COMP_CWORD"]

@@ -71,7 +71,7 @@ def _complete_type(parameter: object) -> Iterable[Candidate]:
 
 
 def context_of(cursor: Cursor) -> Context:
-    """The context with the global options that were typed so far."""
+    """Build a command context from the global options typed so far."""
     from pathlib import Path
 
     from knarr.ctl.client.context import Context
@@ -139,7 +139,7 @@ def _kinds(cursor: Cursor, allowed: str = "") -> Iterator[Candidate]:
 
 
 def objects(allowed: str = "") -> Source:
-    """Complete ``TYPE`` and then names, or ``TYPE/NAME``. ``allowed``: the kinds that the command supports."""
+    """Return a completer for ``TYPE NAME`` and ``TYPE/NAME``. If given, ``allowed`` limits the resource types."""
 
     def source(cursor: Cursor) -> Iterator[Candidate]:
         kind, slash, _ = cursor.word.partition("/")
@@ -156,7 +156,7 @@ def objects(allowed: str = "") -> Source:
 
 
 def pods(cursor: Cursor) -> Iterator[Candidate]:
-    """Complete a pod, or ``TYPE/NAME`` of an object that has pods; then one of its containers."""
+    """Complete a pod name or a ``TYPE/NAME``. For ``ctl logs``, complete the second argument as a container name."""
     if cursor.arguments:
         yield from containers(cursor) if cursor.path == ("logs",) else ()
     elif "/" in cursor.word:
@@ -168,7 +168,7 @@ def pods(cursor: Cursor) -> Iterator[Candidate]:
 
 
 def containers(cursor: Cursor) -> Iterator[Candidate]:
-    """The containers of the typed pod; those of all pods if there is none."""
+    """Complete the container names of the pod on the command line, or of all pods if no pod matches."""
     from knarr.ctl.client.objects.pods import container_names
 
     word = (cursor.arguments or [""])[-1 if cursor.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
@@ -212,7 +212,7 @@ def section(name: str) -> Source:
 
 
 def _capture_output(cursor: Cursor, *words: str) -> list[str]:
-    """Return another command's output as words. Empty if no runtime is running, because the command would start one."""
+    """Run a ctl command, and split its output into words. Returns an empty list rather than start a stopped runtime."""
     import io
     from contextlib import redirect_stdout
     from pathlib import Path
@@ -232,7 +232,7 @@ def _capture_output(cursor: Cursor, *words: str) -> list[str]:
 
 
 def images(cursor: Cursor) -> Iterator[Candidate]:
-    """The images of the node, by name."""
+    """Complete the names of the images on the node."""
     arguments = [parameter for parameter in cursor.command.parameters if parameter.kind == "argument"]
     if cursor.option is not None or not cursor.arguments or any(first.is_many for first in arguments[:1]):
         for name in _capture_output(cursor, "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"):
@@ -241,7 +241,7 @@ def images(cursor: Cursor) -> Iterator[Candidate]:
 
 
 def node_containers(*flags: str) -> Source:
-    """Complete containers of ``ctl container``. ``flags`` are passed to its ``ps``."""
+    """Return a completer for the container names that ``ctl container ps`` lists with ``flags``."""
 
     def source(cursor: Cursor) -> Iterator[Candidate]:
         if not cursor.arguments or any(parameter.name == "names" for parameter in cursor.command.parameters):
@@ -322,7 +322,7 @@ ARGUMENTS: dict[str, Source] = {
     "store snapshot": _files,
     "cri": _no_candidates,
 }
-"""Argument completion by command. A group's entry applies to its commands that have no entry of their own."""
+"""Maps each command to the function that completes its arguments. Subcommands default to their group's entry."""
 
 OPTIONS: dict[str, Source] = {
     "--namespace": object_names("namespaces"),
@@ -342,4 +342,4 @@ OPTIONS: dict[str, Source] = {
     "--serviceaccount": accounts,
     "--resource": _kinds,
 }
-"""The completion of values by option, for all commands."""
+"""Maps an option name to the function that completes its value."""

@@ -1,1 +1,1 @@
-"""``ctl cri``: crictl's commands. Import ``commands`` for all of them, or a single module to load less."""
+"""Implements ``ctl cri``, which offers the commands of crictl. The ``commands`` module imports all of them."""

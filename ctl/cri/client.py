@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Cri:
-    """Clients for both CRI services of a runtime. ``call`` awaits a call and converts its error."""
+    """The gRPC clients for a CRI runtime's RuntimeService and ImageService."""
 
     def __init__(self, settings: Settings, channel: "grpc.aio.Channel", image_channel: "grpc.aio.Channel") -> None:
         from knarr.protos.cri import runtime_pb2_grpc
@@ -32,7 +32,10 @@ class Cri:
         self.images: ImageServiceStub = runtime_pb2_grpc.ImageServiceStub(image_channel)
 
     async def call(self, rpc: Awaitable[T], what: str) -> T:
-        """Await a call's response. Raises CtlError with "what: reason", or the remedy if the runtime is unreachable."""
+        """Await a gRPC call, and return its response.
+
+        On failure, raise a CtlError that describes the action ``what``.
+        """
         import grpc
 
         try:
@@ -44,7 +47,7 @@ class Cri:
         return response
 
     def failure(self, err: "grpc.aio.AioRpcError", what: str) -> CtlError:
-        """The error message for a failed call."""
+        """Convert a gRPC error into a CtlError. ``what`` describes the action that failed."""
         import grpc
 
         if err.code() == grpc.StatusCode.UNAVAILABLE:
