@@ -1,4 +1,4 @@
-"""``Services``: what all pods of a node share. ``PodState``: one pod's known state, for all parts of its worker."""
+"""The dependencies that all pod workers share, and the state that each worker keeps about its pod."""
 
 import time
 from collections.abc import Callable
@@ -27,7 +27,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 @dataclass
 class Services:
-    """The services that all pods of a node share."""
+    """The clients, managers and settings that all pod workers on a node share."""
 
     client: Client
     runtime: Runtime
@@ -47,11 +47,11 @@ class Services:
     """Prepares devices through DRA drivers."""
     device_plugins: DevicePlugins | None = None
     cpu_weights: CpuWeights | None = None
-    """None if systemd manages the cgroups of pods."""
+    """The manager of the pods' CPU weights, or None if systemd manages the pods' cgroups."""
     read_dns: Callable[[], DNS] | None = None
-    """Reads the node's resolver settings, which change with its networks. None: those in ``node`` stay valid."""
+    """A callback that reads the node's current resolver settings, or None if the settings are fixed."""
     logins_file: Path | None = None
-    """Docker's config.json with logins for the images of all pods. It need not exist."""
+    """The path of an optional Docker config.json with registry credentials for all pods."""
 
     def node_now(self) -> Node:
         """The node with its current resolver settings. Raises OSError."""
@@ -59,7 +59,7 @@ class Services:
 
 
 class PodState:
-    """The state of one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
+    """The latest known state of one pod, from both the API server and the container runtime."""
 
     def __init__(self, services: Services, uid: str) -> None:
         self.services = services
@@ -69,7 +69,7 @@ class PodState:
         self.runtime: PodRuntime | None = None
         self.is_resize_refused = False
         self.pod_limits: Limits | None = None
-        """See ``View.pod_limits``."""
+        """The limits that were last applied to the pod's cgroup, or None if this kubelet process has applied none."""
         self.volume_paths: dict[str, str] = {}
         """Where the pod's volumes are on the node, by name."""
 
@@ -94,14 +94,14 @@ class PodState:
 
     @property
     def ips(self) -> tuple[str, ...]:
-        """The pod's addresses: the node's own with hostNetwork; none while it has no sandbox."""
+        """The pod's IP addresses. A hostNetwork pod uses the node's address."""
         sandbox = self.runtime.sandbox if self.runtime is not None else None
         if self.last_pod is not None and self.last_pod.spec.hostNetwork:
             return (self.services.node.ip,) if self.services.node.ip else ()
         return sandbox.ips if sandbox is not None else ()
 
     def sources(self) -> Sources:
-        """What the pod's variables and volumes may refer to, without objects of the API."""
+        """Return the node and pod data that the downward API needs, such as IP addresses."""
         node = self.services.node
         return Sources(
             host_ip=node.ip,

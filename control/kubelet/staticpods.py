@@ -1,7 +1,7 @@
-"""Static pods: runs the pods whose manifests are in a directory of this node, and creates a mirror pod for each.
+"""Runs static pods from manifest files on this node, and creates a mirror pod for each.
 
-A static pod has an ordinary worker, whose client is a ``StaticClient``: the worker's writes go to the mirror pod when
-the API server is reachable. Static pods therefore start and run without an API server, which may be one of them.
+A static pod uses an ordinary pod worker with a special client. That client stores status updates locally, and they are
+copied to the mirror pod when the API server is reachable. Static pods can therefore run without an API server.
 """
 
 import asyncio
@@ -25,25 +25,25 @@ POLL_S = 1.0
 RETRY_S = 2.0
 
 Start = Callable[[core.Pod, Client], PodWorker]
-"""Starts the worker of a new static pod, with the client that it has to use."""
+"""A callback that starts the worker for a new static pod, given the pod and an API client."""
 
 
 class Mirror:
-    """A static pod, and its object in the API."""
+    """Keeps a static pod's mirror pod in the API server up to date."""
 
     def __init__(self, client: Client, pod: core.Pod) -> None:
         self.pod = pod
-        """The pod as its worker knows it, with its status. It is never shared: callers get copies."""
+        """The local copy of the static pod, including its status. Callers only receive copies."""
         self.worker: PodWorker | None = None
         self.is_over = False
         self.is_reported = False
-        """Whether the worker has reported a status. Until then the mirror keeps what an earlier kubelet wrote."""
+        """Whether the pod worker has reported a status yet. Until then, the mirror pod's status is left alone."""
         self._client = client
         self._changed = asyncio.Event()
         self._changed.set()
 
     def wake(self) -> None:
-        """The pod or its mirror has changed."""
+        """Request a sync of the mirror pod."""
         self._changed.set()
 
     def stop(self) -> None:
@@ -55,7 +55,7 @@ class Mirror:
             self.worker.update(meta.copy_of(self.pod))
 
     def finish(self) -> None:
-        """The containers of a stopped pod are gone."""
+        """Record that the static pod's containers are gone, so that its mirror pod is deleted."""
         self.is_over = True
         self.wake()
         if self.worker is not None:
@@ -102,7 +102,7 @@ class Mirror:
 
 
 def mirror_of(pod: core.Pod, node: core.Node) -> core.Pod:
-    """The mirror of a static pod. It is deleted with its node. Pure."""
+    """Build the mirror pod for a static pod, with the node as its owner."""
     mirror: core.Pod = meta.copy_of(pod)
     mirror.ClearField("status")
     mirror.metadata.ClearField("uid")
@@ -114,7 +114,7 @@ def mirror_of(pod: core.Pod, node: core.Node) -> core.Pod:
 
 
 async def delete(client: Client, mirror: core.Pod) -> None:
-    """Delete a mirror immediately: it has no containers to wait for."""
+    """Delete a mirror pod without a grace period."""
     metadata = mirror.metadata
     try:
         await client.delete(core.Pod, metadata.name, metadata.namespace, grace_period_seconds=0, uid=metadata.uid)
@@ -133,13 +133,14 @@ class StaticClient:
         return getattr(self._client, name)
 
     async def get(self, cls: type[Any], name: str, namespace: str = "") -> Any:
-        """See Client."""
+        """Return the local static pod if a Pod is requested. Fetch any other kind from the API server."""
         if cls is core.Pod:
             return meta.copy_of(self._mirror.pod)
         return await self._client.get(cls, name, namespace=namespace)
 
     async def update_status(self, pod: core.Pod) -> core.Pod:
-        """Store the new status. This never suspends, so the worker misses no other change of the pod."""
+        """Store the static pod's new status locally, and schedule an update of its mirror pod."""
+        # This method must not suspend, or the worker could miss another change to the pod.
         self._mirror.pod.status.CopyFrom(pod.status)
         self._mirror.is_reported = True
         self._mirror.wake()
@@ -147,12 +148,12 @@ class StaticClient:
         return copy
 
     async def delete(self, cls: type[Any], name: str, namespace: str = "", **options: object) -> None:
-        """The worker has stopped the pod."""
+        """Mark the static pod as finished. The worker calls this after removing the pod's containers."""
         self._mirror.finish()
 
 
 class StaticPods:
-    """The static pods of a node. ``source`` is a directory or a file; None if there are no static pods."""
+    """Runs the static pods whose manifests are in the file or directory ``source``. None disables static pods."""
 
     def __init__(self, client: Client, source: Path | None, node: str, start: Start) -> None:
         self._client = client
@@ -178,7 +179,7 @@ class StaticPods:
                 await asyncio.sleep(POLL_S)
 
     async def on_mirror_change(self, mirror: core.Pod, is_gone: bool) -> None:
-        """Handle a mirror that has changed or was deleted in the API. Delete one that has no static pod."""
+        """Handle a change to a mirror pod in the API. A mirror pod without a matching static pod is deleted."""
         while (known := self._mirrors.get(meta.key(mirror))) is None and not is_gone:
             try:
                 return await delete(self._client, mirror)
@@ -189,7 +190,7 @@ class StaticPods:
             known.wake()
 
     def scan(self, tasks: asyncio.TaskGroup) -> None:
-        """Read changed manifests; start new pods and stop those without a manifest."""
+        """Reread changed manifests, start new static pods, and stop pods whose manifests have changed or are gone."""
         self._read()
         desired = {meta.key(pod): pod for pod in self._pods.values()}
         for key, mirror in list(self._mirrors.items()):
@@ -229,7 +230,7 @@ class StaticPods:
         self._seen = stamps
 
     def _load(self, path: Path) -> None:
-        """Read a file. If it is invalid, its pod stays unchanged."""
+        """Load a manifest file. If the file is invalid, log an error and keep the previous version of the pod."""
         from knarr.control.kubelet.manifests import BadManifest, read
 
         try:

@@ -21,13 +21,16 @@ DATA = "..data"
 
 @dataclass(frozen=True)
 class Ownership:
-    """The pod's ``fsGroup``, and the offset of its IDs on the node (see ``userns.shift_of``)."""
+    """The ownership of a volume's files.
+
+    ``group`` is the pod's fsGroup, and ``shift`` is the ID offset of its user namespace.
+    """
 
     group: int | None = None
     shift: int = 0
 
     def ids(self, user: int = -1) -> tuple[int, int]:
-        """The user and group of a file on the node, as for chown: -1 leaves it to root."""
+        """Return the host user and group IDs to pass to chown. -1 means unchanged."""
         group = -1 if self.group is None else self.group
         if self.shift:
             user = max(user, 0) + self.shift
@@ -35,7 +38,7 @@ class Ownership:
         return PRIVILEGES.owner(user, group)
 
     def directory_mode(self, mode: int) -> int:
-        """With a group, new files in a directory inherit it."""
+        """Return ``mode``, adding the setgid bit if the pod has an fsGroup."""
         return mode if self.group is None else mode | stat.S_ISGID
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
@@ -46,9 +49,9 @@ class Ownership:
 
 
 def write_files(path: Path, files: Iterable[File], ownership: Ownership) -> None:
-    """Replace the files of the volume at ``path`` atomically; do nothing if they are the same already.
+    """Atomically replace the files in a volume, unless their contents are unchanged.
 
-    The group, if there is one, may read the files whatever their mode is. Of two files with one path, the last counts.
+    The pod's fsGroup always gets read access. If two files have the same path, the later file wins.
     """
     desired = {file.path: file for file in files}
     data = path / DATA
@@ -90,7 +93,7 @@ def _has_content(data: Path, files: dict[str, File]) -> bool:
 
 
 def _link_names(path: Path, names: set[str]) -> None:
-    """Create the visible names, and remove those that are gone. Directories stay, since they are mount points."""
+    """Create the top-level symlinks into ``..data``, and remove obsolete symlinks."""
     for name in names:
         if not os.path.lexists(path / name):
             (path / name).symlink_to(f"{DATA}/{name}")

@@ -44,7 +44,7 @@ def _open(name: str, parent: int | None, flags: int) -> Iterator[int]:
 
 
 def _copy(name: str, parent: int | None, target: Path, links: dict[int, Path]) -> None:
-    """Copy one entry with its owner, mode and times. ``links``: the copies of hard-linked files, by inode."""
+    """Copy a file or directory tree, preserving owners, modes and times. ``links`` tracks hard links by inode."""
     with _open(name, parent, O_PATH) as descriptor:
         status = os.fstat(descriptor)
         source = f"/proc/self/fd/{descriptor}"

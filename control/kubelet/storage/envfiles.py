@@ -18,7 +18,10 @@ BYTES_MAX = 1 << 20
 
 
 def read_env_files(spec: core.Container, volumes: Mapping[str, str]) -> dict[tuple[str, str], bytes]:
-    """The existing files that a container refers to, by (volume name, path). Raises ConfigError."""
+    """Read the env files that a container refers to, keyed by (volume name, path).
+
+    Missing files are skipped. Raises ConfigError.
+    """
     refs = (variable.valueFrom.fileKeyRef for variable in spec.env if variable.valueFrom.HasField("fileKeyRef"))
     files = {}
     for volume, path in {(ref.volumeName, ref.path) for ref in refs if ref.volumeName in volumes}:

@@ -16,8 +16,11 @@ HELD = "exclusive-volumes"
 
 
 def acquire(pod_dir: Path, volumes: Iterable[core.PersistentVolume | None]) -> str:
-    """Take all ReadWriteOncePod volumes among ``volumes``, or none. Returns the name of one that another pod holds, or
-    "". Call it on the event loop, so that check and change are atomic. Raises OSError."""
+    """Reserve all of a pod's ReadWriteOncePod volumes, and return "".
+
+    If another pod holds one of the volumes, reserve nothing and return that volume's name. Call this on the event loop,
+    so that the check and the reservation are atomic. Raises OSError.
+    """
     names = [
         volume.metadata.name
         for volume in volumes

@@ -1,4 +1,4 @@
-"""The kubelet's mounts. Every function raises OSError."""
+"""Helpers for mounting file systems. All functions may raise OSError."""
 
 import errno
 import os
@@ -21,9 +21,9 @@ def bind(source: str, target: Path, name: str) -> None:
 
 
 def mount_tmpfs(target: Path, size_bytes: int, mode: int = 0o1777, user: int = -1, group: int = -1) -> None:
-    """Mount a tmpfs of at most ``size_bytes`` on ``target`` (0: the kernel's default, half of the memory).
+    """Mount a tmpfs on ``target``. A size of 0 selects the kernel's default, which is half of the memory.
 
-    The kernel must not swap it to disk, because it may hold secrets. That option needs root and Linux 6.4.
+    Swapping is disabled where possible (as root, on Linux 6.4 or later), because the files may hold secrets.
     """
     options = f"mode={mode:o},uid={max(user, 0)},gid={max(group, 0)}"
     if size_bytes:
@@ -42,7 +42,7 @@ def mount_hugepages(target: Path, page_bytes: int) -> None:
 
 
 def is_mounted(target: Path) -> bool:
-    """Whether something is mounted on ``target``; False if it does not exist. Bind mounts count, too."""
+    """Return whether ``target`` exists and is a mount point. Bind mounts are detected too."""
     try:
         return _mount_id(target) != _mount_id(target.parent)
     except FileNotFoundError:

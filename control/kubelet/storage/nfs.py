@@ -19,7 +19,7 @@ Claimed = Mapping[str, core.PersistentVolume | None]
 
 
 def nfs_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, list[str]]]:
-    """(volume name, ``SERVER:PATH``, mount options) of each NFS volume of the pod and of its claims. Pure."""
+    """Yield ``(volume name, "SERVER:PATH", mount options)`` for each NFS volume that the pod uses."""
     for volume in pod.spec.volumes:
         source = volume.volumeSource
         persistent = claimed.get(claims.name_for(pod, volume))
@@ -49,7 +49,7 @@ async def mount(pod: core.Pod, claimed: Claimed, volumes: Path) -> dict[str, str
 
 
 async def _mount(share: str, options: list[str], target: Path) -> str:
-    """Run ``mount``; returns why it failed, or ""."""
+    """Mount an NFS share. Return an error message, or "" on success."""
     if share.startswith("-"):  # the helper would read it as an option
         return "the server is not a host name or address"
     try:

@@ -1,6 +1,6 @@
-"""Which volumes a pod uses, and the files of those that the kubelet writes. Pure.
+"""Computes the files of ConfigMap, Secret, downward API and projected volumes.
 
-The texts of the errors are those of Kubernetes' ``FailedMount`` events.
+The error messages match Kubernetes' ``FailedMount`` events. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Mapping
@@ -29,11 +29,14 @@ class File:
     content: bytes
     mode: int
     owner: int = -1
-    """The user id of its owner; -1 leaves it to root."""
+    """The user ID of the file's owner, or -1 for root."""
 
 
 def files_of(pod: core.Pod, volume: core.Volume, sources: Sources) -> list[File] | None:
-    """The files of a configMap, secret, downwardAPI or projected volume; None for other kinds. Raises ConfigError."""
+    """Return the files of a configMap, secret, downwardAPI or projected volume, or None for other volume types.
+
+    Raises ConfigError.
+    """
     source = volume.volumeSource
     if source.HasField("configMap"):
         ref = source.configMap
@@ -145,7 +148,7 @@ def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sourc
 
 
 def _user(pod: core.Pod) -> int:
-    """The ``runAsUser`` that all containers of the pod have in common; -1 if there is none."""
+    """Return the ``runAsUser`` that all of the pod's containers share, or -1 if there is no common value."""
     shared = pod.spec.securityContext
     default = shared.runAsUser if shared.HasField("runAsUser") else -1
     contexts = (spec.securityContext for spec in (*pod.spec.initContainers, *pod.spec.containers))
@@ -154,7 +157,7 @@ def _user(pod: core.Pod) -> int:
 
 
 def objects_of_variables(specs: Iterable[AnyContainer]) -> tuple[set[str], set[str]]:
-    """(ConfigMap names, Secret names) that the containers' variables refer to, optional ones included."""
+    """Return the names of the ConfigMaps and Secrets that the containers' environment variables refer to."""
     maps: set[str] = set()
     secrets: set[str] = set()
     for spec in specs:
@@ -168,7 +171,7 @@ def objects_of_variables(specs: Iterable[AnyContainer]) -> tuple[set[str], set[s
 
 
 def objects_of_volumes(volumes: Iterable[core.Volume]) -> tuple[set[str], set[str]]:
-    """(ConfigMap names, Secret names) that the volumes refer to, optional ones included."""
+    """Return the names of the ConfigMaps and Secrets that the volumes refer to."""
     maps: set[str] = set()
     secrets: set[str] = set()
     for volume in volumes:
@@ -181,7 +184,7 @@ def objects_of_volumes(volumes: Iterable[core.Volume]) -> tuple[set[str], set[st
 
 
 def used_volumes(pod: core.Pod, specs: Iterable[AnyContainer]) -> list[core.Volume]:
-    """The volumes that these containers use, without images, which the runtime mounts."""
+    """Return the volumes that the containers use, except for image volumes, which the runtime mounts."""
     names: set[str] = set()
     for spec in specs:
         names.update(mount.name for mount in spec.volumeMounts)
@@ -205,5 +208,5 @@ def nested_mount_points(pod: core.Pod, name: str) -> set[PurePosixPath]:
 
 
 def _absolute(path: str) -> PurePosixPath:
-    """A path in a container, without ``..``."""
+    """Return a container path in absolute, normalized form."""
     return PurePosixPath(normpath("/" + path.lstrip("/")))

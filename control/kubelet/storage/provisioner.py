@@ -143,14 +143,17 @@ class Provisioner:
 
 
 def _clone_volume(source: Path, target: Path) -> None:
-    """Copy a volume, with the runtime's record of its mapping of IDs. Blocks. Raises OSError."""
+    """Copy a volume's directory and the file that records its user ID mapping.
+
+    This call blocks, and may raise OSError.
+    """
     if not target.exists() and record_path(source).exists():
         replace_file(record_path(target), record_path(source).read_bytes(), 0o600)
     clone_directory(source, target)
 
 
 def _create_directory(path: Path) -> None:
-    """Create a volume's directory durably, before the cluster knows the volume. Blocks. Raises OSError."""
+    """Create a world-writable volume directory, and sync it to disk. This call blocks, and may raise OSError."""
     make_directory(path)
     path.chmod(0o777)  # containers run as any user
     sync_directory(path)
@@ -159,7 +162,7 @@ def _create_directory(path: Path) -> None:
 def volume_for(
     claim: core.PersistentVolumeClaim, storage_class: StorageClass, node: str, root: Path
 ) -> core.PersistentVolume:
-    """The volume for ``claim``. It has a claimRef from the start, so that no other claim can bind it."""
+    """Build a local PersistentVolume that is pre-bound to ``claim``."""
     volume = core.PersistentVolume()
     volume.metadata.name = f"pvc-{claim.metadata.uid}"
     volume.metadata.annotations[claims.PROVISIONED_BY] = claims.NODE_DISK

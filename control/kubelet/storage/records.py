@@ -14,7 +14,7 @@ def write_record(record: Path, content: object) -> None:
 
 
 def read_record(record: Path) -> Any:
-    """The content of a record; {} if it is missing, or a power failure left it empty. Raises OSError."""
+    """Read a JSON file, or return {} if the file is missing or corrupt. Raises OSError."""
     try:
         return json.loads(record.read_text())
     except (FileNotFoundError, ValueError):

@@ -39,9 +39,9 @@ def bind_subpath(volume: str, path: str, target: Path) -> None:
 
 
 def release_subpaths(directory: Path) -> None:
-    """Unmount and remove the targets ``directory/CONTAINER/INDEX``.
+    """Unmount and remove all subPath mount points of a pod.
 
-    Raises OSError if one cannot be unmounted. It stays then, so that no file of the volume is removed through it.
+    Raises OSError if an unmount fails. That mount point is left in place, so that no volume data is deleted.
     """
     if directory.is_dir():
         for container in directory.iterdir():

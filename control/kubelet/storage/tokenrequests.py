@@ -8,7 +8,10 @@ from knarr.protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRe
 
 
 async def request_token(client: Client, pod: core.Pod, audience: str, lifetime_s: int) -> TokenRequest:
-    """A token that is only valid while the pod exists. ``lifetime_s``: 0 for the default. Raises ConfigError."""
+    """Request a service account token that is bound to the pod.
+
+    A lifetime of 0 selects the default. Raises ConfigError.
+    """
     owner = BoundObjectReference(kind="Pod", apiVersion="v1", name=pod.metadata.name, uid=pod.metadata.uid)
     request = TokenRequest(spec={"boundObjectRef": owner, "audiences": [audience] if audience else []})
     if lifetime_s:

@@ -1,4 +1,4 @@
-"""Reports the attached volumes that this node may have mounted (``volumesInUse``), so that none is detached."""
+"""Reports the node's ``volumesInUse``, which prevents mounted volumes from being detached."""
 
 import asyncio
 import json
@@ -15,10 +15,10 @@ RETRY_S = 1.0
 
 
 class VolumesInUseReporter:
-    """Writes the volumes that have a record below ``pods`` to the status of node ``node``."""
+    """Keeps the node's ``status.volumesInUse`` in sync with the volume records on disk."""
 
     def __init__(self, client: Client, node: str, pods: Path, records: str) -> None:
-        """``records``: the pattern of the records' paths below ``pods``."""
+        """``records`` is a glob pattern for the volume record files in the directory ``pods``."""
         self._client = client
         self._node = node
         self._pods = pods
@@ -29,7 +29,7 @@ class VolumesInUseReporter:
         self._changed.set()
 
     def changed(self) -> None:
-        """Write the status soon: a volume was unmounted."""
+        """Schedule a status update after a volume was unmounted."""
         self._changed.set()
 
     async def report(self) -> None:

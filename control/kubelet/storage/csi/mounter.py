@@ -45,18 +45,21 @@ from knarr.rpc.serving import open_channel
 log = logging.getLogger(__name__)
 
 CSI_DIR, RECORD, MOUNT = "kubernetes.io~csi", "vol_data.json", "mount"
-"""The subdirectory of a pod's volumes for CSI, and the two entries in the directory of each volume."""
+"""The names of a pod's CSI directory, and of each volume's metadata file and mount point."""
 CALL_S = 120.0
 ATTACH_S, POLL_S = 10.0, 0.25
 """How long to wait for an attachment before the pod's back-off begins, and the polling interval, seconds."""
 
 
 class DriverError(Exception):
-    """A driver is missing, or did not unmount a volume."""
+    """A CSI or DRA driver is not registered, or a call to the driver failed."""
 
 
 class Mounter:
-    """``pods`` holds the directories of pods, ``stages`` the volumes that are staged on this node."""
+    """Mounts and unmounts CSI volumes.
+
+    ``pods`` contains the per-pod directories, and ``stages`` contains the staging directories.
+    """
 
     def __init__(self, client: Client, node: str, plugins: Plugins, pods: Path, stages: Path) -> None:
         self._client = client
@@ -66,7 +69,7 @@ class Mounter:
         self._stages = stages
         self.in_use = VolumesInUseReporter(client, node, pods, f"*/volumes/{CSI_DIR}/*/{RECORD}")
         self._busy: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)
-        """By driver and handle: held during a mount or unmount, so one pod's unmount cannot race another's mount."""
+        """One lock per (driver, volume handle), so that one pod's unmount cannot race with another pod's mount."""
 
     async def mount(self, pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> dict[str, str]:
         """Mount the pod's CSI volumes and return their directories by volume name. Raises ConfigError."""
@@ -80,7 +83,7 @@ class Mounter:
         return paths
 
     async def release(self, uid: str) -> None:
-        """Unmount all volumes of a pod without containers. Raises DriverError."""
+        """Unmount all CSI volumes of a pod whose containers have stopped. Raises DriverError."""
         for volume_dir in sorted(self._pods.glob(f"{uid}/volumes/{CSI_DIR}/*")):
             record = volume_dir / RECORD
             if record.exists():
@@ -230,7 +233,7 @@ class Mounter:
         self.in_use.changed()
 
     def _is_used(self, driver: str, handle: str, excluded: Path) -> bool:
-        """Whether another pod of this node has the volume."""
+        """Return whether another pod on this node uses the volume."""
         records = (path for path in self._pods.glob(f"*/volumes/{CSI_DIR}/*/{RECORD}") if path.parent != excluded)
         known = (json.loads(path.read_text()) for path in records)
         return any((record["driverName"], record["volumeHandle"]) == (driver, handle) for record in known)
@@ -239,7 +242,7 @@ class Mounter:
         return self._stages / driver / hashlib.sha256(handle.encode()).hexdigest() / "globalmount"
 
     async def _get_csi_driver(self, driver: str) -> CSIDriver:
-        """The cluster's CSIDriver object of a driver."""
+        """Fetch a CSIDriver object, or return an empty object if it does not exist."""
         try:
             return await self._client.get(CSIDriver, driver)
         except errors.NotFound:
@@ -269,7 +272,7 @@ class Mounter:
 
 @asynccontextmanager
 async def _driver_stub(driver: Driver) -> AsyncIterator[NodeStub]:
-    """A stub for a driver. Raises DriverError with the driver's own message."""
+    """Connect to a CSI driver and yield its gRPC stub. Failed calls are raised as DriverError."""
     async with open_channel(f"unix://{driver.endpoint}") as channel:
         try:
             yield NodeStub(channel)
@@ -278,7 +281,7 @@ async def _driver_stub(driver: Driver) -> AsyncIterator[NodeStub]:
 
 
 async def secret_of(client: Client, reference: tuple[str, str] | None) -> dict[str, str]:
-    """The data of a secret, by (namespace, name). Raises ConfigError."""
+    """Fetch the data of the Secret ``(namespace, name)``, or return {} if there is no reference. Raises ConfigError."""
     if reference is None:
         return {}
     namespace, name = reference
@@ -290,7 +293,10 @@ async def secret_of(client: Client, reference: tuple[str, str] | None) -> dict[s
 
 
 async def tokens_of(client: Client, pod: core.Pod, driver: CSIDriver) -> dict[str, str]:
-    """The tokens that the driver requests (``tokenRequests``), in the format that it receives. Raises ConfigError."""
+    """Request the service account tokens in a CSIDriver's ``tokenRequests``, and encode them for the driver.
+
+    Raises ConfigError.
+    """
     tokens = {
         token_request.audience: (
             await request_token(client, pod, token_request.audience, token_request.expirationSeconds)

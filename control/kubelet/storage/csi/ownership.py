@@ -14,20 +14,17 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 FILE_MODE, DIR_MODE = 0o660, stat.S_ISGID | 0o770
-"""The group's minimum permissions. New files in a directory inherit the group."""
+"""The permission bits that fsGroup adds to files and to directories."""
 
 
 def group_of(pod: core.Pod) -> int | None:
-    """The group that owns the pod's volumes. Pure."""
+    """Return the pod's fsGroup, or None if it is not set."""
     context = pod.spec.securityContext
     return context.fsGroup if context.HasField("fsGroup") else None
 
 
 def applies_fs_group(driver: CSIDriver, volume: VolumeSpec) -> bool:
-    """Whether the kubelet changes the group of the volume's files. Pure.
-
-    By default it does if the volume has a file system of its own that only one node uses.
-    """
+    """Return whether the driver's fsGroupPolicy requires the kubelet to change the group of the volume's files."""
     policy = driver.spec.fsGroupPolicy or "ReadWriteOnceWithFSType"
     if volume.read_only or policy == "None":
         return False
@@ -36,10 +33,9 @@ def applies_fs_group(driver: CSIDriver, volume: VolumeSpec) -> bool:
 
 
 def set_volume_ownership(top: Path, group: int, only_if_needed: bool = False) -> None:
-    """Recursively change the group of ``top``. Raises OSError.
+    """Recursively give a group ownership of a volume. Raises OSError.
 
-    ``only_if_needed``: do nothing if ``top`` itself already has the group, because a large volume takes a long time
-    (``fsGroupChangePolicy: OnRootMismatch``).
+    With ``only_if_needed`` (OnRootMismatch), nothing is done if the top directory already has the right group and mode.
     """
     info = top.stat()
     if only_if_needed and info.st_gid == group and info.st_mode & DIR_MODE == DIR_MODE:

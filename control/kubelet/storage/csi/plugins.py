@@ -47,17 +47,17 @@ class Driver:
     endpoint: str
     node_id: str
     stages: bool
-    """Whether it stages a volume on the node before it mounts it for pods."""
+    """Whether the driver supports NodeStageVolume."""
     grows: bool = False
     """Whether the file system of an expanded volume must also be expanded on the node."""
     sets_group: bool = False
-    """Whether it applies the pod's fsGroup to the files of a volume itself."""
+    """Whether the driver applies the pod's fsGroup itself."""
     volumes_max: int = 0
     topology: dict[str, str] = field(default_factory=dict)
 
 
 class Plugins:
-    """The drivers that have registered in ``registry_dir``. Call ``run`` to discover them."""
+    """Discovers CSI and DRA drivers through their sockets in ``registry_dir``."""
 
     def __init__(self, client: Client, node: str, registry_dir: Path) -> None:
         self._client = client
@@ -65,10 +65,13 @@ class Plugins:
         self._registry_dir = registry_dir
         self.drivers: dict[str, Driver] = {}
         self.device_drivers: dict[str, str] = {}
-        """The sockets of drivers for devices, by name."""
+        """The socket path of each DRA driver, by driver name."""
         self._wipe_at = math.inf
         self._known: dict[Path, tuple[int, str]] = {}
-        """By socket: its inode, and the name of its driver, which is empty for an unknown plugin type."""
+        """The inode and driver name of each known registration socket.
+
+        The name is empty for an unsupported plugin type.
+        """
 
     async def run(self) -> None:
         """Register and forget drivers until canceled."""
@@ -87,7 +90,7 @@ class Plugins:
         return {self._registry_dir, *(Path(directory) for directory, _, _ in os.walk(self._registry_dir))}
 
     def _sockets(self) -> dict[Path, int]:
-        """The inode of each socket in the registry."""
+        """Return the inode of each socket in the plugin registration directory."""
         sockets = {}
         for directory, _, names in os.walk(self._registry_dir):
             for path in (Path(directory, name) for name in names):
@@ -97,7 +100,7 @@ class Plugins:
         return sockets
 
     async def _reconcile(self) -> bool:
-        """Match the drivers to the sockets. Returns False if work remains, as for a plugin that is still starting."""
+        """Register new drivers and forget removed drivers. Return False if another attempt is needed."""
         sockets = self._sockets()
         # A plugin that restarts creates its socket at the same path, so the inodes are compared.
         for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:

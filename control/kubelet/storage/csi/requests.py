@@ -44,7 +44,7 @@ class VolumeSpec:
     stage_secret: tuple[str, str] | None = None
     publish_secret: tuple[str, str] | None = None
     grow_secret: tuple[str, str] | None = None
-    """(namespace, name) of the secrets for the driver."""
+    """The namespace and name of the Secret for NodeExpandVolume."""
     claim: tuple[str, str] | None = None
     """(namespace, name) of the claim that is bound to the volume."""
     capacity: str = ""
@@ -52,7 +52,7 @@ class VolumeSpec:
 
 
 def volume_specs(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> list[VolumeSpec]:
-    """The volumes of ``pod`` that drivers mount. ``claimed``: the volumes of its claims, by claim name."""
+    """Return the pod's CSI volumes. ``claimed`` maps claim names to their PersistentVolumes."""
     volumes = []
     for volume in pod.spec.volumes:
         source = volume.volumeSource
@@ -90,7 +90,7 @@ def _persistent(name: str, volume: core.PersistentVolume, read_only: bool) -> Vo
 
 
 def capability(volume: VolumeSpec, group: int | None = None) -> csi.VolumeCapability:
-    """The volume's capability, with the widest of its access modes. ``group``: the group that the driver applies."""
+    """Build the CSI VolumeCapability for a volume. ``group`` is the fsGroup that the driver should apply."""
     mode = next((MODES[name] for name in reversed(MODES) if name in volume.modes), Mode.SINGLE_NODE_WRITER)
     mount = csi.VolumeCapability.MountVolume(
         fs_type=volume.fs_type, mount_flags=volume.mount_options, volume_mount_group="" if group is None else str(group)
@@ -99,7 +99,7 @@ def capability(volume: VolumeSpec, group: int | None = None) -> csi.VolumeCapabi
 
 
 def context(volume: VolumeSpec, pod: core.Pod, with_pod_info: bool) -> dict[str, str]:
-    """The volume's attributes. ``with_pod_info`` adds the pod that mounts it (``podInfoOnMount``)."""
+    """Return the CSI volume context, optionally with the pod information that ``podInfoOnMount`` requests."""
     if not with_pod_info:
         return dict(volume.attributes)
     pod_info = {
@@ -113,7 +113,7 @@ def context(volume: VolumeSpec, pod: core.Pod, with_pod_info: bool) -> dict[str,
 
 
 def token_text(tokens: Mapping[str, TokenRequestStatus]) -> dict[str, str]:
-    """The tokens of the pod's service account, by audience, in the format that the driver receives."""
+    """Encode service account tokens as the ``csi.storage.k8s.io/serviceAccount.tokens`` entry."""
     if not tokens:
         return {}
     by_audience = {
@@ -127,7 +127,7 @@ def token_text(tokens: Mapping[str, TokenRequestStatus]) -> dict[str, str]:
 
 
 def expanded_claim(claim: core.PersistentVolumeClaim, capacity: str) -> core.PersistentVolumeClaim | None:
-    """The claim of a volume whose file system was expanded to ``capacity``; None if its status already shows that."""
+    """Return a copy of the claim with its status updated to the new capacity, or None if the status is up to date."""
     if claims.size(claim.status.capacity) >= quantity.ceil_value(capacity):
         return None
     expanded = core.PersistentVolumeClaim()
