@@ -12,11 +12,11 @@ RENEW_AFTER = 0.8
 """The part of a token's lifetime after which it is renewed."""
 AGE_S_MAX = 86400.0
 SKEW_S = 300.0
-"""How far the API server's clock may differ from ours. The clocks of two hosts do not jump at the same moment."""
+"""The clock difference between the kubelet and the API server above which a new token is not cached, in seconds."""
 
 
 def required_tokens(pod: core.Pod) -> Iterator[TokenKey]:
-    """The tokens that the volumes of ``pod`` need."""
+    """Yield the audience and lifetime of each service account token that the pod's volumes need."""
     for volume in pod.spec.volumes:
         for source in volume.volumeSource.projected.sources:
             if source.HasField("serviceAccountToken"):
@@ -24,7 +24,7 @@ def required_tokens(pod: core.Pod) -> Iterator[TokenKey]:
 
 
 class Tokens:
-    """The tokens of one pod."""
+    """Caches and renews the service account tokens of one pod."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -33,7 +33,7 @@ class Tokens:
         self._lock = asyncio.Lock()  # containers are prepared in parallel
 
     async def of(self, pod: core.Pod) -> dict[TokenKey, str]:
-        """The tokens that ``pod`` needs. Raises ConfigError if the API issues none."""
+        """Return the pod's service account tokens, renewing them as needed. Raises ConfigError if a request fails."""
         async with self._lock:
             for key in required_tokens(pod):
                 _, requested_at, renew_at = self._held.get(key, ("", 0.0, 0.0))

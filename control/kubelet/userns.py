@@ -20,7 +20,10 @@ from knarr.storage.files import make_directory, replace_file
 RECORD = "userns"
 LENGTH = 65536
 RANGE_STARTS: range = range(10_000 * LENGTH, 15_000 * LENGTH, LENGTH)
-"""The first id of each range. They lie above the ranges that useradd gives to users in /etc/subuid."""
+"""The first host ID of each range that a pod can get.
+
+The ranges lie above those that useradd assigns in /etc/subuid.
+"""
 if PRIVILEGES.is_confined:  # these are the only ids that a node without root has
     RANGE_STARTS = range(1, min(PRIVILEGES.uids, PRIVILEGES.gids) - LENGTH + 1, LENGTH)
 
@@ -31,7 +34,7 @@ def is_requested(pod: core.Pod) -> bool:
 
 
 def require_support(features: cri.RuntimeHandlerFeatures, handler: str) -> None:
-    """Raises OSError unless the runtime has user namespaces. One without them would silently ignore the request."""
+    """Raise OSError if the runtime lacks user namespaces, because such a runtime would silently ignore the request."""
     if not features.user_namespaces:
         which = f'the runtime handler "{handler}"' if handler else "the container runtime"
         raise OSError(
@@ -41,11 +44,9 @@ def require_support(features: cri.RuntimeHandlerFeatures, handler: str) -> None:
 
 
 def free_range(uid: str, taken: Collection[int]) -> int:
-    """The first id of a free range. Pure. Raises OSError.
-
-    The search starts at an offset derived from the pod's uid, so the kubelets of one host rarely try the same range.
-    Without root it starts at the first range, so that a pod likely owns the files that its predecessor has written.
-    """
+    """Return the first ID of a free user ID range. Raises OSError if all ranges are taken."""
+    # Start at an offset derived from the pod's UID, so that kubelets on one host rarely try the same range. Without
+    # root, start at the first range, so that a pod probably owns the files that its predecessor wrote.
     start = 0 if PRIVILEGES.is_confined else zlib.crc32(uid.encode()) % len(RANGE_STARTS)
     for first in itertools.chain(RANGE_STARTS[start:], RANGE_STARTS[:start]):
         if first not in taken:
@@ -60,9 +61,9 @@ def free_range(uid: str, taken: Collection[int]) -> int:
 
 
 def allocate(pod_dir: Path) -> None:
-    """Record a range for the pod, unless it has one. Raises OSError.
+    """Allocate a user ID range to the pod, if it has no range yet. Raises OSError.
 
-    Call it on the event loop: in threads, two pods could get the same range.
+    Call this on the event loop, because concurrent threads could pick the same range.
     """
     if namespace_of(pod_dir) is None:
         recorded = (_read(record) for record in pod_dir.parent.glob(f"*/{RECORD}"))
@@ -72,7 +73,7 @@ def allocate(pod_dir: Path) -> None:
 
 
 def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:
-    """The pod's user namespace; None if it has no range."""
+    """Return the pod's user namespace settings, or None if no ID range is allocated to the pod."""
     if not (first := _read(pod_dir / RECORD)):
         return None
     ids = [cri.IDMapping(host_id=first, container_id=0, length=LENGTH)]
@@ -80,12 +81,12 @@ def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:
 
 
 def shift_of(pod_dir: Path) -> int:
-    """The offset to add to the ids of the files in a pod's volumes. It is 0 unless the kernel cannot map them."""
+    """Return the offset to add to file owner IDs in a pod's volumes. The offset is nonzero only in rootless mode."""
     return _read(pod_dir / RECORD) if PRIVILEGES.is_confined else 0
 
 
 def _read(record: Path) -> int:
-    """The id in a record; 0 if the record is missing, or a crash left it incomplete."""
+    """Read the start of a pod's ID range from a file. Return 0 if the file is missing or invalid."""
     try:
         first = int(record.read_text())
     except (FileNotFoundError, NotADirectoryError, ValueError):
@@ -94,7 +95,7 @@ def _read(record: Path) -> int:
 
 
 def _ranges_of_processes() -> Iterator[int]:
-    """The ranges that this host's processes use, such as the pods of its other nodes."""
+    """Yield the first mapped host user ID of each process, to find ranges that other nodes on this host use."""
     for pid in procfs.pids():
         with suppress(OSError, IndexError):  # the process has exited, or has no mapping yet
             yield int(procfs.read(pid, "uid_map").split()[1])

@@ -62,16 +62,16 @@ from knarr.protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
-"""The first and the longest delay after a failed action, seconds. A pod waits this long for a late ConfigMap."""
+"""The initial and maximum retry delays after a failed action, in seconds."""
 RESIZE_RETRY_S = 30.0
 """Interval at which a pending resize is retried, seconds."""
 REPLACEMENT_S = 1.0
-"""How long the status waits for the successor of a container that was stopped because its spec changed, seconds."""
+"""How long status updates are held back while a container is replaced after a spec change, in seconds."""
 RESIZE_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
 FORCED_GRACE_S = 1
 MESSAGE_BYTES_MAX = 4096
 LOG_LINES_MAX, LOG_BYTES_MAX = 80, 2048
-"""How much of a log becomes the termination message of a container that failed without one."""
+"""The maximum amount of log output to use as a termination message (FallbackToLogsOnError)."""
 
 
 class PodWorker:
@@ -98,11 +98,11 @@ class PodWorker:
         self._unmounted = False
         self._resize_error = ""
         self._is_resized = False
-        """Whether the pod's resources have changed, and no event has reported the end of that resize yet."""
+        """Whether the pod has a resize for which the ResizeCompleted event is still outstanding."""
         self._resized: dict[str, Limits] = {}
         self._replaced: set[str] = set()
         self.admit_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
-        """Returns why the node cannot allocate more resources to a pod. ``Kubelet`` sets it."""
+        """A callback that returns the reason why the node cannot grant a pod's resize, or None."""
         self.disk_released = asyncio.Event()
         """Set once the pod uses no disk space on the node any more."""
 
@@ -127,13 +127,13 @@ class PodWorker:
         return True
 
     def on_deleted(self) -> None:
-        """The pod was deleted from the API."""
+        """Handle the removal of the pod from the API server."""
         self._forced = self.subject.pod is not None
         self.subject.pod = None
         self.wake()
 
     def wake(self) -> None:
-        """Wake the loop for another round: something may have changed."""
+        """Request another reconciliation of the pod."""
         self._wake.set()
 
     def clock_jumped(self) -> None:
@@ -164,12 +164,12 @@ class PodWorker:
 
     @property
     def probe_results(self) -> Mapping[tuple[str, str, str], int]:
-        """How often each probe had which result: (container, kind of probe, result)."""
+        """The number of probe results by (container, probe kind, result)."""
         return self._prober.result_counts
 
     @property
     def is_over(self) -> bool:
-        """True if the pod's phase is final; its logs may still be there."""
+        """Whether the pod's phase is Succeeded or Failed."""
         return self.subject.pod is not None and is_terminal(self.subject.pod)
 
     @property
@@ -181,7 +181,7 @@ class PodWorker:
     # -- the loop ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Run rounds until nothing is left of the pod. An exception (a bug or a broken node) stops the kubelet."""
+        """Reconcile the pod until it is gone, and then clean up. An unexpected exception stops the whole kubelet."""
         pod_uid.set(self.uid)
         async with asyncio.TaskGroup() as tasks:
             refreshing = tasks.create_task(self._executor.volumes.keep_updated(), name="refresh-volumes")
@@ -212,7 +212,7 @@ class PodWorker:
         self._wake.clear()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> float | None:
-        """Observe, plan, start the actions and report; returns when the next round is due."""
+        """Reconcile the pod once, and return the time at which to reconcile again, if any."""
         stale = set(self._busy)
         try:
             runtime = await self._observe()
@@ -260,10 +260,10 @@ class PodWorker:
         return self._earliest([*retry_times, *([] if plan.wake_at is None else [plan.wake_at])], now)
 
     def _replacement_deadlines(self, runtime: PodRuntime, busy: set[tuple[str, ...]], now: float) -> list[float]:
-        """Until when the status waits for each container that is being replaced.
+        """Return the times until which status updates are held back for containers that are being replaced.
 
-        Kubernetes' kubelet stops such a container and starts its successor without reporting in between, so clients
-        expect the pod to stay ready. The wait is limited because the start may have to pull an image.
+        Kubernetes' kubelet reports no status between the stop and the restart, so clients expect the pod to stay ready.
+        The wait is limited because the restart may have to pull an image.
         """
         replaced = [c for c in runtime.containers if c.id in self._replaced and ("start", c.name) in busy]
         return [deadline for c in replaced if (deadline := c.finished_s + REPLACEMENT_S) > now]
@@ -284,7 +284,10 @@ class PodWorker:
         )
 
     def _may_try(self, action: Action, now: float) -> bool:
-        """False while an action that had no effect is in back-off, so that the loop cannot spin on a faulty runtime."""
+        """Return whether an action may run now, and count the attempt.
+
+        Repeated attempts back off, so that a faulty runtime cannot cause a busy loop.
+        """
         times, retry_at = self._tried.get(action, (0, 0.0))
         if now < retry_at:
             return False
@@ -322,7 +325,7 @@ class PodWorker:
         self._prober.sync(pod, running, next(iter(self.subject.ips), "127.0.0.1"), tasks)
 
     def _earliest(self, wakes: list[float], now: float) -> float | None:
-        """The first of ``wakes`` and of the times at which a failed pull changes from ErrImagePull to back-off."""
+        """Return the earliest wake-up time, including the times at which ErrImagePull turns into ImagePullBackOff."""
         shows = [f.at + IMAGE_BACKOFF_SHOWS_AFTER_S for f in self._failures.values() if f.reason == "ErrImagePull"]
         return min([*wakes, *(at for at in shows if at > now)], default=None)
 
@@ -426,7 +429,7 @@ class PodWorker:
             self._wake_after(RETRY_S)
 
     def _store_pod(self, pod: core.Pod) -> None:
-        """Store a version that this worker wrote or read, unless the pod was deleted meanwhile."""
+        """Store a new version of the pod, unless the pod has been deleted in the meantime."""
         if self.subject.pod is not None:
             self._accept(pod)
 
@@ -451,7 +454,7 @@ class PodWorker:
         self.subject.event("Warning", "ProbeWarning", f"{kind} probe warning: {message}", spec.name)
 
     async def _release(self) -> bool:
-        """Unmount the pod's CSI volumes and release its devices. False if a driver cannot do so now."""
+        """Unmount the pod's CSI volumes and release its devices. Return whether that succeeded."""
         await self._executor.volumes.close()
         is_free = True
         for part in (self.services.mounter, self.services.devices, self.services.device_plugins):
@@ -465,7 +468,7 @@ class PodWorker:
         return is_free
 
     async def _unmount(self) -> None:
-        """Free the memory of the finished pod's volumes: the pod's object may stay for days."""
+        """Unmount a finished pod's volumes to free their memory, because the Pod object may remain for days."""
         if not self._unmounted:
             self._unmounted = await self._release()
             try:
@@ -474,7 +477,7 @@ class PodWorker:
                 log.warning("cannot unmount the pod's volumes", extra={"pod": self.subject.key, "cause": str(err)})
 
     def _clean(self) -> None:
-        """Remove the pod's logs, cgroups and directory. The directory is last: a new kubelet finds the pod by it."""
+        """Remove the pod's logs, cgroups and directory."""
         volumes = self.services.volumes
         node = self.services.node
         # The second directory has the logs from before --pod-logs-dir was set.
@@ -482,6 +485,7 @@ class PodWorker:
         if not self.services.node.systemd_cgroups:
             for parent in qos.cgroups_of(self.uid, self.services.node.cgroup_root):
                 cgroups.remove(parent, cgroups.hierarchies())
+        # The directory is removed last, because a restarted kubelet uses it to find unfinished cleanups.
         self.services.volumes.remove(self.uid)
 
 

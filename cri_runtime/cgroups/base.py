@@ -12,7 +12,7 @@ class CgroupError(OSError):
 
 @dataclass(frozen=True)
 class Usage:
-    """The resource usage of a cgroup. Times in nanoseconds, sizes in bytes; None: unknown on this host."""
+    """The resource usage of a cgroup. A value of None means unlimited or unknown."""
 
     cpu_ns: int = 0
     memory_bytes: int = 0
@@ -40,35 +40,42 @@ class Usage:
 
 @dataclass(frozen=True)
 class Join:
-    """How a new process joins a cgroup. The daemon sends this to the shim."""
+    """The paths that a new process needs in order to join a cgroup."""
 
     tasks: tuple[str, ...]
-    """v1 files into which the process writes "0" to join: a single thread that moves itself does not wait for an RCU
-    grace period."""
+    """The cgroup v1 ``tasks`` files.
+
+    A thread joins by writing "0" to each file, which avoids the kernel's wait for an RCU grace period.
+    """
     directory: str
-    """The v2 directory for CLONE_INTO_CGROUP; empty without v2."""
+    """The cgroup v2 directory for CLONE_INTO_CGROUP, or "" if v2 is not mounted."""
     oom_file: str
-    """File with a line ``oom_kill <count>``; empty when the host has none."""
+    """The file that contains the ``oom_kill`` counter, or "" if the host has no such file."""
 
 
 class Cgroups(Protocol):
-    """Cgroups by path below the root of the hierarchies, such as ``/knarr/3f2a``. Calls are quick, and idempotent."""
+    """The interface for managing cgroups, which are identified by paths such as ``/knarr/3f2a``.
+
+    All calls are fast and idempotent.
+    """
 
     version: str
-    """"v2", "v1" or "hybrid"."""
+    """The cgroup version, which is "v1", "v2", "hybrid", or "none" for emulated cgroups."""
 
     def missing_ancestors(self, path: str) -> list[str]:
         """The cgroups above ``path`` that :meth:`create` would have to create, outermost first."""
 
     def create(self, path: str, limits: Limits) -> Join:
-        """Create the cgroup with ``limits``, and its missing ancestors. Returns how a process joins it. Raises
-        CgroupError; the ancestors may then remain."""
+        """Create a cgroup and any missing ancestors, apply the limits, and return the paths for joining the cgroup.
+
+        Raises CgroupError. New ancestors may remain after a failure.
+        """
 
     def apply(self, path: str, limits: Limits) -> None:
         """Update limits, all or nothing. Raises CgroupError."""
 
     def join(self, path: str) -> Join:
-        """How a process joins the cgroup."""
+        """Return the paths that a new process needs in order to join the cgroup."""
 
     def kill(self, path: str) -> None:
         """Send SIGKILL to all processes in the cgroup, without waiting for them to exit."""
@@ -83,21 +90,23 @@ class Cgroups(Protocol):
         """The processes in the cgroup and its descendants."""
 
     def remove(self, path: str) -> bool:
-        """Remove the cgroup and its empty descendants. False while it has processes; True if it does not exist."""
+        """Remove a cgroup and its descendants. Return False if processes remain, and True if the cgroup is gone."""
 
     def usage(self, path: str) -> Usage | None:
-        """The cgroup's usage; None when it is gone."""
+        """Return the cgroup's resource usage, or None if the cgroup does not exist."""
 
     def counters(self, path: str) -> "dict[str, int]":
-        """The counters that metrics need beyond :meth:`usage`, by name; those unknown on this host are absent.
+        """Return additional counters for metrics, by name. Counters that the host does not provide are omitted.
 
-        ``cpu_user_ns cpu_system_ns periods throttled_periods throttled_ns cache_bytes mapped_bytes kernel_bytes
-        memory_max_bytes memory_failures oom_kills threads threads_max``
+        The names are cpu_user_ns, cpu_system_ns, periods, throttled_periods, throttled_ns, cache_bytes, mapped_bytes,
+        kernel_bytes, memory_max_bytes, memory_failures, oom_kills, threads and threads_max.
         """
 
     def children(self, path: str) -> list[str]:
-        """Names of the cgroups directly below."""
+        """Return the names of the direct child cgroups."""
 
     def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
-        """The mounts of a container's ``/sys/fs/cgroup``: (file system type, data, directory below it).
-        ``in_all_hierarchies`` is that of its limits."""
+        """Return ``(file system type, mount options, subdirectory)`` for each mount in a container's /sys/fs/cgroup.
+
+        With ``in_all_hierarchies``, every cgroup v1 hierarchy is included.
+        """

@@ -12,14 +12,14 @@ V1_CONTROLLERS = (
     *("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer"),
     *("blkio", "net_cls", "net_prio", "perf_event", "rdma", "misc", "name=systemd"),
 )
-"""The last one is not a controller, but the hierarchy in which systemd tracks processes. It is mounted like one."""
+"""The cgroup v1 controllers, plus systemd's named hierarchy, which is mounted in the same way."""
 TOP = Path("/sys/fs/cgroup")
 NO_CGROUPS = "knarr-no-cgroups"
 """The name of the tmpfs that a rootless cluster mounts on /sys/fs/cgroup if its user has no cgroup."""
 
 
 def detect() -> Cgroups:
-    """The host's cgroups, by what is mounted. Raises CgroupError when there are none."""
+    """Return the cgroup implementation that matches the host's mounts. Raises CgroupError if no cgroups are mounted."""
     mounts = procfs.read("self", "mountinfo")
     if f" - tmpfs {NO_CGROUPS} " in mounts:
         return EmulatedCgroups(TOP)
@@ -38,7 +38,7 @@ def host_version() -> int:
 
 
 def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:
-    """Where each v1 controller is mounted, and where v2 is. Pure."""
+    """Return the mount point of each cgroup v1 controller, and the cgroup v2 mount point if there is one."""
     tops: dict[str, Path] = {}
     unified: Path | None = None
     for mount in procfs.parse_mounts(mountinfo):

@@ -43,7 +43,7 @@ def restrict(directory: Path, rules: Sequence[DeviceRule]) -> None:
 
 
 def assemble(rules: Sequence[DeviceRule]) -> bytes:
-    """Pure: the program that allows what any rule allows."""
+    """Assemble an eBPF program that allows a device access if any rule matches."""
     head = [
         _instruction(_LOAD_U32, 2, 1, 0),
         _instruction(_MOVE, 3, 2),
@@ -57,7 +57,7 @@ def assemble(rules: Sequence[DeviceRule]) -> bytes:
 
 
 def _rule(rule: DeviceRule) -> list[bytes]:
-    """The code of one rule. A failed test jumps past the rule; if none fails, the access is allowed."""
+    """Return the eBPF instructions that allow access if a device rule matches, and otherwise fall through."""
     refused = 7 & ~sum(_ACCESS[letter] for letter in rule.access)
     tests: list[tuple[int, int]] = [(2, _KIND[rule.kind])] if rule.kind != "a" else []
     tests += [(register, number) for register, number in ((4, rule.major), (5, rule.minor)) if number is not None]

@@ -24,7 +24,7 @@ TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
 
 
 class EmulatedCgroups:
-    """See :class:`knarr.cri_runtime.cgroups.base.Cgroups`; ``top`` is a directory in memory."""
+    """Emulates cgroups with plain directories under ``top``, for users who have no access to real cgroups."""
 
     version = "none"
 
@@ -36,7 +36,9 @@ class EmulatedCgroups:
         self._seen: dict[str, list[int]] = {}
         self._seen_at = 0.0
         self._cpu_ns: dict[str, int] = {}
-        """The highest CPU time seen for each container. The sum over its processes drops when an exec exits."""
+        """The highest CPU time seen for each container, which keeps the reported total from dropping when a process
+        exits.
+        """
 
     async def watch(self) -> None:
         """Kill containers that use more memory than their limit, as the kernel would. Runs until canceled."""
@@ -49,7 +51,10 @@ class EmulatedCgroups:
                 self._enforce(directory)
 
     def _enforce(self, directory: Path) -> None:
-        """Above the limit, kill the container; if the limit is a pod's, the container that uses the most."""
+        """Kill a container that exceeds its memory limit.
+
+        For a pod's limit, kill the container that uses the most memory.
+        """
         limit = read_int(directory / "memory.max") or 0
         cgroups = [directory, *(directory / name for name in subdirectory_names(directory))]
         pids = {cgroup: self._recent(cgroup.name) for cgroup in cgroups}
@@ -62,18 +67,15 @@ class EmulatedCgroups:
                 signal_all(victim.name, signal.SIGKILL)
 
     def missing_ancestors(self, path: str) -> list[str]:
-        """See the protocol."""
         return [above for above in ancestors(path) if not self._dir(above).exists()]
 
     def create(self, path: str, limits: Limits) -> Join:
-        """See the protocol."""
         self._dir(path).mkdir(parents=True, exist_ok=True)
         self._seen_at = 0.0
         self.apply(path, limits)
         return self.join(path)
 
     def apply(self, path: str, limits: Limits) -> None:
-        """See the protocol."""
         directory = self._dir(path)
         if limits.memory_bytes > 0:
             (directory / "memory.max").write_text(str(limits.memory_bytes))
@@ -84,28 +86,22 @@ class EmulatedCgroups:
             self._limited.discard(directory)
 
     def join(self, path: str) -> Join:
-        """See the protocol."""
         return Join((), "", str(self._dir(path) / "memory.events"))
 
     def kill(self, path: str) -> None:
-        """See the protocol."""
         signal_all(self._dir(path).name, signal.SIGKILL)
 
     def freeze(self, path: str, frozen: bool) -> None:
-        """See the protocol."""
         (self._dir(path) / "cgroup.freeze").write_text(str(int(frozen)))
         signal_all(self._dir(path).name, signal.SIGSTOP if frozen else signal.SIGCONT)
 
     def is_frozen(self, path: str) -> bool:
-        """See the protocol."""
         return read(self._dir(path) / "cgroup.freeze") == "1"
 
     def pids(self, path: str) -> list[int]:
-        """See the protocol."""
         return list(pids_by_container().get(self._dir(path).name, ()))
 
     def remove(self, path: str) -> bool:
-        """See the protocol."""
         directory = self._dir(path)
         if directory.exists():
             if self.pids(path) or not all(self.remove(f"{path}/{name}") for name in self.children(path)):
@@ -116,15 +112,12 @@ class EmulatedCgroups:
         return True
 
     def children(self, path: str) -> list[str]:
-        """See the protocol."""
         return subdirectory_names(self._dir(path))
 
     def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
-        """See the protocol."""
         return []
 
     def usage(self, path: str) -> Usage | None:
-        """See the protocol."""
         directory = self._dir(path)
         if not directory.exists():
             return None
@@ -136,14 +129,13 @@ class EmulatedCgroups:
         return Usage(self._cpu_ns[name], used, used, used, memory_limit_bytes=limit, pids=len(pids))
 
     def counters(self, path: str) -> dict[str, int]:
-        """See the protocol."""
         return {}
 
     def _dir(self, path: str) -> Path:
         return self._top / path.strip("/")
 
     def _recent(self, container: str) -> list[int]:
-        """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
+        """Return a container's pids from a briefly cached scan of /proc."""
         if time.monotonic() > self._seen_at + WATCH_S / 2:
             self._seen = pids_by_container(self._foreign)
             self._seen_at = time.monotonic()
@@ -151,7 +143,7 @@ class EmulatedCgroups:
 
 
 def _memory(pids: list[int], file: str, prefix: str) -> int:
-    """The bytes of memory of these processes that no file on disk backs, read from ``/proc/PID/FILE``."""
+    """Return the total anonymous and shared memory of the processes, in bytes, from ``/proc/PID/<file>``."""
     total = 0
     for pid in pids:
         with suppress(OSError):  # it has exited
@@ -161,7 +153,7 @@ def _memory(pids: list[int], file: str, prefix: str) -> int:
 
 
 def _ticks(pid: int) -> int:
-    """The CPU time of a process and of the children that it has reaped; 0 if it has exited."""
+    """Return the CPU ticks of a process and its reaped children, or 0 if the process has exited."""
     try:
         stat = procfs.Stat(pid)
     except OSError:

@@ -11,7 +11,7 @@ StrPath = str | Path
 
 
 def create_cgroup(directory: StrPath) -> None:
-    """Create a cgroup and its missing ancestors; it may exist. Raises OSError."""
+    """Create a cgroup and any missing ancestors. It is not an error if the cgroup exists. Raises OSError."""
     try:
         os.mkdir(directory)
     except OSError:
@@ -19,8 +19,7 @@ def create_cgroup(directory: StrPath) -> None:
 
 
 def write(path: StrPath, *values: str) -> None:
-    """Write each of ``values`` with a separate call, as the kernel requires. Raises CgroupError naming file and
-    value."""
+    """Write each value to a cgroup file with a separate system call, as the kernel requires. Raises CgroupError."""
     value = values[0]
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
@@ -34,7 +33,7 @@ def write(path: StrPath, *values: str) -> None:
 
 
 def read(path: StrPath) -> str:
-    """The text, stripped; empty when there is no such file."""
+    """Return a file's stripped text, or "" if the file cannot be read."""
     try:
         with open(path) as file:
             return file.read().strip()
@@ -43,7 +42,7 @@ def read(path: StrPath) -> str:
 
 
 def read_int(path: StrPath) -> int | None:
-    """The number in the file; None if the file is missing or holds ``max`` or other text."""
+    """Return the integer in a file, or None if the file is missing or contains other text, such as ``max``."""
     text = read(path)
     return int(text) if text.lstrip("-").isdigit() else None
 
@@ -55,7 +54,7 @@ def read_table(path: StrPath) -> dict[str, int]:
 
 
 def write_all(writes: Sequence[tuple[StrPath, str]], read_old: Callable[[StrPath], str] = read) -> None:
-    """Do all writes or none: after a failure, write the old values back. Raises CgroupError."""
+    """Write several cgroup files, and restore the old values if any write fails. Raises CgroupError."""
     undo: list[tuple[StrPath, str]] = []
     try:
         for path, value in writes:
@@ -80,7 +79,7 @@ def ancestors(path: str) -> list[str]:
 
 
 def remove_tree(directory: StrPath) -> bool:
-    """Remove a cgroup and those below it. False while one has processes."""
+    """Remove a cgroup and its descendants. Return False if any of the cgroups is still in use."""
     if _rmdir(directory):
         return True
     busy = [entry for entry in _subdirectories(directory) if not remove_tree(entry)]
@@ -113,5 +112,5 @@ def pids_of(directory: StrPath) -> list[int]:
 
 
 def subdirectory_names(directory: StrPath) -> list[str]:
-    """Names of the cgroups directly below."""
+    """Return the names of the direct child cgroups."""
     return sorted(os.path.basename(child) for child in _subdirectories(directory))

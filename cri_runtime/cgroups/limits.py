@@ -1,6 +1,7 @@
-"""Pure: the limits of a container, and the files and values that set them in each version of cgroups.
+"""Translates resource limits to the files and values of cgroup v1 and v2.
 
-Zero and empty mean: not limited here. Formulas: kernel, Documentation/admin-guide/cgroup-v{1,2}; youki, ``libcgroups``.
+A zero or empty value means that the limit is not set. The formulas come from the kernel's
+Documentation/admin-guide/cgroup-v{1,2} and from youki's ``libcgroups``. This module is pure (it does no I/O).
 """
 
 import math
@@ -15,7 +16,10 @@ CPU_PERIOD_US = 100_000
 
 @dataclass(frozen=True)
 class DeviceRule:
-    """Devices a container may use: kind ``c``, ``b`` or ``a`` for both, numbers (None: all), access out of ``rwm``."""
+    """A rule that allows access to devices, such as ``c 10:* rw``.
+
+    ``kind`` is "c" (character), "b" (block) or "a" (all). A major or minor number of None matches any number.
+    """
 
     kind: str
     major: int | None
@@ -24,7 +28,7 @@ class DeviceRule:
 
     @classmethod
     def parse(cls, text: str) -> "DeviceRule":
-        """The rule in the syntax of cgroup v1, such as ``c 10:* rw``. Raises ValueError."""
+        """Parse a rule in cgroup v1 syntax, such as ``c 10:* rw``. Raises ValueError."""
         match = re.fullmatch(r"([abc]) ([0-9]{1,9}|\*):([0-9]{1,9}|\*) ([rwm]{1,3})", text)
         if not match:
             raise ValueError(f"invalid device cgroup rule format: '{text}'")
@@ -39,36 +43,41 @@ class DeviceRule:
 
 @dataclass(frozen=True)
 class Limits:
-    """Limits of one cgroup. ``devices`` None: all devices."""
+    """The resource limits of one cgroup. If ``devices`` is None, all devices are allowed."""
 
     cpu_shares: int = 0
     cpu_period_us: int = 0
     cpu_quota_us: int = 0
     memory_bytes: int = 0
     swap_bytes: int = 0
-    """Memory plus swap, as in CRI."""
+    """The combined limit for memory and swap, as in CRI."""
     cpuset_cpus: str = ""
     cpuset_mems: str = ""
     pids: int = 0
     hugepage_bytes: Mapping[str, int] = field(default_factory=dict)
-    """By page size as in file names: ``2MB``. Reservations are limited too, so that mmap fails
-    before a page fault kills."""
+    """The huge page limits by page size, such as "2MB".
+
+    Reservations are limited too, so that exceeding a limit makes mmap fail instead of killing the process.
+    """
     unified: Mapping[str, str] = field(default_factory=dict)
-    """Files of v2 and their values, verbatim."""
+    """Raw cgroup v2 settings, as file names and values."""
     devices: tuple[DeviceRule, ...] | None = None
     in_all_hierarchies: bool = False
-    """On v1 it exists in every hierarchy, as it must if its processes create cgroups. Others are quicker to create."""
+    """Whether to create the cgroup in every v1 hierarchy.
+
+    This is slower, but containers that create cgroups need it.
+    """
     is_pod: bool = False
-    """The cgroup is that of a whole pod: see ``pod_weight_of``."""
+    """Whether the cgroup belongs to a whole pod. Pods use a different formula for CPU weights."""
 
     def merged(self, change: "Limits") -> "Limits":
-        """These limits with those that ``change`` sets. Its zero fields change nothing."""
+        """Return a copy of these limits, overridden by the nonzero fields of ``change``."""
         overrides = {f.name: getattr(change, f.name) for f in fields(change) if getattr(change, f.name)}
         return replace(self, **overrides)
 
 
 def weight_of(shares: int) -> int:
-    """v2's cpu.weight for v1's cpu.shares, as in runc: a curve through the minimums, defaults and maximums of both."""
+    """Convert cgroup v1 cpu.shares to cgroup v2 cpu.weight with runc's formula, which preserves the default value."""
     if shares <= SHARES_MIN:
         return WEIGHT_MIN
     if shares >= SHARES_MAX:
@@ -78,11 +87,11 @@ def weight_of(shares: int) -> int:
 
 
 Writes = list[tuple[str, str, str]]
-"""(controller, file, value), in an order that works when limits shrink."""
+"""A list of (controller, file, value) writes, in an order that is valid when limits are lowered."""
 
 
 def v1_writes(limits: Limits) -> Writes:
-    """The writes that put ``limits`` into v1 hierarchies."""
+    """Return the file writes that apply the limits in cgroup v1."""
     writes: Writes = []
     if limits.cpu_shares:
         writes.append(("cpu", "cpu.shares", str(max(limits.cpu_shares, SHARES_MIN))))
@@ -110,7 +119,10 @@ def v1_writes(limits: Limits) -> Writes:
 
 
 def v2_writes(limits: Limits) -> Writes:
-    """The writes that put ``limits`` into the unified hierarchy, except devices, for which v2 has no file."""
+    """Return the file writes that apply the limits in cgroup v2.
+
+    Device rules are omitted, because v2 uses eBPF for them.
+    """
     writes: Writes = []
     if limits.cpu_shares:
         convert = pod_weight_of if limits.is_pod else weight_of

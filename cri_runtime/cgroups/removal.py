@@ -12,7 +12,7 @@ from knarr.processes.subprocesses import wait_readable
 log = logging.getLogger(__name__)
 
 EXIT_TIMEOUT_S = 5.0
-"""How long the kernel may keep a cgroup whose last process is still exiting but is no longer listed, seconds."""
+"""How many seconds to keep trying to remove an empty cgroup whose last process is still exiting."""
 
 
 async def remove_cgroup(cgroups: Cgroups, path: str) -> None:

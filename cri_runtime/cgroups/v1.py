@@ -1,4 +1,4 @@
-"""Cgroups v1: a hierarchy per controller. Where v2 is mounted beside them, it kills, freezes and limits huge pages."""
+"""Manages cgroup v1. On hybrid hosts, cgroup v2 is also used, for killing, freezing and huge page limits."""
 # ruff: noqa: PTH110, PTH119 -- paths are strings, see V1
 
 import errno
@@ -28,33 +28,32 @@ from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v
 from knarr.cri_runtime.cgroups.v2 import V2
 
 REQUIRED_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices")
-"""Controllers for which every container has a cgroup. The others get one when they are limited, or with
-``Limits.in_all_hierarchies``."""
+"""The controllers in which every container gets a cgroup. Other controllers are used only when needed."""
 MOUNTED_CONTROLLERS = (*REQUIRED_CONTROLLERS, "cpuset")
 """Controllers that are mounted in every container."""
 
 MIGRATE_ROUNDS = 5
 
 UNLIMITED_BYTES = 1 << 62
-"""A memory.limit_in_bytes above this means: no limit."""
+"""The value above which memory.limit_in_bytes means "unlimited"."""
 
 
 class V1:
-    """See ``cri_runtime.cgroups.base.Cgroups``. ``tops``: where each controller is mounted; ``unified``: where v2
-    is, or None. Paths are strings here: every container has ten directories, and Path takes longer to join the names
-    than the kernel to create them."""
+    """The cgroup v1 implementation.
+
+    ``tops`` maps controllers to mount points, and ``unified`` is the v2 mount point, if any.
+    """
 
     def __init__(self, tops: Mapping[str, Path], unified: Path | None) -> None:
+        # Paths are strings, because joining Path objects takes longer than creating a container's ten directories.
         self._tops = {controller: str(top) for controller, top in tops.items()}
         self._unified = str(unified) if unified else ""
         self.version = "hybrid" if unified else "v1"
 
     def missing_ancestors(self, path: str) -> list[str]:
-        """See the protocol."""
         return [above for above in ancestors(path) if not any(map(os.path.exists, self._all_dirs(above)))]
 
     def create(self, path: str, limits: Limits) -> Join:
-        """See the protocol."""
         controllers = self._needed_controllers(limits)
         try:
             self._make(controllers, path)
@@ -67,7 +66,6 @@ class V1:
         return self._join(path, dict.fromkeys(self._dir(controller, path) for controller in controllers))
 
     def apply(self, path: str, limits: Limits) -> None:
-        """See the protocol."""
         fresh = [c for c in self._needed_controllers(limits) if not os.path.exists(self._dir(c, path))]
         try:
             self._make(fresh, path)
@@ -80,7 +78,6 @@ class V1:
             self._migrate_processes(controller, path)
 
     def join(self, path: str) -> Join:
-        """See the protocol."""
         return self._join(path, filter(os.path.exists, self._dirs(path)))
 
     def _join(self, path: str, directories: Iterable[str]) -> Join:
@@ -89,7 +86,6 @@ class V1:
         return Join(tasks, self._unified + path if self._unified else "", oom_file)
 
     def kill(self, path: str) -> None:
-        """See the protocol."""
         switch = f"{self._unified}{path}/cgroup.kill"
         if self._unified and os.path.exists(switch):
             write(switch, "1")
@@ -101,33 +97,28 @@ class V1:
                 write(f"{directory}/freezer.state", "THAWED")
 
     def freeze(self, path: str, frozen: bool) -> None:
-        """See the protocol."""
         if self._unified:
             write(f"{self._unified}{path}/cgroup.freeze", str(int(frozen)))
         else:
             write(f"{self._dir('freezer', path)}/freezer.state", "FROZEN" if frozen else "THAWED")
 
     def is_frozen(self, path: str) -> bool:
-        """See the protocol."""
         if self._unified:
             return read(f"{self._unified}{path}/cgroup.freeze") == "1"
         return read(f"{self._dir('freezer', path)}/freezer.state") in ("FROZEN", "FREEZING")
 
     def pids(self, path: str) -> list[int]:
-        """See the protocol."""
         return sorted({pid for directory in self._all_dirs(path) for pid in pids_of(directory)})
 
     def remove(self, path: str) -> bool:
-        """See the protocol."""
         removed = [remove_tree(directory) for directory in self._all_dirs(path)]  # all of them, even after a failure
         return all(removed)
 
     def children(self, path: str) -> list[str]:
-        """See the protocol."""
         return sorted({name for directory in self._dirs(path) for name in subdirectory_names(directory)})
 
     def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
-        """See the protocol. v2 is not among them: programs that find it mounted look for their limits there."""
+        # cgroup v2 is left out, because programs that find it mounted look for their limits there.
         mounted = [c for c in self._tops if in_all_hierarchies or c in MOUNTED_CONTROLLERS]
         by_top: dict[str, list[str]] = {}
         for controller in mounted:
@@ -135,7 +126,6 @@ class V1:
         return [("cgroup", ",".join(names), os.path.basename(top)) for top, names in by_top.items()]
 
     def usage(self, path: str) -> Usage | None:
-        """See the protocol."""
         directory = self._dir("memory", path)
         if not os.path.exists(directory):
             return None
@@ -156,7 +146,6 @@ class V1:
         )
 
     def counters(self, path: str) -> dict[str, int]:
-        """See the protocol."""
         acct, cpu, memory, pids = (self._dir(name, path) for name in ("cpuacct", "cpu", "memory", "pids"))
         cpu_stat = read_table(f"{cpu}/cpu.stat")
         memory_stat = read_table(f"{memory}/memory.stat")
@@ -210,8 +199,10 @@ class V1:
             write_all([*self._child_quotas(path, limits), *_grow_first(writes)])
 
     def _child_quotas(self, path: str, limits: Limits) -> list[tuple[str, str]]:
-        """The writes that lower the CPU quotas of child cgroups to that in ``limits``. Unlike v2, v1 refuses a quota
-        below that of a child, even if the child has no processes."""
+        """Return the writes that lower the child cgroups' CPU quotas to the new limit.
+
+        cgroup v1 rejects a parent quota that is below a child's quota, even if the child is empty.
+        """
         directory = self._dir("cpu", path)
         writes = []
         if limits.cpu_quota_us > 0:
@@ -229,9 +220,9 @@ class V1:
                 self._seed_cpuset(path)
 
     def _migrate_processes(self, controller: str, path: str) -> None:
-        """Move the cgroup's processes into the hierarchy of a newly added controller. The next round finds a
-        child that was forked while its parent was being moved. If a process forks faster than that, give up."""
+        """Move a cgroup's processes into the hierarchy of a newly added controller."""
         directory = self._dir(controller, path)
+        # Repeat a few times, to catch children that were forked while their parent was being moved.
         for _ in range(MIGRATE_ROUNDS):
             for pid in set(pids_of(self._dir("pids", path))) - set(pids_of(directory)):
                 try:
@@ -241,7 +232,7 @@ class V1:
                         raise
 
     def _seed_cpuset(self, path: str) -> None:
-        """A new v1 cpuset is empty and accepts no process. So copy the parent's values, from the top down."""
+        """Copy CPUs and memory nodes from parent cgroups, because a new v1 cpuset is empty and accepts no processes."""
         top = self._tops["cpuset"]
         parent = top
         for name in path.strip("/").split("/"):
@@ -252,7 +243,7 @@ class V1:
             parent = child
 
     def _kill_each(self, path: str) -> None:
-        """Without cgroup.kill: send SIGKILL until every process has received it."""
+        """Send SIGKILL to each process in the cgroup. This is the fallback if cgroup.kill is unavailable."""
         signaled: set[int] = set()
         while remaining := set(self.pids(path)) - signaled:
             for pid in remaining:
@@ -264,7 +255,7 @@ class V1:
 
 
 def _grow_first(writes: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    """The memory limit must never exceed the memory + swap limit. So when it grows, write memory + swap first."""
+    """Reorder the writes so that the memory limit never exceeds the combined memory and swap limit."""
     names = [os.path.basename(file) for file, _ in writes]
     if "memory.memsw.limit_in_bytes" not in names or "memory.limit_in_bytes" not in names:
         return writes

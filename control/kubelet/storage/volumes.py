@@ -33,9 +33,9 @@ from knarr.protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 SUBPATHS = "volume-subpaths"
-"""Subdirectory of a pod's directory with the bind mounts of ``Volumes.subpath``."""
+"""The subdirectory of a pod's directory that holds the bind mounts for subPaths."""
 DISK_MODE, MEMORY_MODE = 0o777, 0o1777
-"""As in Kubernetes, only a tmpfs is sticky: on disk, containers of different users may replace each other's files."""
+"""The modes of volume directories on disk and in memory. As in Kubernetes, only a tmpfs gets the sticky bit."""
 
 
 def refuse_block_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> None:
@@ -49,9 +49,9 @@ def refuse_block_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVol
 
 
 class Volumes:
-    """The volumes of this node's pods, below ``root``: ``<root>/<pod uid>/volumes/<volume name>``.
+    """Manages the volume directories of pods, at ``<root>/<pod uid>/volumes/<volume name>``.
 
-    ``node_files`` is set if host paths belong to the node, and not to the host.
+    If ``node_files`` is given, hostPath volumes are resolved in the node's own directory tree instead of on the host.
     """
 
     def __init__(self, root: Path, node_files: NodeFiles | None = None) -> None:
@@ -104,7 +104,10 @@ class Volumes:
         return path
 
     def _locate(self, path: str, relocates: bool = True) -> Location:
-        """Where a path of the node is on the host. ``relocates``: /var/lib/kubelet is this kubelet's directory."""
+        """Translate a path on the node to a path on the host.
+
+        With ``relocates``, /var/lib/kubelet maps to the kubelet's root directory.
+        """
         if self._node_files is not None:
             return self._node_files.locate(path)
         return Location(PurePosixPath(path), relocate(path, self.root.parent) if relocates else Path(path))
@@ -112,7 +115,10 @@ class Volumes:
     def node_mounts(
         self, pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]
     ) -> dict[str, list[NodeMount]]:
-        """With node files: for each volume that is a path of the node, its ``NodeFiles.mounts_of``. Raises OSError."""
+        """Return the host mounts that must appear inside each hostPath or local volume, by volume name.
+
+        The result is empty unless the node has its own directory tree. Raises OSError.
+        """
         if self._node_files is None:
             return {}
         paths = {volume.name: _path_on_node(pod, volume, claimed) for volume in pod.spec.volumes}
@@ -136,8 +142,10 @@ class Volumes:
     def subpath(
         self, pod: core.Pod, container: str, index: int, volume: str, path: str, node_mounts: Sequence[NodeMount] = ()
     ) -> Path:
-        """Bind-mount ``path`` of a volume for volumeMount ``index`` of a container, and return the mount point. The
-        mount lasts until the pod's directory is removed. ``node_mounts`` are the volume's. Raises ConfigError."""
+        """Bind-mount a volume's subPath in the pod's directory, and return the path that the runtime should mount.
+
+        ``index`` is the position of the volumeMount in the container's spec. Raises ConfigError.
+        """
         target = self.pod_dir(pod.metadata.uid) / SUBPATHS / container / str(index)
         source = Path(volume)
         part = PurePosixPath(path)
@@ -188,7 +196,7 @@ def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sourc
 
 
 def _create_on_disk(path: Path, ownership: Ownership) -> None:
-    """Create a directory, unless it exists: a container may have changed its mode or owner since."""
+    """Create a volume directory on disk. An existing directory keeps its mode and owner."""
     if not path.exists():
         incomplete = path.with_name(f".{path.name}")
         incomplete.mkdir(parents=True, exist_ok=True)
@@ -256,7 +264,7 @@ HOST_PATH_TYPES = {
 
 
 def _path_on_node(pod: core.Pod, volume: core.Volume, claimed: Mapping[str, core.PersistentVolume | None]) -> str:
-    """The path of a hostPath volume, or that of a claim's hostPath or local volume; otherwise empty."""
+    """Return the node path of a hostPath or local volume, whether inline or claimed. Return "" for other volumes."""
     persistent = claimed.get(claims.name_for(pod, volume))
     if persistent is None:
         return volume.volumeSource.hostPath.path
@@ -265,7 +273,7 @@ def _path_on_node(pod: core.Pod, volume: core.Volume, claimed: Mapping[str, core
 
 
 def _host_path(location: Location, kind: str) -> Path:
-    """Check the type of a host path, and create the path if its type says so. Raises ConfigError, OSError."""
+    """Check a hostPath volume's type, and create the path if the type allows that. Raises ConfigError or OSError."""
     path = location.host_path
     if kind in ("DirectoryOrCreate", "FileOrCreate", "") and not path.exists():
         if location.is_read_only:
