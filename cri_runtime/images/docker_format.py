@@ -3,14 +3,14 @@
 import json
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.cri_runtime.images.oci.reference import parse
 
 if TYPE_CHECKING:
-    from knarr.protos.knarr.images_pb2 import Image, InspectResponse
+    from knarr.protos.knarr.images_pb2 import HistoryEntry, Image, InspectResponse
 
 
 async def filter_images(
@@ -92,8 +92,11 @@ def repository(name: str) -> str:
     return familiar(parse(name).name)
 
 
-def document_of(response: "InspectResponse") -> dict[str, Any]:
-    """What ``docker image inspect`` shows, without the fields that the image does not set."""
+def document_of(response: "InspectResponse", steps: Sequence["HistoryEntry"] = ()) -> dict[str, Any]:
+    """What ``docker image inspect`` shows, without the fields that the image does not set.
+
+    ``steps`` is the image's history, in which its parent is found.
+    """
     image = response.image
     config = json.loads(response.config)
     rootfs = config.get("rootfs") or {}
@@ -105,8 +108,11 @@ def document_of(response: "InspectResponse") -> dict[str, Any]:
         "Variant": config.get("variant"),
         "DockerVersion": config.get("docker_version"),
     }
+    seconds, nanoseconds = divmod(response.tagged_ns, 10**9)
+    tagged = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09d}Z"
     return {
         "Id": image.id,
+        "Parent": steps[1].id if len(steps) > 1 else "",
         "RepoTags": [*map(familiar, image.repo_tags)],
         "RepoDigests": [*map(familiar, image.repo_digests or response.index_digests)],
         **{name: value for name, value in optional.items() if value},
@@ -115,4 +121,6 @@ def document_of(response: "InspectResponse") -> dict[str, Any]:
         "Size": image.size_bytes,
         "Config": config.get("config") or {},
         "RootFS": {"Type": rootfs.get("type", "layers"), "Layers": rootfs.get("diff_ids") or []},
+        "GraphDriver": {"Data": None, "Name": "overlayfs"},
+        "Metadata": {"LastTagTime": tagged if seconds else "0001-01-01T00:00:00Z"},
     }

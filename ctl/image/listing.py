@@ -130,16 +130,17 @@ async def inspect(
 ) -> None:
     """Display details of images as JSON: docker's fields, and the OCI manifest."""
     responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
-    documents = [_document(response) for response in responses]
+    documents = [await _document(images, response) for response in responses]
     cli.echo(format_documents(documents, form, "Image"), raw=True)
 
 
-def _document(response: pb.InspectResponse) -> dict[str, Any]:
+async def _document(images: "ImagesStub", response: pb.InspectResponse) -> dict[str, Any]:
     if response.image.artifact_type:
         return _artifact_document(response)
     from knarr.cri_runtime.images.docker_format import document_of
 
-    document = document_of(response)
+    history = await images.History(pb.HistoryRequest(image=response.image.id))
+    document = document_of(response, history.entries)
     config = {**zero_values.IMAGE_CONFIG, **document["Config"]}
     return {**zero_values.IMAGE, **document, "Config": config, "Manifest": json.loads(response.manifest)}
 

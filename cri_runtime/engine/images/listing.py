@@ -10,7 +10,6 @@ from knarr.cri_runtime.engine.errors import BadRequest, NotFound
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.images.names import find, inspect, report_removal
 from knarr.cri_runtime.engine.model.response_types import JsonObject
-from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.cri_runtime.images.docker_format import document_of, familiar, filter_images
 from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.protos.knarr import images_pb2 as pb
@@ -79,17 +78,14 @@ async def document(engine: Engine, name: str, version: Version) -> JsonObject:
     """What ``docker image inspect`` shows. Raises NotFound, BadRequest."""
     response = await inspect(engine, name)
     steps = (await engine.images.History(pb.HistoryRequest(image=response.image.id))).entries
-    fields = document_of(response)
+    fields = document_of(response, steps)
     return {
         "Id": response.image.id,
-        "Parent": steps[1].id if len(steps) > 1 else "",
         **dict.fromkeys(("Comment", "DockerVersion", "Author"), ""),
         **({"Created": "0001-01-01T00:00:00Z", "VirtualSize": fields["Size"]} if version < (1, 44) else {}),
         **({"Container": "", "ContainerConfig": _CONFIG_BEFORE_1_50} if version < (1, 45) else {}),
         **fields,
         "Config": {**(_CONFIG_BEFORE_1_50 if version < (1, 50) else _CONFIG), **fields["Config"]},
-        "GraphDriver": {"Data": None, "Name": "overlayfs"},
-        "Metadata": {"LastTagTime": timestamp(response.tagged_ns)},
     }
 
 
