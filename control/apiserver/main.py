@@ -421,12 +421,12 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
     """
     allocator = Allocator(options.service_cidr, node_ports=options.node_ports)
     signer = read_issuer(options.signing_key, options.issuer, options.audiences) if options.signing_key else None
-    sealer = read_encryptor(options.encryption) if options.encryption else NO_ENCRYPTION
+    encryptor = read_encryptor(options.encryption) if options.encryption else NO_ENCRYPTION
     store = Client(options.store_endpoints, options.store_tls, namespace=options.store_prefix.encode())
     async with store as etcd, asyncio.TaskGroup() as tasks:
-        feed = Feed(etcd, sealer)
+        feed = Feed(etcd, encryptor)
         webhook_client = WebhookClient(feed)
-        storage = ConvertingStorage(etcd, sealer, webhook_client)
+        storage = ConvertingStorage(etcd, encryptor, webhook_client)
         counts_quotas = "resourcequota" in options.controllers
         registry = VersionedRegistry(
             storage, feed, allocator, EventLeases(storage), signer, options.admission_plugins, counts_quotas

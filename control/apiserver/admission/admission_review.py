@@ -80,7 +80,7 @@ def _namespace_labels(request: Request, feed: Feed) -> Mapping[str, str] | None:
     return {} if request.namespace else None
 
 
-async def review_of(request: Request, kind: Kind, line: WebhookClient) -> dict[str, JSON]:
+async def review_of(request: Request, kind: Kind, client: WebhookClient) -> dict[str, JSON]:
     """Build the ``request`` of an AdmissionReview, with objects in the version of ``kind``. Raises InternalError."""
     request_kind = _requested_kind(request)
     namespace = request.namespace
@@ -89,7 +89,7 @@ async def review_of(request: Request, kind: Kind, line: WebhookClient) -> dict[s
     if request.subresource in BODY_SUBRESOURCES:
         new, old = (None if obj is None else to_json(obj) for obj in (request.obj, request.old))
     else:
-        new, old = await _in_version(request.obj, kind, line), await _in_version(request.old, kind, line)
+        new, old = await _in_version(request.obj, kind, client), await _in_version(request.old, kind, client)
     return {
         "uid": str(uuid.uuid4()),
         "kind": _type_of(request, kind),
@@ -134,16 +134,16 @@ def _options_of(request: Request) -> JSON:
     }
 
 
-async def _in_version(obj: ApiObject | None, kind: Kind, line: WebhookClient) -> JSON:
+async def _in_version(obj: ApiObject | None, kind: Kind, client: WebhookClient) -> JSON:
     if obj is None:
         return None
     if has_webhook(kind):
-        (obj,) = await convert(line, kind, [obj])
+        (obj,) = await convert(client, kind, [obj])
     data = await compute(lambda: to_json(load(kind.from_stored)(obj) if kind.stored_as else obj))
     return {**data, "apiVersion": kind.api_version}
 
 
-async def replace_object(request: Request, data: JSON, kind: Kind, line: WebhookClient, *, is_strict: bool) -> None:
+async def replace_object(request: Request, data: JSON, kind: Kind, client: WebhookClient, *, is_strict: bool) -> None:
     """Replace the object of the request with ``data``, which is in the version of ``kind``. Raises DecodeError.
 
     Defaults are set again. Unknown fields are dropped, unless ``is_strict`` makes them an error.
@@ -168,5 +168,5 @@ async def replace_object(request: Request, data: JSON, kind: Kind, line: Webhook
 
     new = await compute(read)
     if has_webhook(kind):
-        (new,) = await convert(line, request_kind, [new])
+        (new,) = await convert(client, request_kind, [new])
     request.obj.CopyFrom(new)

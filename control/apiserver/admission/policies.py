@@ -73,23 +73,23 @@ class Verdict:
 
 
 async def _run(
-    work: Callable[["Expressions"], T], bound: BoundPolicy, request: Request, feed: Feed, line: WebhookClient
+    work: Callable[["Expressions"], T], bound: BoundPolicy, request: Request, feed: Feed, client: WebhookClient
 ) -> T:
     """Call ``work`` with a CEL evaluator for the policy. Raises ExpressionError."""
     from knarr.control.apiserver.admission.expressions import run
 
     inputs = {"params": bound.params, "namespaceObject": namespace_of(request, feed)}
     inputs = {name: None if obj is None else to_json(obj) for name, obj in inputs.items()}
-    inputs["request"] = await review_of(request, bound.kind, line)
+    inputs["request"] = await review_of(request, bound.kind, client)
     return await run(work, inputs, request, feed, bound.policy.spec.variables)
 
 
-async def validate(request: Request, feed: Feed, line: WebhookClient) -> None:
+async def validate(request: Request, feed: Feed, client: WebhookClient) -> None:
     """Check a request against all validating policies. Raises ApiError."""
     for bound in _matching_policies(VALIDATING, request, feed):
         spec = bound.policy.spec
         try:
-            verdict = await _run(partial(_verdict, bound), bound, request, feed, line)
+            verdict = await _run(partial(_verdict, bound), bound, request, feed, client)
         except ExpressionError as err:
             verdict = Verdict([] if spec.failurePolicy == "Ignore" else [(0, str(err), "")])
         _enforce(bound, request, verdict)
@@ -146,7 +146,7 @@ def _enforce(bound: BoundPolicy, request: Request, verdict: Verdict) -> None:
 
 
 async def mutate(
-    request: Request, feed: Feed, line: WebhookClient, results: dict[str, Any], is_reinvocation: bool
+    request: Request, feed: Feed, client: WebhookClient, results: dict[str, Any], is_reinvocation: bool
 ) -> bool:
     """Apply all mutating policies to ``request.obj``, and return whether the object changed. Raises ApiError.
 
@@ -163,12 +163,12 @@ async def mutate(
         ):
             continue
         try:
-            if not await _run(methodcaller("match", spec.matchConditions), bound, request, feed, line):
+            if not await _run(methodcaller("match", spec.matchConditions), bound, request, feed, client):
                 continue
             for mutation in spec.mutations:
-                data = await _run(partial(_apply_mutation, mutation, bound.kind), bound, request, feed, line)
+                data = await _run(partial(_apply_mutation, mutation, bound.kind), bound, request, feed, client)
                 if data is not None:
-                    await replace_object(request, data, bound.kind, line, is_strict=True)
+                    await replace_object(request, data, bound.kind, client, is_strict=True)
                     changed = True
             results[binding] = meta.copy_of(request.obj)
         except (ExpressionError, DecodeError, patch.PatchError, structure.ItemKeyError) as err:

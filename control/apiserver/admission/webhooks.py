@@ -59,11 +59,11 @@ class Webhooks:
     def __init__(self, feed: Feed, enabled: Collection[str]) -> None:
         self._feed = feed
         self._enabled = enabled
-        self._line = WebhookClient(feed)
+        self._client = WebhookClient(feed)
 
     async def aclose(self) -> None:
         """Close all connections."""
-        await self._line.aclose()
+        await self._client.aclose()
 
     async def mutate(self, request: Request, readmit: Callable[[], Awaitable[None]] | None = None) -> None:
         """Apply mutating policies and then webhooks to ``request.obj`` in place. Raises ApiError.
@@ -76,7 +76,9 @@ class Webhooks:
         last_seen: dict[int, Any] = {}
         results: dict[str, Any] = {}
         for is_reinvocation in (False, True):
-            changed = has_policies and await policies.mutate(request, self._feed, self._line, results, is_reinvocation)
+            changed = has_policies and await policies.mutate(
+                request, self._feed, self._client, results, is_reinvocation
+            )
             for index, hook in enumerate(hooks):
                 if is_reinvocation and (
                     hook.reinvocationPolicy != "IfNeeded" or last_seen.get(index) in (None, _content(request))
@@ -96,13 +98,13 @@ class Webhooks:
         if call is None or response is None or not response.get("patch"):
             return False
         before = _content(request)
-        await _apply(call, request, response, self._line)
+        await _apply(call, request, response, self._client)
         return _content(request) != before
 
     async def validate(self, request: Request) -> None:
         """Run the validating policies, and then the validating webhooks. Raises ApiError if the request is denied."""
         if plugins.VALIDATING_POLICY in self._enabled:
-            await policies.validate(request, self._feed, self._line)
+            await policies.validate(request, self._feed, self._client)
         hooks = list(self._hooks(VALIDATING, request.kind)) if plugins.VALIDATING_WEBHOOK in self._enabled else []
         calls = [call for hook in hooks if (call := await self._call(hook, request))]
         if calls:
@@ -126,7 +128,7 @@ class Webhooks:
         )
         if kind is None:
             return None
-        call = Call(hook, kind, await review_of(request, kind, self._line))
+        call = Call(hook, kind, await review_of(request, kind, self._client))
         if not hook.matchConditions:
             return call
         from knarr.control.apiserver.admission.expressions import run
@@ -154,7 +156,7 @@ class Webhooks:
         if request.dry_run and hook.sideEffects not in ("None", "NoneOnDryRun"):
             raise errors.BadRequest(f'admission webhook "{hook.name}" does not support dry run')
         try:
-            response = await self._line.post(hook, call.review, is_mutating)
+            response = await self._client.post(hook, call.review, is_mutating)
         except (OSError, ValueError, errors.ApiError) as err:
             if hook.failurePolicy == "Ignore":
                 return None
@@ -174,7 +176,7 @@ def _content(request: Request) -> bytes:
     return b"" if request.obj is None else request.obj.SerializeToString(deterministic=True)
 
 
-async def _apply(call: Call, request: Request, response: Mapping[str, Any], line: WebhookClient) -> None:
+async def _apply(call: Call, request: Request, response: Mapping[str, Any], client: WebhookClient) -> None:
     """Apply the webhook's JSON patch to ``request.obj``. Raises InternalError."""
     try:
         operations = json.loads(base64.b64decode(response["patch"], validate=True))
@@ -183,7 +185,7 @@ async def _apply(call: Call, request: Request, response: Mapping[str, Any], line
         if request.obj is None:
             raise ValueError("it attempted to modify the object, which is not supported for this operation")
         data = await compute(patch.apply_operations, call.review["object"], operations)
-        await replace_object(request, data, call.kind, line, is_strict=False)
+        await replace_object(request, data, call.kind, client, is_strict=False)
     except (binascii.Error, ValueError, DecodeError, patch.PatchError) as err:
         message = f'Internal error occurred: the patch of admission webhook "{call.hook.name}" cannot be applied: {err}'
         raise errors.InternalError(message) from err

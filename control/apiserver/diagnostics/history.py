@@ -15,7 +15,7 @@ from knarr.control.apiserver.store.storage import Past
 from knarr.control.insight.changes import changes
 from knarr.protos.knarr import insight_pb2 as pb
 
-VERSIONS, WRITES = 50, 100
+DEFAULT_VERSION_LIMIT, DEFAULT_WRITE_LIMIT = 50, 100
 """The default numbers of versions and writes to return."""
 
 CanRead = Callable[[Kind, str], bool]
@@ -78,7 +78,7 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
         first = registry.journal.time_of(oldest)
         since = f" since {_format_time(first.time_s)}, where its history begins" if first and oldest > 1 else ""
         raise errors.NotFound(f'{kind.resource} "{ref.name}" not found, and there was none{since}')
-    limit = request.limit or VERSIONS
+    limit = request.limit or DEFAULT_VERSION_LIMIT
     latest = past[-limit:]
     journal_entries = await registry.journal.of([entry.revision for entry in latest])
     before: Past | None = past[-limit - 1] if len(past) > limit else None
@@ -140,7 +140,7 @@ async def writes(registry: Registry, request: pb.ChangesRequest, can_read: CanRe
         )
 
     after = _parse_revision(request.resource_version) if request.resource_version else 0
-    entries = await registry.journal.latest(request.limit or WRITES, after, matches)
+    entries = await registry.journal.latest(request.limit or DEFAULT_WRITE_LIMIT, after, matches)
     versions = [_version(*location, entry.revision, entry) for entry in entries if (location := locate(entry.key))]
     return pb.ChangesResponse(versions=versions)
 

@@ -33,8 +33,8 @@ def has_webhook(kind: Kind) -> bool:
 class ConvertingStorage(Storage):
     """A Storage that calls conversion webhooks to convert custom objects to and from the storage version."""
 
-    def __init__(self, etcd: Client, sealer: Encryptor, client: WebhookClient) -> None:
-        super().__init__(etcd, sealer)
+    def __init__(self, etcd: Client, encryptor: Encryptor, client: WebhookClient) -> None:
+        super().__init__(etcd, encryptor)
         self._webhook_client = client
 
     async def get(self, kind: Kind, key: str) -> Stored | None:

@@ -42,9 +42,9 @@ class Feed:
     custom kinds are added and removed as their CRDs change.
     """
 
-    def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
+    def __init__(self, etcd: Client, encryptor: Encryptor = NO_ENCRYPTION) -> None:
         self._etcd = etcd
-        self._sealer = sealer
+        self._encryptor = encryptor
         self.kinds = Kinds()
         self._caches = {kind: Cache() for kind in KINDS}
         self.nodes = NodeGraph(self._caches[PODS])
@@ -166,7 +166,7 @@ class Feed:
             more = page.more
             for kv in page.kvs:
                 for kind in self._kinds_at(kv.key.decode(errors="replace")):
-                    if item := await compute(_try_decode, kind, kv, self._sealer):
+                    if item := await compute(_try_decode, kind, kv, self._encryptor):
                         by_kind[kind].append(item)
             start = page.kvs[-1].key + b"\0" if page.kvs else start
         return by_kind, revision
@@ -241,7 +241,7 @@ class Feed:
 
     async def _object_of(self, kind: Kind, event: kv_pb2.Event) -> Stored | None:
         is_gone = event.type == kv_pb2.Event.DELETE
-        return None if is_gone else await compute(_try_decode, kind, event.kv, self._sealer)
+        return None if is_gone else await compute(_try_decode, kind, event.kv, self._encryptor)
 
     def _advance(self, revision: int, touched: set[Kind] | None = None) -> None:
         self.revision = max(self.revision, revision)
@@ -263,10 +263,10 @@ class Feed:
         self._waiters = waiting
 
 
-def _try_decode(kind: Kind, kv: kv_pb2.KeyValue, sealer: Encryptor) -> Stored | None:
+def _try_decode(kind: Kind, kv: kv_pb2.KeyValue, encryptor: Encryptor) -> Stored | None:
     """Decode a key-value pair. An undecodable value is logged and yields None, so that the rest is still served."""
     try:
-        return decode(kind, kv, sealer)
+        return decode(kind, kv, encryptor)
     except DecodeError as err:
         log.error(
             "ignored a key whose value is not an object of its kind",

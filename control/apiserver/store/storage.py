@@ -106,10 +106,10 @@ def prefix_of(kind: Kind, namespace: str = "") -> str:
     return kind.registry_prefix + (f"{namespace}/" if namespace and kind.namespaced else "")
 
 
-def decode(kind: Kind, kv: KeyValue, sealer: Encryptor = NO_ENCRYPTION) -> Stored:
+def decode(kind: Kind, kv: KeyValue, encryptor: Encryptor = NO_ENCRYPTION) -> Stored:
     """The object of a key-value pair. Raises codec.DecodeError for bytes that are not an object."""
     key = kv.key.decode()
-    value, is_stale = sealer.open(kind, key, kv.value)
+    value, is_stale = encryptor.open(kind, key, kv.value)
     obj = from_envelope(value, kind.message) if value.startswith(MAGIC) else _from_json(kind, value)
     if not isinstance(obj, kind.message) and not (kind.custom and type(obj) in kind.custom.versions.values()):
         raise DecodeError([("kind", f"{key} holds a {obj.DESCRIPTOR.full_name}, not a {kind.kind}")])
@@ -173,9 +173,9 @@ class Past(NamedTuple):
 class Storage:
     """Reads and writes objects. Raises ApiErrors for failures of the store, KeyExists and Changed for races."""
 
-    def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
+    def __init__(self, etcd: Client, encryptor: Encryptor = NO_ENCRYPTION) -> None:
         self._etcd = etcd
-        self._sealer = sealer
+        self._encryptor = encryptor
         self.journal = Journal(etcd)
 
     async def get(self, kind: Kind, key: str) -> Stored | None:
@@ -207,7 +207,7 @@ class Storage:
     async def create(self, kind: Kind, key: str, obj: "ApiObject", lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
         name = key.encode()
-        value = self._sealer.seal(kind, key, await compute(encode, kind, obj))
+        value = self._encryptor.seal(kind, key, await compute(encode, kind, obj))
         started_at = monotonic()
         response = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
         if not response.succeeded:
@@ -223,7 +223,7 @@ class Storage:
     ) -> int:
         """Overwrite ``key`` if it is still at ``revision``, and return the new revision. Raises Changed or Outdated."""
         name = key.encode()
-        value = self._sealer.seal(kind, key, await compute(encode, kind, obj))
+        value = self._encryptor.seal(kind, key, await compute(encode, kind, obj))
         started_at = monotonic()
         response = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
         written = await self._check_txn(kind, response, revision)
@@ -256,7 +256,7 @@ class Storage:
         for event in events:
             with suppress(DecodeError):
                 exists = event.type != event.DELETE
-                stored = await compute(decode, kind, event.kv, self._sealer) if exists else None
+                stored = await compute(decode, kind, event.kv, self._encryptor) if exists else None
                 past.append(Past(event.kv.mod_revision, stored))
         return past, oldest
 
@@ -331,7 +331,7 @@ class Storage:
             return op_delete(name)
         return op_put(
             name,
-            self._sealer.seal(companion.kind, companion.key, encode(companion.kind, companion.obj)),
+            self._encryptor.seal(companion.kind, companion.key, encode(companion.kind, companion.obj)),
             lease=companion.lease,
         )
 
@@ -350,7 +350,7 @@ class Storage:
     def _decode(self, kind: Kind, kv: KeyValue) -> Stored:
         """Decode a key-value pair. Raises InternalError with the key if its bytes are not an object."""
         try:
-            return decode(kind, kv, self._sealer)
+            return decode(kind, kv, self._encryptor)
         except DecodeError as err:
             name = kv.key.decode(errors="replace")
             raise InternalError(

@@ -109,18 +109,18 @@ def reconcile(
         held_s: a function that returns the seconds until a node's failed pod may be replaced.
     """
     claimed = claim(owner, pods)
-    measure = PodChecker(mark, owner.spec.minReadySeconds, now)
+    checker = PodChecker(mark, owner.spec.minReadySeconds, now)
     present = (pod for pod in claimed.owned if not (meta.is_deleting(pod) and meta.pod_is_finished(pod)))
     places = assess_nodes(owner, nodes, present)  # a finalizer on a stopped pod does not delay its successor
-    status, requeue_after_s = _status(owner, places, measure)
+    status, requeue_after_s = _status(owner, places, checker)
     if not settled or meta.is_deleting(owner):
         return Actions(claimed, status=status, requeue_after_s=requeue_after_s)
     failed = [pod for place in places if place.may_continue for pod in place.live if meta.pod_is_finished(pod)]
     held = {node_of(pod): held_s(node_of(pod)) for pod in failed}
     due = [pod for pod in failed if held[node_of(pod)] <= 0]
-    create, delete = _sync_nodes(places, measure, _surge(owner, places) > 0)
+    create, delete = _sync_nodes(places, checker, _surge(owner, places) > 0)
     if not create and not delete and not due and owner.spec.updateStrategy.type != "OnDelete":
-        create, delete = _rolling_update(owner, places, measure)
+        create, delete = _rolling_update(owner, places, checker)
     waits = [wait for wait in (requeue_after_s, *held.values()) if wait is not None and wait > 0]
     new_pods = tuple(pod_for(owner, mark, name) for name in create[:BURST])
     gone = tuple([*due, *delete][:BURST])
@@ -193,7 +193,7 @@ def _add_tolerations(spec: core.PodSpec) -> None:
 # -- pods --------------------------------------------------------------------------------------------------------
 
 
-def _sync_nodes(places: Iterable[DaemonNode], measure: PodChecker, surging: bool) -> tuple[list[str], list[core.Pod]]:
+def _sync_nodes(places: Iterable[DaemonNode], checker: PodChecker, surging: bool) -> tuple[list[str], list[core.Pod]]:
     """The names of nodes that lack a pod, and the pods to delete because they are misscheduled or duplicates."""
     create: list[str] = []
     delete: list[core.Pod] = []
@@ -204,16 +204,16 @@ def _sync_nodes(places: Iterable[DaemonNode], measure: PodChecker, surging: bool
         if place.should_run and not (place.live if surging else place.pods):
             create.append(place.name)
         running = [pod for pod in place.live if not meta.pod_is_finished(pod)]
-        retained = _pods_to_keep(running, measure) if surging else running[:1]
+        retained = _pods_to_keep(running, checker) if surging else running[:1]
         delete += [pod for pod in running if pod not in retained]
     return create, delete
 
 
-def _pods_to_keep(running: Sequence[core.Pod], measure: PodChecker) -> list[core.Pod]:
+def _pods_to_keep(running: Sequence[core.Pod], checker: PodChecker) -> list[core.Pod]:
     """Return the pods to keep on a node during a surge update. A ready old pod stays until the new pod is available."""
-    new = next((pod for pod in running if measure.is_current(pod)), None)
-    old = next((pod for pod in running if not measure.is_current(pod)), None)
-    if new is not None and old is not None and (measure.is_available(new) or not meta.pod_is_ready(old)):
+    new = next((pod for pod in running if checker.is_current(pod)), None)
+    old = next((pod for pod in running if not checker.is_current(pod)), None)
+    if new is not None and old is not None and (checker.is_available(new) or not meta.pod_is_ready(old)):
         return [new]
     return [pod for pod in (new, old) if pod is not None]
 
@@ -225,18 +225,18 @@ def _surge(owner: apps.DaemonSet, places: Iterable[DaemonNode]) -> int:
 
 
 def _rolling_update(
-    owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
+    owner: apps.DaemonSet, places: Sequence[DaemonNode], checker: PodChecker
 ) -> tuple[list[str], list[core.Pod]]:
     """Return the nodes that need an updated pod and the outdated pods to delete, within maxSurge or maxUnavailable."""
     eligible = [place for place in places if place.should_run]
-    old = [place for place in eligible if place.live and not any(measure.is_current(pod) for pod in place.live)]
-    serving = [place for place in old if any(measure.is_available(pod) for pod in place.live)]
+    old = [place for place in eligible if place.live and not any(checker.is_current(pod) for pod in place.live)]
+    serving = [place for place in old if any(checker.is_available(pod) for pod in place.live)]
     broken = [place for place in old if place not in serving]
     surge = _surge(owner, places)
     if surge:
         in_progress = sum(len(place.live) > 1 for place in eligible)
         return [place.name for place in [*broken, *serving[: max(0, surge - in_progress)]]], []
-    missing = sum(not any(measure.is_available(pod) for pod in place.live) for place in eligible)
+    missing = sum(not any(checker.is_available(pod) for pod in place.live) for place in eligible)
     max_unavailable = max(1, scaled_value(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(eligible)))
     return [], [pod for place in [*broken, *serving[: max(0, max_unavailable - missing)]] for pod in place.live]
 
@@ -245,12 +245,12 @@ def _rolling_update(
 
 
 def _status(
-    owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
+    owner: apps.DaemonSet, places: Sequence[DaemonNode], checker: PodChecker
 ) -> tuple[apps.DaemonSetStatus, float | None]:
     """Return the status, and the seconds until the next pod becomes available, or None if no pod is waiting."""
     desired = sum(place.should_run for place in places)
     first = [place.pods[0] for place in places if place.should_run and place.pods]
-    waits = [wait for pod in first if (wait := measure.wait_s(pod)) is not None]
+    waits = [wait for pod in first if (wait := checker.wait_s(pod)) is not None]
     available = sum(wait <= 0 for wait in waits)
     status = apps.DaemonSetStatus(
         observedGeneration=owner.metadata.generation,
@@ -258,7 +258,7 @@ def _status(
         currentNumberScheduled=len(first),
         numberMisscheduled=sum(not place.should_run and bool(place.pods) for place in places),
         numberReady=len(waits),
-        updatedNumberScheduled=sum(map(measure.is_current, first)),
+        updatedNumberScheduled=sum(map(checker.is_current, first)),
         numberAvailable=available,
         numberUnavailable=desired - available,
     )

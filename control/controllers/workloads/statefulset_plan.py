@@ -129,7 +129,7 @@ class Members:
     def __init__(self, owner: apps.StatefulSet, history: History, owned: Iterable[core.Pod], now: float) -> None:
         self.owner = owner
         self.history = history
-        self.measure = PodChecker(history.present.metadata.name, owner.spec.minReadySeconds, now)
+        self.checker = PodChecker(history.present.metadata.name, owner.spec.minReadySeconds, now)
         self.pods = dict(sorted((ordinal_of(owner, pod) or 0, pod) for pod in owned))
         start = owner.spec.ordinals.start
         self.desired = range(start, start + (owner.spec.replicas if owner.spec.HasField("replicas") else 1))
@@ -145,7 +145,7 @@ class Members:
         delete: list[core.Pod] = []
         for ordinal in self.desired:
             pod = self.pods.get(ordinal)
-            if self.measure.is_available(pod):
+            if self.checker.is_available(pod):
                 continue
             if pod is None:
                 create.append(ordinal)
@@ -182,7 +182,7 @@ class Members:
         return pod_for(self.owner, ordinal, template, revision.metadata.name)
 
     def _is_outdated(self, ordinal: int, pod: core.Pod) -> bool:
-        return self.rolls and ordinal >= self.update_from and not self.measure.is_current(pod)
+        return self.rolls and ordinal >= self.update_from and not self.checker.is_current(pod)
 
     def _is_stuck(self, ordinal: int, pod: core.Pod) -> bool:
         """Return whether an outdated, unready pod should be replaced without waiting for it to become ready.
@@ -199,14 +199,14 @@ class Members:
     @cached_property
     def _updated_pods_are_available(self) -> bool:
         staying = (pod for ordinal, pod in self.pods.items() if ordinal in self.desired)
-        return all(self.measure.is_available(pod) for pod in staying if self.measure.is_current(pod))
+        return all(self.checker.is_available(pod) for pod in staying if self.checker.is_current(pod))
 
     def _renew(self, condemned: Sequence[core.Pod]) -> Iterable[core.Pod]:
         """Outdated pods to replace, within maxUnavailable: unavailable ones first, then the highest ordinals."""
         rolling = self.owner.spec.updateStrategy.rollingUpdate
         missing_max = rolling.maxUnavailable if rolling.HasField("maxUnavailable") else IntOrString(intVal=1)
         max_unavailable = max(1, scaled_value(missing_max, len(self.desired), math.floor))
-        missing = {ordinal for ordinal in self.desired if not self.measure.is_available(self.pods.get(ordinal))}
+        missing = {ordinal for ordinal in self.desired if not self.checker.is_available(self.pods.get(ordinal))}
         outdated = [
             ordinal
             for ordinal, pod in reversed(self.pods.items())
@@ -226,7 +226,7 @@ class Members:
     def status(self) -> tuple[apps.StatefulSetStatus, float | None]:
         """Return the status, and the seconds until the next pod becomes available, or None if no pod is waiting."""
         staying = [pod for pod in self.pods.values() if not meta.is_deleting(pod)]
-        waits = [wait for pod in self.pods.values() if (wait := self.measure.wait_s(pod)) is not None]
+        waits = [wait for pod in self.pods.values() if (wait := self.checker.wait_s(pod)) is not None]
         previous = [pod for pod in staying if pod.metadata.labels.get(HASH_LABEL) == self.previous.metadata.name]
         status = apps.StatefulSetStatus(
             observedGeneration=self.owner.metadata.generation,
@@ -234,7 +234,7 @@ class Members:
             readyReplicas=len(waits),
             availableReplicas=sum(wait <= 0 for wait in waits),
             currentReplicas=len(previous),
-            updatedReplicas=sum(map(self.measure.is_current, staying)),
+            updatedReplicas=sum(map(self.checker.is_current, staying)),
             currentRevision=self.previous.metadata.name,
             updateRevision=self.history.present.metadata.name,
             collisionCount=self.owner.status.collisionCount,
