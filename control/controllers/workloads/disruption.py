@@ -1,4 +1,4 @@
-"""The disruption controller: computes how many pods each PodDisruptionBudget allows to evict. ``assess`` is pure."""
+"""The disruption controller, which computes how many evictions each PodDisruptionBudget allows."""
 
 import logging
 from collections.abc import Callable, Sequence
