@@ -20,7 +20,7 @@ SIGNAL_PREFIX = "SIGNAL_"
 
 
 def load_pod_config(path: Path) -> "PodSandboxConfig":
-    """Read a PodSandboxConfig. Generate a missing uid. Raises CtlError, which names file and field."""
+    """Read a PodSandboxConfig from a file, generating a UID if there is none. Raises CtlError if it is invalid."""
     from knarr.protos.cri.runtime_pb2 import PodSandboxConfig
 
     config = _load(path, PodSandboxConfig())
@@ -31,7 +31,7 @@ def load_pod_config(path: Path) -> "PodSandboxConfig":
 
 
 def load_container_config(path: Path) -> "ContainerConfig":
-    """Read a ContainerConfig. Raises CtlError, which names file and field."""
+    """Read a ContainerConfig from a file. Raises CtlError if it is invalid."""
     from knarr.protos.cri.runtime_pb2 import ContainerConfig
 
     config = _load(path, ContainerConfig())
@@ -69,7 +69,7 @@ def _load(path: Path, message: ConfigT) -> ConfigT:
 
 
 def unknown_fields(data: object, descriptor: Any, path: str = "") -> list[str]:
-    """The paths in ``data`` for which the message has no field. crictl ignores these silently."""
+    """Return the dotted paths of the keys in ``data`` that the protobuf message does not define."""
     if not isinstance(data, dict) or descriptor is None:
         return []
     fields = {name: field for field in descriptor.fields for name in (field.name, field.json_name)}
@@ -88,7 +88,7 @@ def _is_map(field: "FieldDescriptor") -> bool:
 
 
 def encode_env_values(data: dict[str, Any]) -> None:
-    """Encode the plain text of ``envs[].value`` in place, as protobuf's JSON format needs it for bytes."""
+    """Base64-encode each ``envs[].value`` in place, because protobuf's JSON format requires that for bytes fields."""
     envs = data.get("envs")
     if isinstance(envs, list):
         for env in envs:
@@ -97,7 +97,7 @@ def encode_env_values(data: dict[str, Any]) -> None:
 
 
 def prefix_signal(data: dict[str, Any]) -> None:
-    """Replace crictl's ``stop_signal: SIGUSR1`` in place by the name in CRI's newer definitions."""
+    """Rewrite a stop signal such as ``SIGUSR1`` in place to its CRI enum name, ``SIGNAL_SIGUSR1``."""
     for key in ("stop_signal", "stopSignal"):
         name = data.get(key)
         if isinstance(name, str) and not name.startswith(SIGNAL_PREFIX):
@@ -105,7 +105,7 @@ def prefix_signal(data: dict[str, Any]) -> None:
 
 
 def labels_of(pairs: tuple[str, ...]) -> dict[str, str]:
-    """``key=value`` flags as a map. Raises CtlError."""
+    """Parse ``key=value`` strings into a dict. Raises CtlError."""
     labels = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")

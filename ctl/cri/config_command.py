@@ -1,4 +1,4 @@
-"""Commands that need no runtime: crictl's settings file, and completion."""
+"""The ``ctl cri config`` and ``ctl cri completion`` commands, which work without a runtime."""
 
 from pathlib import Path
 

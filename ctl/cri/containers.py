@@ -1,4 +1,4 @@
-"""Containers: ps, inspect, create, start, run, stop, rm."""
+"""The ``ctl cri`` commands for containers: ps, inspect, create, start, run, stop, rm and update."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ async def inspect(
 
 
 async def status_of(cri: Cri, container_id: str, verbose: bool = False) -> pb.ContainerStatusResponse:
-    """The ContainerStatus response. Raises CtlError."""
+    """Fetch a container's status from the runtime. Raises CtlError."""
     from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ContainerStatusRequest(container_id=container_id, verbose=verbose)
@@ -203,7 +203,7 @@ async def create(
 
 
 def _should_pull(flags: dict[str, Any], default: bool) -> bool:
-    """Whether to pull. Removes both flags from ``flags``. Raises CtlError if they contradict each other."""
+    """Pop ``no_pull`` and ``with_pull`` from ``flags``, and return whether to pull. Raises CtlError if both are set."""
     no_pull = flags.pop("no_pull")
     with_pull = flags.pop("with_pull")
     if no_pull and with_pull:
@@ -332,7 +332,7 @@ async def _remove(cri: Cri, container_id: str, force: bool, keep_logs: bool) -> 
 
 
 def _remove_logs(log: Path) -> None:
-    """Remove a container's log file and its rotated files, like crictl. The runtime keeps them."""
+    """Remove a container's log file and its rotated copies, as crictl does."""
     for path in [log, *log.parent.glob(f"{log.name}.*")]:
         path.unlink(missing_ok=True)
 

@@ -1,5 +1,4 @@
-"""Commands that crictl lacks: diff (changes in a container's root), top (live usage), tree (a pod with all its
-parts)."""
+"""The ``ctl cri`` commands that crictl does not have: ``diff``, ``top`` and ``tree``."""
 
 import asyncio
 import json
@@ -41,17 +40,18 @@ async def diff(cri: Cri, form: str, container_id: str = cli.argument(metavar="CO
 
 
 def info_of(response: "pb.ContainerStatusResponse | pb.PodSandboxStatusResponse") -> dict[str, Any]:
-    """The JSON under ``info`` of a verbose status."""
+    """Parse the JSON in the ``info`` field of a verbose status response."""
     info = json.loads(response.info.get("info", "{}"))
     return info if isinstance(info, dict) else {}
 
 
 def _layers(info: dict[str, Any], status: "pb.ContainerStatus") -> tuple[str, Sequence[str], list[str]]:
-    """(upper, lowers, mount points): from the runtime if it reports them, else from the kernel while it runs."""
+    """Return the upper and lower directories of a container's overlay file system, and its mount points."""
     mounts = [mount.container_path for mount in status.mounts]
     spec = info.get("spec", {})
     if spec.get("upper"):
         return spec["upper"], spec["lower"], [*mounts, *(mount["target"] for mount in spec.get("mounts", []))]
+    # The runtime does not report the layers, so read them from the running process's mount table.
     layers = procfs.root_layers(int(info.get("pid") or 0))
     if layers is None or not layers[0]:
         raise CtlError(f'container "{status.id}": its layers are only visible while it is running on this host')
@@ -89,7 +89,7 @@ async def _sample(cri: Cri) -> dict[str, Any]:
 
 
 def _usage_row(old: "pb.ContainerStats", new: "pb.ContainerStats") -> tuple[float, int, tuple[str, ...]]:
-    """(cpu percent, memory bytes, the row)."""
+    """Return a container's CPU percentage, memory usage in bytes, and table row, computed from two samples."""
     try:
         percent = cpu_percent(old, new)
     except CtlError:  # the runtime measures less often than this command reads
@@ -106,7 +106,7 @@ def _usage_row(old: "pb.ContainerStats", new: "pb.ContainerStats") -> tuple[floa
 
 
 def _cgroup_of_id(container_id: str) -> str:
-    """The path, in its hierarchy, of the cgroup that is named after the container; empty if it is not found."""
+    """Return the relative path of the container's cgroup, or an empty string if it is not found."""
     for hierarchy in (procfs.CGROUPS, procfs.CGROUPS / "memory", procfs.CGROUPS / "unified"):
         for path in (*hierarchy.glob(f"*/{container_id}"), *hierarchy.glob(f"*/*/{container_id}")):
             return str(path.relative_to(hierarchy))
@@ -130,7 +130,7 @@ async def tree(cri: Cri, ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="
 
 
 def draw(branch: Branch) -> Iterator[str]:
-    """The branch and all branches below it, one line each. Pure."""
+    """Yield the lines of text that draw a branch and its descendants as a tree."""
     yield branch.text
     for number, inner in enumerate(branch.below, 1):
         first, rest = ("└─ ", "   ") if number == len(branch.below) else ("├─ ", "│  ")
@@ -186,7 +186,7 @@ def _mount(mount: "pb.Mount") -> str:
 
 
 def _forest(processes: list[tuple[int, int, str]]) -> list[Branch]:
-    """Processes below their parents; those whose parent is elsewhere are roots. Pure."""
+    """Arrange (pid, parent pid, command) tuples into process trees, and return the roots."""
     branches = {pid: Branch(f"{pid}  {command}") for pid, _, command in processes}
     roots: list[Branch] = []
     for pid, parent, _ in processes:

@@ -1,4 +1,4 @@
-"""The ``cri`` group, to which the other modules add their commands, and crictl's global flags."""
+"""Defines the ``ctl cri`` command group and crictl's global flags."""
 
 import math
 import os
@@ -14,7 +14,7 @@ from knarr.ctl.lib.parsing import cli
 
 
 def seconds(text: str) -> int:
-    """A parameter type: the seconds of ``2s``, ``1m`` or a bare number, rounded up."""
+    """Parse a duration such as ``2s``, ``1m`` or ``30``, and round it up to whole seconds."""
     return math.ceil(duration(text))
 
 
@@ -81,8 +81,11 @@ def settings_of(context: Context) -> Settings:
 
 
 def _endpoint(context: Context, flags: dict[str, Any], configured: str) -> str:
-    """The runtime's endpoint: from flags, the variable, an explicit config file, a running cluster, the default
-    config file, or the default socket, in this order."""
+    """Return the endpoint of the runtime to connect to.
+
+    In order of precedence, it comes from a flag, the environment, an explicitly given config file, the running local
+    cluster, the default config file, or the default socket path.
+    """
     flag = flags.get("runtime_endpoint") or context.runtime_flag or os.environ.get(RUNTIME_VARIABLE)
     cluster_endpoint = context.runtime_endpoint
     if flag or not configured:

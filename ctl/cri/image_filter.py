@@ -1,7 +1,7 @@
-"""Filters images like crictl's ``--filter``. Pure.
+"""Filters images in the same way as crictl's ``--filter`` flag (cmd/crictl/image.go in cri-tools).
 
-Source: cri-tools, cmd/crictl/image.go. The conditions apply one after another. ``since`` and ``before`` cut the
-displayed list at the image that they name: ``since`` keeps the images above it, ``before`` those below.
+The conditions are applied in order. ``since=IMAGE`` keeps the images listed above IMAGE, and ``before=IMAGE`` keeps the
+images listed below it. This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ def _print_status(response: pb.ImageStatusResponse) -> None:
 
 
 async def image_status(cri: Cri, reference: str, verbose: bool = False) -> pb.ImageStatusResponse:
-    """The ImageStatus response. Raises CtlError, also when there is no such image."""
+    """Fetch an image's status from the runtime. Raises CtlError if the call fails or the image does not exist."""
     from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
@@ -165,7 +165,7 @@ async def pull(
 
 
 def credentials(creds: str = "", auth: str = "", username: str = "") -> pb.AuthConfig | None:
-    """The AuthConfig for the flags; None without any. Asks for the password if the flags have only a user."""
+    """Build registry credentials from the flags, or return None if none are set. Prompts for a missing password."""
     from knarr.protos.cri import runtime_pb2 as pb
 
     if bool(creds) + bool(auth) + bool(username) > 1:

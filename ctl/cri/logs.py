@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from knarr.protos.cri import runtime_pb2 as pb
 
 FOLLOW_S = 0.2
-"""The pause between reads of a followed file. Python has no inotify."""
+"""How often ``logs --follow`` polls the log file. The standard library has no inotify support."""
 
 
 @cri_command(cri, "logs")

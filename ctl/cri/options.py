@@ -12,12 +12,12 @@ Function = Callable[..., Any]
 
 
 def output(default: str = "table", formats: tuple[str, ...] = ("json", "yaml", "table")) -> Function:
-    """Add ``-o``."""
+    """Return a decorator that adds the ``--output`` option to a command."""
     return cli.option("-o", "--output", "form", type=cli.choice(*formats), default=default, help="Output format.")
 
 
 def document(default: str = "json", formats: tuple[str, ...] = ("json", "yaml", "go-template", "table")) -> Function:
-    """Add ``-o`` and ``--template``. Both become one value, see :func:`with_template`."""
+    """Return a decorator that adds the ``--output`` and ``--template`` options to a command."""
     return cli.options(
         cli.option(
             *("--template", "template"),
@@ -35,20 +35,20 @@ def document(default: str = "json", formats: tuple[str, ...] = ("json", "yaml", 
 
 
 def with_template(values: dict[str, Any]) -> dict[str, Any]:
-    """Put the value of ``--template`` into that of ``-o``: ``go-template=TEXT``."""
+    """Merge ``-o go-template`` and ``--template TEXT`` into the single output format ``go-template=TEXT``."""
     template = values.pop("template", "")
     warn_ignored("without --output go-template", {"--template": template and values.get("form") != "go-template"})
     return {**values, "form": f"go-template={template}"} if values.get("form") == "go-template" else values
 
 
 def warn_ignored_filters(ids: Sequence[str], filters: Mapping[str, Any]) -> None:
-    """Warn about the filters of a command that uses them only if no IDs are given."""
+    """Warn that the filter flags are ignored if the user has also given IDs."""
     names = {"every": "--all", "labels": "--label", "conditions": "--filter"}
     warn_ignored("with IDs", {names.get(name, f"--{name}"): ids and value for name, value in filters.items()})
 
 
 def warn_ignored_list_flags(form: str, quiet: bool, verbose: bool) -> None:
-    """Warn about the flags of a listing that another flag overrides."""
+    """Warn if ``--quiet`` or ``--verbose`` is overridden by another flag."""
     if form != "table":
         warn_ignored(f"with --output {form}", {"--quiet": quiet, "--verbose": verbose})
     elif quiet:
@@ -75,7 +75,7 @@ runtime_handler = cli.option("-r", "--runtime", default="", metavar="HANDLER", h
 
 
 def duration(text: str) -> float:
-    """A parameter type: the seconds of ``2m30s`` or of a bare number."""
+    """Convert a duration such as ``2m30s``, or a plain number, to seconds."""
     return float(text) if text.isdecimal() else parse_duration(text)
 
 
@@ -97,7 +97,7 @@ pull_timeout = cli.option(
 
 
 def state(*states: str, names: tuple[str, ...] = ("-s", "--state")) -> Function:
-    """Add ``-s``, which takes one of the states."""
+    """Return a decorator that adds a ``--state`` filter with the given choices."""
     return cli.option(*names, type=Choice(states, ignores_case=True), help="Filter by state.")
 
 

@@ -12,8 +12,7 @@ NAMESPACES = ("pid", "net", "ipc", "uts", "mnt", "user", "cgroup")
 
 
 def namespaces(pid: int) -> dict[str, str]:
-    """The inode number for each kind of namespace in which the process differs from this one. Empty if the process is
-    gone."""
+    """Return the namespaces that ``pid`` does not share with the current process, as a dict from type to inode."""
     by_kind = {}
     for kind in NAMESPACES:
         try:
@@ -26,7 +25,7 @@ def namespaces(pid: int) -> dict[str, str]:
 
 
 def cgroup_of(pid: int) -> str:
-    """The process's cgroup, in the hierarchy where its path is deepest. Empty if the process is gone."""
+    """Return the process's most deeply nested cgroup path, or an empty string if the process has exited."""
     try:
         return max(procfs.cgroups(pid).values(), key=lambda path: path.count("/"))
     except OSError:
@@ -34,7 +33,7 @@ def cgroup_of(pid: int) -> str:
 
 
 def processes(cgroup: str) -> list[tuple[int, int, str]]:
-    """(pid, parent, command line) of all processes in the cgroup, sorted by pid. Searches all hierarchies."""
+    """Return the pid, parent pid and command line of each process in the cgroup, sorted by pid."""
     pids: set[int] = set()
     for top in (CGROUPS, *(entry for entry in CGROUPS.iterdir() if entry.is_dir())):
         try:
@@ -52,7 +51,10 @@ def _process(pid: int) -> tuple[int, int, str] | None:
 
 
 def root_layers(pid: int) -> tuple[str, list[str]] | None:
-    """(upper, lowers from top to bottom) of the process's root; None if it is not an overlay or the process exited."""
+    """Return the upper and lower directories of a process's overlay root file system.
+
+    Returns None if the root is not an overlay or the process has exited.
+    """
     try:
         roots = [mount for mount in procfs.mounts(pid) if mount.target == "/" and mount.filesystem == "overlay"]
     except OSError:

@@ -1,5 +1,4 @@
-"""Commands about the runtime itself: version, info, runtime-config, update-runtime-config, metricdescs, metricsp,
-events."""
+"""The ``ctl cri`` commands for the runtime itself, such as ``version``, ``info`` and ``events``."""
 
 import asyncio
 

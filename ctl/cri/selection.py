@@ -56,8 +56,10 @@ async def find_containers(
     last: int = 0,
     every: bool = False,
 ) -> list["Container"]:
-    """The containers that match all filters, newest first. Only running ones, unless the filters have ``every``, a
-    state, or a count. Raises CtlError."""
+    """Return the containers that match all filters, newest first. Raises CtlError.
+
+    Only running containers are included, unless ``every``, ``state``, ``latest`` or ``last`` is set.
+    """
     from knarr.protos.cri import runtime_pb2 as pb
 
     warn_ignored("with --latest or --last", {"--state": state and (latest or last)})

@@ -1,4 +1,4 @@
-"""Reads and writes crictl.yaml, crictl's settings file, like crictl."""
+"""Reads and writes crictl's settings file, crictl.yaml."""
 
 import re
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ FALSE = ("0", "f", "false")
 
 @dataclass(frozen=True)
 class Settings:
-    """The keys of the file, with ``_`` in place of ``-``. An empty value or 0 means that it is not set."""
+    """The settings in crictl.yaml. An empty string or 0 means that a setting is not set."""
 
     runtime_endpoint: str = ""
     image_endpoint: str = ""
@@ -31,7 +31,7 @@ class Settings:
     pull_image_on_create: bool = False
     disable_pull_on_run: bool = False
     max_retries: int = 0
-    """How often to repeat the wait; a negative number means forever."""
+    """How many times to retry connecting to the runtime. A negative number means no limit."""
 
     def set(self, key: str, text: str) -> "Settings":
         """A copy with one key changed. Raises CtlError for an unknown key or a value of the wrong kind."""
@@ -40,7 +40,7 @@ class Settings:
         return replace(self, **{KEYS[key]: _value(key, text, getattr(self, KEYS[key]))})
 
     def rows(self) -> dict[str, str]:
-        """Key to text, in the file's order and spelling."""
+        """Return the settings as strings, keyed by their names in crictl.yaml."""
         return {key: _text(getattr(self, name)) for key, name in KEYS.items()}
 
 
@@ -48,7 +48,7 @@ KEYS = {field.name.replace("_", "-"): field.name for field in fields(Settings)}
 
 
 def read(path: Path) -> Settings:
-    """Read a settings file. Raises CtlError with path and key, and FileNotFoundError."""
+    """Read a crictl.yaml file. Raises FileNotFoundError if it is missing, and CtlError if it is invalid."""
     from knarr.ctl.lib.console.text_files import warn_about
     from knarr.formats import yaml_reader
 
@@ -69,7 +69,7 @@ def read(path: Path) -> Settings:
 
 
 def parse(data: object, path: Path) -> Settings:
-    """Settings from YAML's mapping of text to text. Raises CtlError."""
+    """Convert a parsed YAML mapping to Settings. Raises CtlError."""
     if data in (None, ""):
         return Settings()
     if not isinstance(data, Mapping):
@@ -95,7 +95,7 @@ def write(path: Path, settings: Settings) -> None:
 
 
 def update_yaml(text: str, rows: Mapping[str, str]) -> str:
-    """The YAML text with these values. An existing key keeps its line, others are appended."""
+    """Return the YAML text with the given keys set. Existing keys are updated in place, and new keys are appended."""
     for key, value in rows.items():
         scalar = value if value and not value.startswith(tuple("'\"#&*!|>%@`{[")) else repr(value)
         line = re.compile(rf"^(['\"]?){key}\1[ \t]*:[^\n#]*?(?=[ \t]+#|[ \t]*$)", re.M)

@@ -103,8 +103,7 @@ async def _display(
     watch: bool,
     form: str,
 ) -> None:
-    """Print usage as a table, with the CPU percentage between two samples, or as a document. ``usage`` returns the part
-    of a sample that has CPU and memory."""
+    """Print resource usage as a table, JSON or YAML. ``usage`` extracts the CPU and memory data from a sample."""
     while True:
         before = await sample()
         if form != "table":
@@ -127,7 +126,7 @@ def _is_used(usage: pb.ContainerStats | pb.LinuxPodSandboxStats) -> bool:
 def cpu_percent(
     old: pb.ContainerStats | pb.LinuxPodSandboxStats, new: pb.ContainerStats | pb.LinuxPodSandboxStats
 ) -> float:
-    """Usage between two samples in percent of one CPU. Raises CtlError if the runtime did not measure in between."""
+    """Return the CPU usage between two samples as a percentage of one core. Raises CtlError if no time has passed."""
     used = new.cpu.usage_core_nano_seconds.value - old.cpu.usage_core_nano_seconds.value
     elapsed = new.cpu.timestamp - old.cpu.timestamp
     if elapsed == 0:
