@@ -1,1 +1,1 @@
-"""Explains a cluster from its objects: what changed, why an object is in its state, and how objects relate. Pure."""
+"""Explains what changed in a cluster, why an object is in its current state, and how objects are related."""

@@ -1,6 +1,7 @@
-"""Finds network addresses in log lines and in a container's configuration. Pure.
+"""Finds network addresses in log lines and in a container's configuration.
 
-Both are untrusted, so a host has only characters that are safe in a command.
+The input is untrusted, so the patterns only match host names that are safe to put in a shell command. This module is
+pure (it does no I/O).
 """
 
 import re
@@ -34,7 +35,7 @@ UNRESOLVED = tuple(
         rf"\b{HOST}: (?:name or service not known|unknown host|temporary failure in name)",
     )
 )
-"""How common programs and libraries name the host in a failed lookup."""
+"""Patterns that extract the host name from the DNS error messages of common programs."""
 SOCKETS = tuple(
     re.compile(pattern, re.IGNORECASE)
     for pattern in (
@@ -58,17 +59,17 @@ AWAITED = tuple(
         rf"\bwait-for[-\w.]* +{HOST}:{PORT}",
     )
 )
-"""How shell commands that wait for a server name it."""
+"""Patterns that extract the address from shell commands that wait for a server, such as ``nc -z db 5432``."""
 ADDRESS_VARIABLE = re.compile(r"(?<!^)(HOST|HOSTNAME|ADDR|ADDRESS|SERVER|ENDPOINT)$")
 SCHEME_PORTS = {"http": 80, "https": 443, "postgres": 5432, "postgresql": 5432, "redis": 6379, "mysql": 3306}
 USUAL_PORTS = {"POSTGRES": 5432, "MYSQL": 3306, "REDIS": 6379, "MONGO": 27017, "RABBITMQ": 5672}
 NOT_A_SERVER = re.compile(r"LISTEN|BIND|ADVERTISE|PUBLIC|EXTERNAL|ORIGIN|CORS|REDIRECT|CALLBACK|ALLOWED|ROOT.URL|SITE")
-"""Part of the name of a setting that has the program's own address, or one for browsers."""
+"""Matches names of settings whose addresses the program does not connect to, such as LISTEN_ADDR or PUBLIC_URL."""
 VALUE_MAX = 2000
 
 
 class Address(NamedTuple):
-    """A host, and its port or 0."""
+    """A host and a port. The port is 0 if it is unknown."""
 
     host: str
     port: int = 0
@@ -82,23 +83,26 @@ def _address(match: re.Match[str]) -> Address:
 
 
 def unresolved_in(line: str) -> list[Address]:
-    """The host that a message about a failed lookup names."""
+    """Extract the host from a DNS error message. The result has at most one item."""
     return [_address(match) for pattern in UNRESOLVED if (match := pattern.search(line))][:1]
 
 
 def sockets_in(line: str) -> list[Address]:
-    """Everything in a line that looks like an address. That includes ``main.go:42``."""
+    """Return everything in a line that looks like a host and port, including false matches such as ``main.go:42``."""
     return [_address(match) for pattern in SOCKETS for match in pattern.finditer(line)]
 
 
 def awaited(spec: core.Container) -> list[Address]:
-    """The servers that a container's command polls."""
+    """Return the addresses that a container's command waits for with tools such as nc or curl."""
     command = " ".join((*spec.command, *spec.args))[:VALUE_MAX]
     return [_address(match) for pattern in AWAITED for match in pattern.finditer(command)]
 
 
 def in_variable(name: str, values: Mapping[str, str]) -> list[Address]:
-    """The addresses in one of these variables. Another one may have the port."""
+    """Return the addresses in an environment variable.
+
+    For a variable such as DB_HOST, the port may come from DB_PORT.
+    """
     value = values[name][:VALUE_MAX]
     # In a URL with an unescaped password, what looks like the host is a part of the credentials.
     found = [_address(match) for match in URL.finditer(value) if "@" not in value[match.end() :].partition(" ")[0]]
@@ -115,10 +119,10 @@ def in_variable(name: str, values: Mapping[str, str]) -> list[Address]:
 def configured(
     pod: core.Pod, spec: core.Container, cluster: ClusterView, clients_only: bool = False
 ) -> Iterator[Address]:
-    """The addresses in the variables and the arguments of a container.
+    """Yield the network addresses in a container's environment variables and arguments.
 
-    Explanations print them. So an address from a Secret counts only if it is localhost or names an existing Service.
-    ``clients_only`` omits the settings that are probably not for connections of this container.
+    To avoid revealing secrets, an address from a Secret is included only if it is localhost or an existing Service.
+    ``clients_only`` skips addresses that the container probably does not connect to, such as listen addresses.
     """
     settings = variables(pod, spec, cluster)
     values = {name: setting.value[:VALUE_MAX].decode(errors="replace") for name, setting in settings.items()}
@@ -137,7 +141,7 @@ def configured(
 
 
 def _public_names(cluster: ClusterView, namespace: str) -> set[str]:
-    """The hosts that the caller knows without Secrets: localhost, and the Services that they may list."""
+    """Return the host names that are safe to show, namely localhost and the Services that the user may list."""
     names = {"localhost", "127.0.0.1"}
     for service in cluster.nearby("services", namespace):
         name = service.metadata.name

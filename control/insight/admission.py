@@ -11,7 +11,7 @@ from knarr.control.insight.formatting import NAME, Finding, join_names, namespac
 
 WEBHOOKS = ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration")
 AMOUNTS = r"((?:[-\w./]+=\d+(?:\.\d+)?(?:[KMGTPE]i|[mkMGTPE])?(?:,(?=\S))?)+)"
-"""A list such as ``pods=1,requests.cpu=500m``."""
+"""Matches a list of resource amounts, such as ``pods=1,requests.cpu=500m``."""
 SUGGESTED_AMOUNTS = {"cpu": "100m", "memory": "128Mi"}
 
 
@@ -51,7 +51,7 @@ def _explain_quota(quota: str, requested: str, used: str, limited: str, flag: st
 
 
 def _explain_missing_resources(owner: ApiObject, quota: str, listed: str, cluster: ClusterView) -> Finding:
-    """``listed`` is the quota's list of what the containers must specify, such as ``limits.cpu for: web``."""
+    """Explain that a quota requires requests or limits. ``listed`` is text such as ``limits.cpu for: web``."""
     found = re.findall(r"(?:(requests|limits)\.)?\b(cpu|memory)\b(?= for|,|$)", listed)
     missing = [(section or "requests", name) for section, name in found]  # in a quota, "cpu" means "requests.cpu"
     flags = []
@@ -65,7 +65,10 @@ def _explain_missing_resources(owner: ApiObject, quota: str, listed: str, cluste
 
 
 def _explain_webhook(owner: ApiObject, name: str, refusal: str, cluster: ClusterView) -> Finding:
-    """``refusal`` is the webhook's own message, or "" if the call failed."""
+    """Explain why an admission webhook blocks a workload's pods.
+
+    ``refusal`` is empty if the webhook could not be called.
+    """
     problem = f"rejects its pods: {refusal}" if refusal else "cannot be called"
     for kind in WEBHOOKS:
         for configuration in cluster.list(f"{kind.lower()}s"):

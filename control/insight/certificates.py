@@ -12,7 +12,7 @@ from knarr.protos.k8s.core_v1_pb2 import Secret
 
 
 def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cluster: ClusterView) -> None:
-    """Check that each host has a certificate in one of ``secrets``, and that all are valid now."""
+    """Check that the TLS Secrets cover every host, and that their certificates are currently valid."""
     from cryptography import x509
 
     usable = [secret for secret in secrets if not certificate_problem(secret)]
@@ -46,7 +46,7 @@ def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cl
 
 
 def store_certificate(namespace: str, name: str, replace: bool) -> Step:
-    """The step that creates or replaces a TLS Secret."""
+    """Suggest a command that creates or replaces a TLS Secret."""
     command = f"ctl create secret tls {quote(name)}{flag_for(namespace)} --cert=tls.crt --key=tls.key"
     suffix = " --dry-run=client -o yaml | ctl replace --force -f -" if replace else ""
     return command + suffix, "store the certificate and its key"

@@ -95,7 +95,7 @@ def _diff(path: str, old: Any, new: Any, is_secret: bool) -> Iterator[str]:
 
 
 def _diff_lists(path: str, old: Sequence[Mapping[str, Any]], new: Sequence[Mapping[str, Any]]) -> Iterator[str]:
-    """Compare items with the same name."""
+    """Describe the differences between two lists, matching their items by a key such as ``name``."""
     before, after = ({_name(item): item for item in items} for items in (old, new))
     for name in [*before, *(name for name in after if name not in before)]:
         old_item = before.get(name)

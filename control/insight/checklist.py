@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 
 class Issue(NamedTuple):
-    """A problem of an object. ``text`` follows the object's name; ``cause`` is the object that explains it further."""
+    """A problem found in an object, with suggested commands.
+
+    ``text`` continues a sentence about the object, as in "has no address". ``cause`` is another object that is
+    responsible for the problem.
+    """
 
     text: str
     steps: Sequence[Step] = ()
@@ -26,8 +30,11 @@ class Issue(NamedTuple):
 
 @dataclass
 class Checklist:
-    """``issues`` are verified problems, the root cause first. ``warnings`` are observations that may be intended; each
-    follows the word "but". ``pending`` says which normal steps are not complete. ``reasons`` are other facts."""
+    """Collects the results of the checks that ``ctl why`` runs on one object.
+
+    ``issues`` are confirmed problems, with the root cause first. ``warnings`` are suspicious but may be intended.
+    ``pending`` describes normal operations that are still in progress. ``reasons`` are additional facts.
+    """
 
     issues: list[Issue] = field(default_factory=list)
     warnings: list[Issue] = field(default_factory=list)
@@ -41,29 +48,35 @@ class Checklist:
         self.not_checked.append(f"{check} ({reason})")
 
     def include(self, other: pb.WhyResponse) -> None:
-        """Add what the explanation of another object has checked, and its warnings."""
+        """Merge in the warnings from another object's explanation, and its lists of completed and skipped checks."""
         self.checked += other.checked
         self.not_checked += other.not_checked
         steps = [(step.command, step.purpose) for step in other.next]
         self.warnings += [Issue(text, steps, log=other.log_lines) for text in other.observations]
 
     def other_warnings(self) -> list[Issue]:
-        """The warnings that the summary does not mention. It has the first issue, or else the first warning."""
+        """Return the warnings that do not already appear in the summary line."""
         return self.warnings if self.issues else self.warnings[1:]
 
     def steps(self) -> list[Step]:
-        """The steps of all issues, and then those of all warnings."""
+        """Return the suggested commands for all issues, followed by the commands for all warnings."""
         return [step for item in (*self.issues, *self.warnings) for step in item.steps]
 
     def state(self, healthy: str) -> str:
-        """The summary of an object without issues: what is pending, or else ``healthy``, and the first warning."""
+        """Return the summary text for an object without issues.
+
+        ``healthy`` is the text to use if nothing is pending.
+        """
         text = self.pending[0] if self.pending else healthy
         if self.warnings:
             text += f", but {self.warnings[0].text}"
         return text
 
     def report(self, obj: "ApiObject", healthy: str, steps: Sequence[Step] = ()) -> pb.WhyResponse:
-        """Summarize the first issue and list the others. Without issues, ``healthy`` and ``steps`` apply."""
+        """Build the explanation, with the first issue as its summary.
+
+        If there are no issues, ``healthy`` is used for the summary and the commands in ``steps`` are suggested.
+        """
         # Several checks may find the same thing, as for each port of a Service.
         unique = replace(self, issues=_without_repeats(self.issues), warnings=_without_repeats(self.warnings))
         all_steps = unique.steps()
@@ -88,7 +101,7 @@ class Checklist:
         return self.record(response)
 
     def record(self, response: pb.WhyResponse) -> pb.WhyResponse:
-        """Add what was checked to an explanation, and return it."""
+        """Add the lists of completed and skipped checks to a response, and return the response."""
         response.is_progressing = bool(self.pending) and not response.is_problem
         response.checked[:] = dict.fromkeys((*response.checked, *self.checked))
         response.not_checked[:] = dict.fromkeys((*response.not_checked, *self.not_checked))
@@ -96,7 +109,7 @@ class Checklist:
 
 
 def _without_repeats(issues: Sequence[Issue]) -> list[Issue]:
-    """One issue for each text: the last one, at the position of the first."""
+    """Remove issues with duplicate texts."""
     by_text = {issue.text: issue for issue in issues}
     return list(by_text.values())
 
@@ -109,7 +122,7 @@ def attach_log(response: pb.WhyResponse, lines: Sequence[str]) -> None:
 
 
 def describe_checks(response: pb.WhyResponse) -> list[pb.Reason]:
-    """The reasons that list what an explanation has checked, and what it has not."""
+    """Return sentences that list which checks were run and which were skipped."""
     checked = ", ".join(response.checked)
     is_clean = not (response.is_problem or response.is_progressing or response.observations)
     reasons = []

@@ -1,4 +1,7 @@
-"""A read-only view of the cluster for explanations: the objects that the caller may read, now or in the past. Pure."""
+"""A read-only view of the cluster objects that the user may read, for ``ctl why`` and related commands.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -16,10 +19,10 @@ if TYPE_CHECKING:
     from knarr.protos.knarr.node_pb2 import Caller, InspectResponse, ProbeResponse, Socket
 
 Read = Callable[[Kind, str], Sequence[Any] | None]
-"""Returns the objects of a kind in a namespace ("" is all); None if the caller may not read them."""
+"""A callback that lists the objects of a kind in a namespace ("" for all), or returns None if access is denied."""
 
 Allows = Callable[[str, str, str, str, str], bool]
-"""Whether a user is authorized, given user, verb, API group, resource and namespace. False if it is not known."""
+"""A callback that checks authorization for (user, verb, API group, resource, namespace). It returns False if unsure."""
 
 
 T = TypeVar("T")
@@ -33,15 +36,16 @@ TOPICS = {
     "probe": ("create", "pods/portforward"),
     "listener": ("get", "services/proxy"),
 }
-"""The topics of queries to the nodes, each with the permission that it requires."""
+"""The kinds of diagnostic query that can be sent to a node, and the permission that each kind requires."""
 CONNECTING_TOPICS = ("probe", "listener")
-"""The topics of queries that an application notices."""
+"""The kinds of node query that open a connection to the application."""
 
 
 class NodeQuery(NamedTuple):
-    """A query to the nodes. It is about a Service for ``callers`` and ``listener``, and otherwise about a pod.
+    """A request for diagnostic data from a node, such as a log or a connection test.
 
-    ``port`` to ``path`` are those of ``ProbeRequest`` in node.proto. ``node`` is the node that connects to a listener.
+    ``name`` is a Service for the topics "callers" and "listener", and a pod for all other topics. ``node`` selects the
+    node from which to connect to a Service.
     """
 
     topic: str
@@ -56,26 +60,26 @@ class NodeQuery(NamedTuple):
 
 
 def log_request(question: NodeQuery) -> LogRequest:
-    """The request that fetches the log for a query."""
+    """Build a request for the last 50 lines of a container's log."""
     target = ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
     return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=50, limit_bytes=64 << 10)
 
 
 def log_lines(data: bytes) -> list[str]:
-    """The result of a log query, from the response to that request."""
+    """Decode log data into lines."""
     return data.decode(errors="replace").splitlines()
 
 
 ABSENT = "absent"
-"""The result of a sockets query if the node runs no such container."""
+"""The result of a query for listening sockets when the container is not running on the node."""
 
 
 class ClusterView:
-    """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970.
+    """A cached, read-only view of the cluster that respects the user's permissions.
 
-    Logs, sockets and probes come from the nodes. An explanation that needs them gets nothing at first, and its
-    query is added to ``questions``. The caller may query the nodes, store the results in ``responses``, and run the
-    explanation again.
+    Objects are looked up by resource name, such as "pods". Data from nodes, such as logs, is not fetched directly.
+    Instead, each request is recorded in ``questions``. The caller fetches the data, stores it in ``responses``, and
+    runs the explanation again.
     """
 
     def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN, allows: Allows = lambda *_: False) -> None:
@@ -86,50 +90,56 @@ class ClusterView:
         self.questions: dict[NodeQuery, None] = {}
         self.responses: dict[NodeQuery, Any] = {}
         self.denied: set[str] = set()
-        """The topics of queries that the caller is not permitted to make."""
+        """The kinds of node query, such as "log", for which the user lacks permission."""
         self.is_passive = False
-        """Whether to omit the queries of ``CONNECTING_TOPICS``."""
+        """Whether to skip the checks that would connect to the application."""
         self._computed: dict[Any, Any] = {}
         self._groups: dict[tuple[str, str], dict[str, Any]] = {}
         self._known: dict[tuple[str, str], dict[str, Any] | None] = {}
         self.hidden: set[str] = set()
-        """The plurals of kinds that an explanation needed and the caller may not read."""
+        """The resources, such as "nodes", that an explanation needed but the user may not read."""
 
     def list(self, plural: str, namespace: str = "") -> Iterable[Any]:
-        """The objects of a kind; none if they are hidden."""
+        """Return the objects of a resource. The result is empty if the user may not list them."""
         return self._objects(plural, namespace).values()
 
     def get(self, plural: str, key: str) -> Any | None:
-        """The object with a key: ``namespace/name``, or the name for kinds without namespaces."""
+        """Return an object by ``namespace/name``, or by name if it is cluster-scoped.
+
+        Return None if it is not found.
+        """
         return self._objects(plural, meta.split_key(key)[0]).get(key)
 
     def visible(self, plural: str, namespace: str = "") -> Collection[Any] | None:
-        """The objects of a kind; None if the caller may not list them. Unlike ``list``, it does not update ``hidden``.
+        """Return the objects of a resource, or None if the user may not list them.
 
-        Use this for other namespaces, because ``hidden`` does not distinguish them.
+        A denial is not recorded in ``hidden``, so this method is suitable for looking into other namespaces.
         """
         objects = self._load(plural, namespace)
         return None if objects is None else objects.values()
 
     def peek(self, plural: str, key: str) -> Any | None:
-        """Like ``get``, but does not update ``hidden``."""
+        """Look up an object by key, without recording a permission denial."""
         return (self._load(plural, meta.split_key(key)[0]) or {}).get(key)
 
     def resolve(self, ref: ObjectRef) -> Any | None:
-        """The object that an explanation refers to."""
+        """Return the object that a reference points to, or None."""
         kind = self._kinds.by_kind(ref.api_version, ref.kind)
         return self.get(kind.resource if kind.custom else kind.plural, f"{ref.namespace}/{ref.name}".removeprefix("/"))
 
     def custom_kind(self, resource: str) -> Kind | None:
-        """The preferred version of a custom resource, given as ``plural.group``; None if its CRD is not installed."""
+        """Return the preferred version of the custom resource ``plural.group``, or None if its CRD is not installed."""
         return next(iter(self._kinds.defined().get(resource, ())), None)
 
     def lacks(self, plural: str, key: str) -> bool:
-        """Whether an object is known not to exist. A hidden object may exist."""
+        """Return whether an object definitely does not exist.
+
+        The result is False if the user may not list the resource.
+        """
         return self.get(plural, key) is None and plural not in self.hidden
 
     def of(self, obj: ApiObject, plural: str) -> Sequence[Any]:
-        """The objects of a kind that ``obj`` controls; for events, those about it."""
+        """Return the objects of a resource that ``obj`` controls. For "events", return the events about ``obj``."""
         namespace = obj.metadata.namespace
         if (plural, namespace) not in self._groups:
             groups = self._groups[plural, namespace] = {}
@@ -140,11 +150,11 @@ class ClusterView:
         return members
 
     def log(self, pod: core.Pod, container: str, previous: bool = False) -> Sequence[str]:
-        """The last lines of a container's log; none if they are not known."""
+        """Return the last lines of a container's log, or an empty sequence if the log is unavailable."""
         return self._query("previous log" if previous else "log", pod, container) or ()
 
     def sockets(self, pod: core.Pod) -> "Sequence[Socket] | None":
-        """The listening sockets in a pod's network namespace; None if they are not known."""
+        """Return the listening sockets in a pod's network namespace, or None if they are unknown."""
         sockets = self._sockets(pod)
         return None if sockets is ABSENT or pod.spec.hostNetwork else sockets
 
@@ -153,31 +163,31 @@ class ClusterView:
         return self._sockets(pod) is ABSENT
 
     def callers(self, service: core.Service) -> "Sequence[Caller] | None":
-        """The clients that have connected to a service recently; None if not known."""
+        """Return the clients that recently connected to a Service, or None if they are unknown."""
         callers: Sequence[Caller] | None = self._query("callers", service, "")
         return callers
 
     def probe(
         self, pod: core.Pod, port: int, protocol: str = "", host: str = "", path: str = ""
     ) -> "ProbeResponse | None":
-        """The result of a connection to a pod from its node; None if not known."""
+        """Return the result of a test connection to a pod from its node, or None if no result is available."""
         if pod.spec.hostNetwork:  # its ports are those of the node
             return None
         result: ProbeResponse | None = self._query("probe", pod, "", port=port, protocol=protocol, host=host, path=path)
         return result
 
     def probe_listener(self, service: core.Service, port: int, node: str = "") -> "ProbeResponse | None":
-        """Like ``probe``, for a connection to a Service's cluster IP from a node, by default from any."""
+        """Return the result of a test connection to a Service's cluster IP, or None if no result is available."""
         result: ProbeResponse | None = self._query("listener", service, "", port=port, node=node)
         return result
 
     def container(self, pod: core.Pod, name: str) -> "InspectResponse | None":
-        """What a container was created from; None if not known."""
+        """Return the node's report on a container's image, environment and files, or None if it is unavailable."""
         facts: InspectResponse | None = self._query("container", pod, name)
         return facts
 
     def why_unknown(self, topic: str) -> str:
-        """Why a query has no result."""
+        """Return a message that explains why data from a node is unavailable."""
         if self.is_passive and topic in CONNECTING_TOPICS:
             return "only 'ctl why' connects to the application"
         return (
@@ -185,14 +195,14 @@ class ClusterView:
         )
 
     def cached(self, compute: "Callable[[ClusterView, str], T]", namespace: str) -> T:
-        """``compute(self, namespace)``, computed once for all objects that are explained with this view."""
+        """Return ``compute(self, namespace)``, caching the result."""
         if (compute, namespace) not in self._computed:
             self._computed[compute, namespace] = compute(self, namespace)
         result: T = self._computed[compute, namespace]
         return result
 
     def nearby(self, plural: str, namespace: str) -> Collection[Any]:
-        """The objects of a kind in all namespaces if the caller may list them, and otherwise those of one."""
+        """List a resource in all namespaces, falling back to ``namespace`` if the user lacks permission."""
         return self.visible(plural) or self.visible(plural, namespace) or ()
 
     def _sockets(self, pod: core.Pod) -> Any:

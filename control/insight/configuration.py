@@ -1,7 +1,7 @@
-"""Where a container's settings come from, and whether it runs with the current ones and the current image. Pure.
+"""Checks whether a container runs with its current configuration and image.
 
-Variables and subPath mounts are read once, when a container starts. The node reports digests of the values that the
-container has, and they are compared with the ConfigMaps and Secrets that the caller may read.
+Environment variables and subPath mounts are read only when a container starts. The node reports hashes of the values in
+use, which are compared with the current ConfigMaps and Secrets. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator
@@ -22,14 +22,17 @@ PLURALS = {"ConfigMap": "configmaps", "Secret": "secrets"}
 
 
 class Setting(NamedTuple):
-    """The current value of a variable or a file. ``source`` is "" for a literal, or else ``Kind name``."""
+    """The current value of an environment variable or file.
+
+    ``source`` is text such as "Secret db", or "" for a literal.
+    """
 
     value: bytes
     source: str = ""
 
 
 def variables(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> dict[str, Setting]:
-    """The variables of a container whose values the caller may read."""
+    """Return a container's environment variables, omitting values that the user may not read."""
     result: dict[str, Setting] = {}
     for source in spec.envFrom:
         if source.HasField("configMapRef"):
@@ -100,7 +103,7 @@ def mounted_files(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> 
 
 
 def missing_sub_paths(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:
-    """The mounts whose subPath is not a key of their ConfigMap or Secret. The kubelet mounts an empty directory."""
+    """Report subPath mounts that match no key of their ConfigMap or Secret, and so appear as empty directories."""
     sources = {volume.name: volume.volumeSource for volume in pod.spec.volumes}
     for mount in spec.volumeMounts:
         if not mount.subPath or mount.name not in sources:
@@ -132,7 +135,10 @@ def missing_sub_paths(pod: core.Pod, spec: core.Container, cluster: ClusterView)
 
 
 def check_optional(checks: Checklist, pod: core.Pod, spec: core.Container, cluster: ClusterView) -> None:
-    """Report optional references to objects that do not exist. One with a similar name suggests a typing error."""
+    """Report missing optional ConfigMaps and Secrets.
+
+    Warn about a likely typo if an object with a similar name exists.
+    """
     for kind, names in _optional_references(pod, spec).items():
         if not names:
             continue
@@ -150,7 +156,7 @@ def check_optional(checks: Checklist, pod: core.Pod, spec: core.Container, clust
 
 
 def _optional_references(pod: core.Pod, spec: core.Container) -> dict[str, list[str]]:
-    """The names of the objects that a container uses only if they exist, by kind."""
+    """Return the names of a container's optional ConfigMaps and Secrets, by kind."""
     mounted = {mount.name for mount in spec.volumeMounts}
     volumes = [volume.volumeSource for volume in pod.spec.volumes if volume.name in mounted]
 
@@ -197,7 +203,7 @@ def check_current(checks: Checklist, pod: core.Pod, name: str, cluster: ClusterV
 def _compare_configuration(
     pod: core.Pod, spec: core.Container, facts: "InspectResponse", cluster: ClusterView
 ) -> Iterator[tuple[str, Setting, bytes]]:
-    """Each setting from a ConfigMap or a Secret, with the digest of the value that the container has."""
+    """Yield ``(label, current value, hash of the value in use)`` for each setting from a ConfigMap or Secret."""
     if facts.env_digests:
         for name, setting in sorted(variables(pod, spec, cluster).items()):
             if setting.source:

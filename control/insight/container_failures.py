@@ -98,7 +98,10 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
 def _why_killed(
     pod: core.Pod, status: core.ContainerStatus, start: str, cluster: ClusterView
 ) -> tuple[str, list[Step]] | None:
-    """The summary, which begins with ``start``, and the fixes, if a memory limit, a probe or a hook has killed it."""
+    """Return a summary and suggested fixes if a memory limit, probe or hook killed the container, or else None.
+
+    ``start`` is the beginning of the summary sentence.
+    """
     last = last_termination(status)
     spec = remedies.container_named(pod, status.name)
     hook = cluster.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
@@ -123,7 +126,7 @@ def _why_killed(
 
 
 def _keep_running(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Step:
-    """The step for a container that exits with code 0 and is restarted."""
+    """Suggest a fix for a container that exits with code 0 but is expected to keep running."""
     script = " ".join(shell_script(spec))
     if re.search(r"(?<![&>])&\s*($|\n)|\bservice \S+ start\b", script):
         return remedies.manifest(pod, cluster, "run the server in the foreground: the container ends with its script")

@@ -1,6 +1,7 @@
-"""Checks the hosts in a container's log and configuration against the cluster's Services. Pure.
+"""Checks the host names in a container's log and configuration against the cluster's Services.
 
-No name is looked up in DNS. If a complaint names no host, the hosts in the container's configuration are checked.
+If an error message mentions no host, the hosts in the container's configuration are checked instead. This module is
+pure (it does no I/O).
 """
 
 from collections.abc import Sequence
@@ -44,7 +45,7 @@ def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], 
 def _check_lookups(
     checks: Checklist, pod: core.Pod, errors: Sequence[str], configured: Sequence[Address], cluster: ClusterView
 ) -> None:
-    """Check the hosts that the log lines ``errors`` name, or else the configured ones."""
+    """Explain DNS errors in a log. If the errors mention no host, check the configured hosts."""
     named = [address for line in errors for address in addresses.unresolved_in(line)]
     hosts = list(dict.fromkeys(address.host for address in named or configured))
     for host in hosts[:HOSTS_MAX]:
@@ -67,7 +68,10 @@ def _check_connections(
     log: Sequence[str],
     cluster: ClusterView,
 ) -> None:
-    """Check the Services and loopback ports that the log lines ``errors`` name, or else the configured ones."""
+    """Explain connection errors in a log.
+
+    If the errors mention no Service or localhost port, check the configured addresses.
+    """
     found = [address for line in errors for address in addresses.sockets_in(line)]
     named = [address for address in found if address.host in LOOPBACK or _service_at(pod, address.host, cluster)]
     is_refused = any("refused" in line.lower() for line in errors)
@@ -95,7 +99,7 @@ def _check_connections(
 
 
 def _loopback_port(configured: Sequence[Address], log: Sequence[str]) -> int:
-    """The port of localhost that a container connects to; 0 if it is unknown or ambiguous."""
+    """Return the localhost port that a container connects to, or 0 if the port is unknown or ambiguous."""
     # A client may log the port on another line than the error.
     lines = [line for line in log if "connect" in line.lower()]
     mentioned = [address for line in lines for address in addresses.sockets_in(line)]
@@ -104,12 +108,12 @@ def _loopback_port(configured: Sequence[Address], log: Sequence[str]) -> int:
 
 
 def _only_port(ports: Sequence[int]) -> int:
-    """The port on which all of ``ports`` agree, or else 0."""
+    """Return the port if all items in the list are the same, or else 0."""
     return ports[0] if len(set(ports)) == 1 else 0
 
 
 def check_configured(checks: Checklist, pod: core.Pod, spec: core.Container, cluster: ClusterView) -> None:
-    """Warn about each address in a container's configuration that it could not connect to. It may never try."""
+    """Warn about unreachable addresses in a container's configuration."""
     if cluster.visible("services", pod.metadata.namespace) is None:
         return
     for host, port in [*dict.fromkeys(addresses.configured(pod, spec, cluster, clients_only=True))][:HOSTS_MAX]:
@@ -126,7 +130,7 @@ def check_configured(checks: Checklist, pod: core.Pod, spec: core.Container, clu
 
 
 def check_awaited(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView) -> None:
-    """Add an issue for each server that a container's command waits for in vain. Such loops often log nothing."""
+    """Report unreachable servers that a container's command waits for. Such wait loops often log nothing."""
     if cluster.visible("services", pod.metadata.namespace) is None:
         return
     for host, port in [*dict.fromkeys(addresses.awaited(remedies.container_named(pod, container)))][:HOSTS_MAX]:
@@ -139,7 +143,7 @@ def check_awaited(checks: Checklist, pod: core.Pod, container: str, cluster: Clu
 
 
 def service_key(host: str, namespace: str) -> tuple[str, str] | None:
-    """The namespace and the name of the Service that a host would refer to; None if it has no such form."""
+    """Parse a DNS name into a Service's namespace and name. Return None if the host cannot be a Service name."""
     labels = host.split(".")
     if "svc" in labels[2:4]:
         at = labels.index("svc", 2)
@@ -157,7 +161,7 @@ def _service_at(pod: core.Pod, host: str, cluster: ClusterView) -> core.Service 
 
 
 def _check_name(checks: Checklist, pod: core.Pod, host: str, cluster: ClusterView) -> Finding | None:
-    """Why a name does not resolve; None if no cause is known."""
+    """Explain why a host name does not resolve, or return None if no cause is found."""
     aliases = {name for alias in pod.spec.hostAliases for name in alias.hostnames}
     if host in (*LOOPBACK, *aliases, pod.spec.hostname, pod.metadata.name) or host.replace(".", "").isdecimal():
         return None
@@ -173,7 +177,10 @@ def _check_name(checks: Checklist, pod: core.Pod, host: str, cluster: ClusterVie
 
 
 def missing_service(obj: ApiObject, host: str, cluster: ClusterView) -> Finding | None:
-    """The name to use instead of ``host``, if it is the name of a Service that does not exist. ``obj`` uses it."""
+    """Explain that ``host`` refers to a Service that does not exist, and suggest alternatives.
+
+    Return None for other hosts.
+    """
     own_namespace = obj.metadata.namespace
     key = service_key(host, own_namespace)
     if key is None:
@@ -211,7 +218,7 @@ def missing_service(obj: ApiObject, host: str, cluster: ClusterView) -> Finding 
 
 
 def _check_loopback(pod: core.Pod, port: int, cluster: ClusterView) -> Finding | None:
-    """Whether nothing in the pod listens on a port of localhost, and which Service may be meant."""
+    """Explain a refused connection to localhost, and suggest the Service that may have been intended."""
     if not _is_closed(pod, port, cluster):
         return None
     if (finding := _loopback_service(pod, port, cluster)) or cluster.sockets(pod) is None:
@@ -221,7 +228,7 @@ def _check_loopback(pod: core.Pod, port: int, cluster: ClusterView) -> Finding |
 
 
 def _is_closed(pod: core.Pod, port: int, cluster: ClusterView) -> bool:
-    """Whether it is known that no other container of the pod listens on a port."""
+    """Return whether it is known that nothing in the pod serves a port."""
     if not port or pod.spec.hostNetwork:
         return False
     sockets = cluster.sockets(pod)
@@ -234,7 +241,7 @@ def _is_own(service: core.Service, pod: core.Pod) -> bool:
 
 
 def _loopback_service(pod: core.Pod, port: int, cluster: ClusterView) -> Finding | None:
-    """The Service of other pods that has this port."""
+    """Suggest a Service that exposes the given port as a replacement for localhost."""
     for service in cluster.visible("services", pod.metadata.namespace) or ():
         if find_port(service, port) is not None and not _is_own(service, pod):
             name = service.metadata.name
@@ -244,7 +251,7 @@ def _loopback_service(pod: core.Pod, port: int, cluster: ClusterView) -> Finding
 
 
 def _check_service(pod: core.Pod, service: core.Service, number: int, cluster: ClusterView) -> Finding | None:
-    """Why a pod cannot connect to a port of a Service, or to any port if ``number`` is 0."""
+    """Explain why a pod cannot connect to a Service, or return None. ``number`` is the port, or 0 if unknown."""
     name = f"Service {service.metadata.name}"
     is_headless = service.spec.clusterIP == "None"
     steps = [(f"ctl why {object_arg(service)}{namespace_flag(service)}", "check the Service")]

@@ -1,6 +1,7 @@
-"""Explains a Docker container, which may belong to a Compose project, from what the Engine API reports. Pure.
+"""Explains the state of a Docker or Compose container, using data from the Engine API.
 
-As for pods, a log line is only a lead: the other containers, their networks and their ports must confirm it.
+An error in the log is reported as a cause only if the containers' settings, networks or ports confirm it. This module
+is pure (it does no I/O).
 """
 
 import re
@@ -25,7 +26,7 @@ STABLE_S = 10
 
 
 def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
-    """Explain a container. Of the ``others``, only ``details`` and ``sockets`` are used."""
+    """Explain the state of a Docker container. ``others`` are the engine's other containers."""
     if program := container.details.get("Knarr", {}).get("ServedBy"):
         return why_container_intercepted(container.name, program)
     if container.is_running and is_placeholder(container.image):
@@ -67,7 +68,7 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
 
 
 def _check_state(checks: Checklist, container: Container, others: Sequence[Container]) -> None:
-    """Add the container's failure with its first cause. Other causes, and all without a failure, are warnings."""
+    """Report a container's failure together with its most likely cause. Any other findings become warnings."""
     subject = DockerSubject(container, others)
     lines = logs.tail(container.log)
     found = [Issue(*finding) for finding in databases.find(subject, logs.clean(container.log))]
@@ -119,7 +120,10 @@ def _healthy(container: Container) -> str:
 
 
 def _failure(container: Container) -> tuple[str, list[Step]]:
-    """How a container has failed, as the words after its name, and the steps; "" if it has not."""
+    """Return a description of a container's failure, and suggested commands.
+
+    The description is empty if there is no failure.
+    """
     state = container.state
     host_config = container.details["HostConfig"]
     code = state["ExitCode"]
@@ -172,7 +176,7 @@ def _describe_ports(container: Container) -> str:
 
 
 def _port_problem(container: Container, port: int) -> tuple[str, Step] | None:
-    """Why a container refuses connections from outside to a port."""
+    """Explain why a container's port refuses outside connections, or return None if no problem is found."""
     if container.sockets is None or port in _open_ports(container):
         return None
     for address in (address for address, number in container.sockets if number == port):
@@ -201,7 +205,7 @@ def _check_running(checks: Checklist, container: Container) -> None:
 
 
 def _dependencies(container: Container, others: Sequence[Container]) -> Iterator[Issue]:
-    """The failed services that a container of Compose depends on."""
+    """Yield an issue for each failed service in a Compose container's ``depends_on``."""
     needed = {item.partition(":")[0] for item in container.label("depends_on").split(",")} - {""}
     for other in others:
         is_needed = other.label("project") == container.label("project") and other.label("service") in needed
@@ -211,7 +215,7 @@ def _dependencies(container: Container, others: Sequence[Container]) -> Iterator
 
 
 def _connections(container: Container, others: Sequence[Container]) -> Iterator[Issue]:
-    """The failed lookups and connections in the log that would fail again now."""
+    """Yield an issue for each DNS or connection error in the log whose cause can be identified."""
     network_mode = str(container.details["HostConfig"].get("NetworkMode"))
     if network_mode.startswith(("host", "container:")):  # it has no network of its own to check
         return
@@ -239,14 +243,17 @@ def _connections(container: Container, others: Sequence[Container]) -> Iterator[
 
 
 def _peers(container: Container, others: Sequence[Container]) -> list[Container]:
-    """The containers that a hostname may mean. Those of another Compose project count only in a shared network."""
+    """Return the containers that this container might be trying to reach.
+
+    Containers of other Compose projects are included only if they share a network with this container.
+    """
     related = [other for other in others if other.label("project") in ("", container.label("project"))]
     connected = [other for other in others if other.networks.keys() & container.networks.keys()]
     return related + [other for other in connected if other not in related]
 
 
 def _is_on_engine(host: str, peers: Sequence[Container]) -> bool:
-    """Whether ``host`` is the container itself or one of its peers, so that a connection to it can be checked."""
+    """Return whether ``host`` is localhost or the name of one of the given containers."""
     return host in LOOPBACK or any(peer.has_name(host) for peer in peers)
 
 
