@@ -175,7 +175,10 @@ async def port_forward(
 
 
 def parse_port(text: str) -> tuple[int, int]:
-    """``80`` is (80, 80), ``8080:80`` is (8080, 80), ``:80`` is (0, 80): any free local port. Raises CtlError."""
+    """Parse ``[LOCAL:]REMOTE`` into two port numbers. Raises CtlError.
+
+    ``80`` becomes (80, 80). ``:80`` becomes (0, 80), where 0 means any free local port.
+    """
     local, colon, remote = text.rpartition(":")
     try:
         numbers = (int(local or 0) if colon else int(remote), int(remote))

@@ -1,4 +1,4 @@
-"""The command: chooses a directory and ports for the demo's cluster, runs the steps, and always cleans up."""
+"""The ``ctl demo`` command, which creates a temporary cluster, runs the demo's steps, and cleans up."""
 
 import subprocess
 import sys

@@ -1,10 +1,8 @@
-"""Finds resources that a cluster leaks, by comparing the host's processes, mounts, files and so on before and after.
+"""Finds resources that a cluster leaks, by comparing snapshots of the host from before and after the cluster ran.
 
-Other programs also change the host, and other clusters use similar names. So a new resource counts as leaked only if
-it matches one of the cluster's markers (``Markers``). A process, mount, cgroup or file is identified by the cluster's
-directories, its cgroup or the IDs of its sandboxes and pods; a link, route or table by its bridge and networks. A
-network namespace has no marker (the kernel reuses its number), but the process or mount that keeps it alive has one.
-In strict mode every new resource counts.
+Other programs also change the host. So a new resource counts as leaked only if its name mentions one of the cluster's
+directories, cgroups, networks, or pod or sandbox IDs. A leaked network namespace is found through the process or mount
+that keeps it alive, because the kernel reuses namespace numbers. In strict mode, every new resource counts.
 """
 
 import os
@@ -28,20 +26,20 @@ from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri import runtime_pb2_grpc
 
 Resource = tuple[str, str]
-"""Kind and name."""
+"""A resource on the host, as a (kind, name) pair such as ``("file", "/tmp/x")``."""
 
 KINDS = ("process", "mount", "network namespace", "link", "route", "nftables table", "cgroup", "file")
 FILE_ROOTS = ("/run", "/tmp", "/var/lib", "/var/run", "/var/log", "/var/tmp", "/var/cache", "/etc", "/dev", "/opt")
 PROGRAM = (Path(__file__).resolve().parents[2], Path(sys.prefix))
-"""The directories of this program. Bytecode that Python writes there does not belong to the cluster."""
+"""The directories of knarr and Python. The leak check skips them, because Python writes bytecode there."""
 
 ID_PREFIX_LENGTH = 11
-"""How many characters of a sandbox's id are in the names of its device and its supervisor."""
+"""The length of the sandbox ID prefix that appears in the names of network devices and processes."""
 
 
 @dataclass(frozen=True)
 class HostSnapshot:
-    """Everything that existed at one moment."""
+    """The processes, mounts, files and other resources that existed on the host at one moment."""
 
     resources: frozenset[Resource]
 
@@ -58,10 +56,10 @@ class Markers:
     """The cluster's cgroup, and the ids of sandboxes and pods."""
     directories: set[str] = field(default_factory=set)
     networks: set[str] = field(default_factory=set)
-    """The names of links and tables, and the destinations of routes."""
+    """The cluster's network interface names, nftables table names and CIDRs."""
 
     def of(self, cluster: LocalCluster) -> None:
-        """Add the markers that are known from the start: directories and networks."""
+        """Record the cluster's directories, cgroup and networks as identifying strings."""
         settings = cluster.settings
         self.directories |= {str(cluster.layout.state_dir), str(cluster.layout.run)}
         self.texts.add(cluster.layout.cgroup_root)
@@ -88,7 +86,7 @@ class Markers:
 
 
 def take_snapshot(state_dir: Path) -> HostSnapshot:
-    """List everything, except the content of ``state_dir``, which is meant to stay."""
+    """List the host's processes, mounts, network objects, cgroups and files, except the files in ``state_dir``."""
     resources: set[Resource] = set()
     for kind, names in (
         ("process", _processes()),
@@ -118,8 +116,7 @@ def _processes() -> Iterator[str]:
 
 
 def _process(pid: int) -> str:
-    """A description of a process: start time, name, command line, cgroups, and state directory if its environment has
-    one."""
+    """Describe a process in one line. Returns an empty string for a kernel thread or a process that has exited."""
     try:
         if not (command := procfs.command(pid)):  # kernel threads have none
             return ""
@@ -147,7 +144,7 @@ def _namespace(pid: int) -> str:
 
 
 def _links() -> set[str]:
-    """Not with pyroute2, which raises if another program adds or removes a link during the dump."""
+    # pyroute2 would raise if another program added or removed a link during the dump.
     return {f"{name} ({index})" for index, name in socket.if_nameindex()}
 
 
@@ -188,7 +185,7 @@ def _files(state_dir: Path) -> Iterator[str]:
 
 
 def summary(resources: Iterable[Resource], limit: int) -> list[str]:
-    """A line for each of the first ``limit`` resources, and the number of the others."""
+    """Format the first ``limit`` resources, one per line, followed by "and N more" if any are omitted."""
     items = list(resources)
     lines = [f"{kind} {name[:120]}" for kind, name in items[:limit]]
     return lines + ([f"and {len(items) - limit} more"] if len(items) > limit else [])

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 COMMAND_DEADLINE_S = 180.0
 SHOWN_LINES = 30
-"""How many lines of a long output are shown. The number of others is printed."""
+"""The number of lines after which a command's output is truncated."""
 
 
 class StepFailed(Exception):
@@ -60,7 +60,7 @@ class DemoRun:
         return {**environment_for(self.state_dir), "PYTHONUNBUFFERED": "1", "COLUMNS": "160"}
 
     def record_markers(self) -> None:
-        """Record names and ids of this cluster before they disappear."""
+        """Record the cluster's directories, networks and pod IDs for the leak check at the end of the demo."""
         self.marks.of(LocalCluster(self.layout, self.settings))
         self.marks.learn(self.layout.runtime_endpoint)
 
@@ -97,7 +97,7 @@ class DemoRun:
         cli.echo(f"$ {shlex.join(words)}")
 
     def show(self, text: str, lines: int = SHOWN_LINES) -> None:
-        """Print output, only the beginning if it is long."""
+        """Print ``text``, truncated to the given number of lines."""
         all_lines = text.splitlines()
         for line in all_lines[:lines]:
             cli.echo(line)

@@ -24,20 +24,20 @@ EXAMPLE = (examples_dir() / "kubia").resolve()
 
 @dataclass(frozen=True)
 class Step:
-    """A step: its title and its function."""
+    """One step of the demo."""
 
     title: str
     act: Callable[[DemoRun], None]
 
 
 def base_image(stage: DemoRun) -> None:
-    """1: build a base image from the host's own Python, without internet access."""
+    """Build a base image from the host's own Python, without internet access."""
     stage.ctl("image", "from-host", "python3", "--tag", "python:host")
     expect("python" in stage.ctl("image", "ls"), "'ctl image ls' does not list python:host")
 
 
 def build(stage: DemoRun) -> None:
-    """2: build an image from a Dockerfile."""
+    """Build an image from a Dockerfile."""
     here = EXAMPLE.relative_to(Path.cwd()) if EXAMPLE.is_relative_to(Path.cwd()) else EXAMPLE
     stage.prompt("cat", str(here / "Dockerfile"))
     stage.show((EXAMPLE / "Dockerfile").read_text())
@@ -46,7 +46,7 @@ def build(stage: DemoRun) -> None:
 
 
 def up(stage: DemoRun) -> None:
-    """3: start the cluster: eight processes that use mutual TLS."""
+    """Start the cluster, and check that its node is ready."""
     stage.ctl("up", *([f"--port-offset={stage.port_offset}"] if stage.port_offset else []))
     stage.ctl("status")
     expect("already up" in stage.ctl("up"), "a second 'ctl up' did not report that the cluster is already up")
@@ -55,7 +55,7 @@ def up(stage: DemoRun) -> None:
 
 
 def push(stage: DemoRun) -> None:
-    """4: push the image to the registry and remove it from the node, so that the kubelet has to pull it."""
+    """Push the image to the registry and remove it from the node, so that the kubelet has to pull it."""
     image = _image(stage)
     stage.ctl("image", "tag", "kubia", image)
     stage.ctl("image", "push", image)
@@ -64,7 +64,7 @@ def push(stage: DemoRun) -> None:
 
 
 def run(stage: DemoRun) -> None:
-    """5: run three pods with a ReplicationController."""
+    """Run three pods with a ReplicationController."""
     stage.ctl("run", "kubia", f"--image={_image(stage)}", f"--port={PORT}", "--replicas=3")
     stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
     stage.ctl("get", "pods", "-o", "wide")
@@ -91,7 +91,7 @@ def _show_when_contains(stage: DemoRun, text: str, *words: str) -> None:
 
 
 def _try_request(pod: dict[str, Any]) -> str | None:
-    """A pod's response; None if its container is running but not listening yet."""
+    """Send an HTTP request to a pod, and return the body, or None if the pod is not listening yet."""
     try:
         return http_get(pod["status"]["podIP"], PORT)
     except ConnectionRefusedError:
@@ -99,7 +99,7 @@ def _try_request(pod: dict[str, Any]) -> str | None:
 
 
 def expose(stage: DemoRun) -> None:
-    """6: expose the pods at one address, and check that different pods respond."""
+    """Expose the pods through a Service, and check that different pods respond."""
     stage.ctl("expose", "rc", "kubia", "--type=LoadBalancer", "--name=kubia-http")
     stage.ctl("wait", "svc/kubia-http", "--for=jsonpath={.status.loadBalancer.ingress[0].ip}", "--timeout=30s")
     stage.ctl("get", "services")
@@ -127,7 +127,7 @@ def _responses_from_two_pods(host: str) -> list[str] | None:
 
 
 def heal(stage: DemoRun) -> None:
-    """7: kill a process and delete a pod; both are replaced."""
+    """Kill one pod's process and delete another pod, and check that both are replaced."""
     first, second, _ = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)
     pid = _pid_of(stage, first)
     stage.print_comment(f"pod {_name(first)} has PID {pid} on this host")
@@ -146,7 +146,7 @@ def _is_healed(stage: DemoRun, killed: str, deleted: str) -> bool | None:
 
 
 def scale_and_inspect(stage: DemoRun) -> None:
-    """8: scale up and down, and use all commands that show objects."""
+    """Scale the application up and down, and inspect it with ``get``, ``describe``, ``logs`` and ``exec``."""
     stage.ctl("scale", "rc", "kubia", "--replicas=5")
     stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=5", "--timeout=90s")
     stage.ctl("get", "rc", "kubia")
@@ -167,7 +167,7 @@ def scale_and_inspect(stage: DemoRun) -> None:
 
 
 def _terminal(stage: DemoRun, pod: str) -> None:
-    """Use a real terminal: the process sees the window's size and its changes."""
+    """Run ``ctl exec -it`` on a pseudo-terminal, and check that the window size and the exit code are passed on."""
     # This prompt is the same in all versions of Python.
     words = ("exec", "-it", pod, "--", "python3", "-c", "import code; code.interact('')")
     stage.prompt("ctl", *words)
@@ -194,7 +194,7 @@ def _query_columns(terminal: TerminalSession) -> int:
 
 
 def survive(stage: DemoRun) -> None:
-    """9: kill -9 the runtime and the API server while a client uses the service without errors."""
+    """Kill the runtime and the API server, and check that no request to the Service fails meanwhile."""
     with Traffic(stage.notes["host"], PORT) as traffic:
         expect(traffic.settle(20), "the service did not serve 20 requests")
         for name in ("cri_runtime", "apiserver"):
@@ -221,7 +221,7 @@ def survive(stage: DemoRun) -> None:
 
 
 def teardown_step(before: leaks.HostSnapshot) -> Callable[[DemoRun], None]:
-    """10: stop the cluster, and check that only the state directory remains."""
+    """Return the last step, which stops the cluster and checks that only the state directory remains."""
 
     def act(stage: DemoRun) -> None:
         stage.record_markers()
@@ -243,7 +243,7 @@ def teardown_step(before: leaks.HostSnapshot) -> Callable[[DemoRun], None]:
 
 
 def demo_steps(before: leaks.HostSnapshot) -> Sequence[Step]:
-    """The ten steps. ``before``: the state of the host before the demo."""
+    """Return the demo's steps. ``before`` is a snapshot of the host, which the last step uses to detect leaks."""
     return (
         Step("create a base image from this host's Python", base_image),
         Step("build an image from a Dockerfile", build),
@@ -259,7 +259,7 @@ def demo_steps(before: leaks.HostSnapshot) -> Sequence[Step]:
 
 
 def _healthy_status(stage: DemoRun) -> str | None:
-    """The output of ``ctl status``; None while a component is unhealthy."""
+    """Return the output of ``ctl status``, or None if a component is unhealthy."""
     try:
         return stage.ctl("status", shown=False)
     except StepFailed:

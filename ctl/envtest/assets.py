@@ -1,4 +1,4 @@
-"""The directory that envtest calls ``KUBEBUILDER_ASSETS``: shell scripts that run this installation of knarr."""
+"""Creates envtest's ``KUBEBUILDER_ASSETS`` directory, with shell scripts that run knarr instead of the real binaries."""
 
 import hashlib
 import os
@@ -15,7 +15,7 @@ from knarr.storage.files import replace_file
 HEADER = "#!/bin/sh\n# Written by 'ctl envtest'.\n"
 SETUP = "setup-envtest"
 FAR_FUTURE_S = 2**31 - 1
-"""The modification time of setup-envtest. A Kubebuilder Makefile replaces one that is older than the project's bin/."""
+"""The modification time given to the setup-envtest script, so that a Kubebuilder Makefile never considers it stale."""
 
 ETCD = """\
 if [ "$1" = --help ]; then  # envtest looks for this flag before each start
@@ -29,14 +29,15 @@ exec {python} knarr.raftstore "$@"
 
 
 def default_directory() -> Path:
-    """A directory in the user's cache. Each Python environment has its own, since the scripts name its interpreter."""
+    """Return the cache directory for the envtest scripts. Each Python environment gets a separate directory."""
     return user_cache() / "envtest" / hashlib.sha256(os.fsencode(sys.executable)).hexdigest()[:12]
 
 
 def write_assets(directory: Path, report: Path | None = None) -> Path:
-    """Create or update the executables, which suites may be using. Returns the absolute path. Raises CtlError.
+    """Write the envtest scripts to ``directory``, and return its absolute path. Raises CtlError.
 
-    Each API server that starts creates the file ``report``, and appends its warnings and errors.
+    This is safe while tests are running. If ``report`` is given, each API server creates that file when it starts, and
+    appends its warnings and errors.
     """
     directory = directory.absolute()
     python = shlex.join([sys.executable, "-P", "-m"])
@@ -64,7 +65,7 @@ def write_assets(directory: Path, report: Path | None = None) -> Path:
 
 
 def variables_of(directory: Path) -> dict[str, str | None]:
-    """The environment in which envtest uses the executables, even if a Makefile sets ``KUBEBUILDER_ASSETS``."""
+    """Return the environment variables that make envtest use the scripts in ``directory``. None means "unset"."""
     return {
         "KUBEBUILDER_ASSETS": str(directory),
         "TEST_ASSET_ETCD": str(directory / "etcd"),
@@ -76,13 +77,13 @@ def variables_of(directory: Path) -> dict[str, str | None]:
 
 
 def _installed_kubectl() -> str | None:
-    """The first kubectl on PATH that is not one of these scripts, which would call itself."""
+    """Return the first kubectl on PATH, skipping the wrapper scripts written by ``ctl envtest``."""
     found = (shutil.which("kubectl", path=entry) for entry in os.get_exec_path())
     return next((str(Path(path).absolute()) for path in found if path and not is_ours(Path(path))), None)
 
 
 def is_ours(path: Path) -> bool:
-    """Whether a file is one of these scripts."""
+    """Return whether the file was written by ``ctl envtest``."""
     with suppress(OSError), path.open("rb") as file:
         return file.read(len(HEADER)) in (HEADER.encode(), b"")  # a power cut can leave the file empty
     return False

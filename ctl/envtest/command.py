@@ -1,4 +1,4 @@
-"""``ctl envtest``: prints the directory of the executables that replace envtest's."""
+"""``ctl envtest``: writes replacements for envtest's binaries, and prints their directory."""
 
 from pathlib import Path
 

@@ -1,7 +1,7 @@
-"""``setup-envtest`` with knarr as its only version: ``python -m knarr.ctl.envtest.setup_envtest DIR ARG...``.
+"""A replacement for controller-runtime's ``setup-envtest``, with the same arguments, output and exit codes.
 
-Its command line, output and exit codes are those of controller-runtime's tool. But it never downloads, and ``use``
-selects knarr whichever version is requested, with a warning.
+It never downloads anything. ``use`` selects knarr, and warns if a different Kubernetes version was requested. Run it as
+``python -m knarr.ctl.envtest.setup_envtest DIR ARG...``.
 """
 
 import argparse
@@ -43,7 +43,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _normalize_switch(word: str) -> str:
-    """Go's ``--switch=BOOL`` as argparse expects it."""
+    """Convert a Go-style boolean flag, such as ``--use-env=false``, to the form that argparse expects."""
     name, _, value = word.partition("=")
     if name not in SWITCHES or value not in BOOLEANS:
         return word
@@ -51,7 +51,7 @@ def _normalize_switch(word: str) -> str:
 
 
 def _matches(selector: str) -> bool:
-    """Whether knarr's API is that of a selected version. Patch releases do not change the API. Exits if invalid."""
+    """Return whether a version selector matches knarr's Kubernetes minor version. Exits if the selector is invalid."""
     if selector in ("", "latest", "latest-on-disk"):
         return True
     if not (match := SELECTOR.fullmatch(selector)):
@@ -85,7 +85,7 @@ def _use(directory: str, args: argparse.Namespace, platform: str) -> str:
 
 
 def main(directory: str, words: Sequence[str]) -> None:
-    """Run a command line for the executables in ``directory``."""
+    """Run ``setup-envtest`` with the arguments ``words``. ``directory`` contains knarr's envtest scripts."""
     parser = _parser()
     args = parser.parse_intermixed_args([*map(_normalize_switch, words)])
     platform = f"{sys.platform}/{architecture()}"

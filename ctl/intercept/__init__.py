@@ -1,1 +1,1 @@
-"""``ctl intercept``: a program of the host takes the place of a workload's container."""
+"""``ctl intercept``: runs a local program in place of a workload's container."""

@@ -1,7 +1,7 @@
-"""Decides which cluster the program's Kubernetes clients reach, and as whom. Pure.
+"""Builds the kubeconfig and the environment variables for the local program that ``ctl intercept`` runs.
 
-Most clients prefer a kubeconfig to the service account, and the user's own may select a production cluster. So the
-program gets a kubeconfig for the service account, in every place where a client would find the user's.
+Most clients prefer a kubeconfig to the pod's service account, and the user's kubeconfig may point at a production
+cluster. The program therefore gets a kubeconfig that uses the service account. This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 TOKEN = f"{ACCOUNT}/token"
 NAME = "intercept"
 NO_SERVER = "https://127.0.0.1:1/the-intercepted-container-has-no-service-account"
-"""Without any server, clients would go on to their defaults, such as a ``kubectl proxy`` on port 8080."""
+"""A deliberately unreachable server URL, which keeps clients from falling back to a default such as localhost:8080."""
 PLUGIN_VERSION = "client.authentication.k8s.io/v1beta1"
 CREDENTIAL = f'{{"apiVersion": "{PLUGIN_VERSION}", "kind": "ExecCredential", "status": {{"token": "%s"}}}}'
 PLUGIN = {
@@ -23,18 +23,18 @@ PLUGIN = {
     "command": "/bin/sh",
     "args": ["-c", f"read -r token <{TOKEN}; printf '{CREDENTIAL}' \"$token\""],
 }
-"""For clients that ignore ``tokenFile``, such as kr8s and pykube. A copy of the token would expire."""
+"""An exec credential plugin that reads the current token, for clients that ignore ``tokenFile`` (kr8s, pykube)."""
 
 
 class Cluster(NamedTuple):
-    """Where the workload runs. A container of the engine has no ``namespace``."""
+    """The cluster and namespace of the intercepted workload. The namespace is empty for a Docker container."""
 
     state_dir: str
     namespace: str
 
 
 def build_kubeconfig(cluster: Cluster, container: Mapping[str, str], has_token: bool) -> dict[str, Any]:
-    """The program's kubeconfig. ``container`` has the container's variables."""
+    """Build a kubeconfig that uses the pod's service account. ``container`` is the container's environment."""
     host = container.get("KUBERNETES_SERVICE_HOST")
     port = container.get("KUBERNETES_SERVICE_PORT", "443")
     entry: dict[str, Any] = {"server": NO_SERVER, "extensions": extension("", Path(cluster.state_dir))}
@@ -55,7 +55,7 @@ def build_kubeconfig(cluster: Cluster, container: Mapping[str, str], has_token: 
 
 
 def client_variables(cluster: Cluster, variables: Mapping[str, str]) -> dict[str, str]:
-    """What to add to the program's ``variables``, so that clients use that kubeconfig and connect directly."""
+    """Return the environment variables that make Kubernetes clients use the generated kubeconfig and bypass proxies."""
     # The host's warm process does not have the program's namespaces.
     added = {"KUBECONFIG": INTERCEPT_KUBECONFIG, "KNARR_STATE_DIR": cluster.state_dir, "KNARR_WARM": "no"}
     host = variables.get("KUBERNETES_SERVICE_HOST")

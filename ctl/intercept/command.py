@@ -1,4 +1,4 @@
-"""The ``ctl intercept`` command: its flags, and the order of its steps."""
+"""The ``ctl intercept`` command."""
 
 import os
 import shutil
@@ -86,7 +86,10 @@ def intercept(
 
 
 def _exit_with_parent() -> None:
-    """``ctl dev --local`` may be killed. A change of the user namespace would cancel the request."""
+    """If ``ctl dev`` started this process, ask the kernel for a SIGTERM when ``ctl dev`` exits.
+
+    Call this after changing the user namespace, because that change clears the request.
+    """
     if parent := os.environ.pop(INTERCEPT_PARENT_VARIABLE, ""):
         prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
         if parent != str(os.getppid()):
@@ -94,7 +97,7 @@ def _exit_with_parent() -> None:
 
 
 def parse_port(text: str) -> rules.ServicePort:
-    """Raises CtlError."""
+    """Parse ``8000`` or ``53/udp`` into a protocol and a port number. Raises CtlError."""
     number, _, protocol = text.partition("/")
     if not (number.isdecimal() and 0 < int(number) < 65536 and protocol.lower() in PROTOCOLS):
         fail(f"--port {text} is not a valid port: use a number from 1 to 65535, such as 8000 or 53/udp")

@@ -1,4 +1,4 @@
-"""Covers the user's Kubernetes credentials, in the mount namespace of the calling process only."""
+"""Hides the user's Kubernetes credentials by mounting over them in the calling process's mount namespace."""
 
 import json
 import os
@@ -16,7 +16,10 @@ from knarr.linux.mount import mount
 
 
 def hide_host_account() -> None:
-    """The host may itself be a pod of another cluster. Call this before the volumes are added. Raises OSError."""
+    """Hide the host's service account token, which exists if the host is itself a pod.
+
+    Call this before mounting the container's volumes. Raises OSError.
+    """
     if stat.S_ISDIR(_mode_of(Path(ACCOUNT))):
         mount("tmpfs", ACCOUNT, "tmpfs", MS_NODEV | MS_NOSUID, "mode=755")
 
@@ -24,10 +27,7 @@ def hide_host_account() -> None:
 def replace_kubeconfigs(
     config: Mapping[str, Any], owner: Owner, homes: Iterable[str], files: Iterable[Path], shadows: Shadows
 ) -> None:
-    """Write the program's kubeconfig, and put it in the place of ``files`` and of those in ``homes``.
-
-    Raises OSError.
-    """
+    """Write ``config`` as a kubeconfig, and mount it over ``files`` and over ``.kube`` in each home. Raises OSError."""
     path = Path(INTERCEPT_KUBECONFIG)
     shadows.make_mount_point(path.parent, is_directory=True)
     mount("tmpfs", str(path.parent), "tmpfs", MS_NODEV | MS_NOSUID, f"mode=700,uid={owner.uid},gid={owner.gid}")
@@ -38,16 +38,16 @@ def replace_kubeconfigs(
         if stat.S_ISREG(_mode_of(file)):
             mount(str(path), str(file), "", MS_BIND)
     for home in homes:
-        # A mount on the file alone would be lost as soon as a program of the host replaces that.
+        # Cover the directory, because a mount on the file would be lost when the host replaces the file.
         directory = Path(home, ".kube")
         if stat.S_ISDIR(_mode_of(directory, is_strict=owner.uid != 0)):
             mount(str(path.parent), str(directory), "", MS_BIND)
 
 
 def _mode_of(path: Path, is_strict: bool = False) -> int:
-    """The type and permissions of a file; 0 if it cannot be reached.
+    """Return a file's ``st_mode``, or 0 if the file is missing or inaccessible.
 
-    ``is_strict``: raise PermissionError, because the user may reach what root cannot, as on NFS.
+    If ``is_strict`` is true, a PermissionError is raised instead. On NFS, a user may have access where root has none.
     """
     try:
         return path.stat().st_mode

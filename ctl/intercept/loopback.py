@@ -27,14 +27,14 @@ ROUTE_LOCALNET = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
 
 
 class Redirects:
-    """The table of one network namespace. Create and use it in a thread that is in that namespace."""
+    """The nftables rules that redirect a pod's traffic to localhost. Use it only in the pod's network namespace."""
 
     def __init__(self) -> None:
         self._kernel = Netlink(NETLINK_NETFILTER)
         self._ports: set[Port] = set()
 
     def update(self, ports: set[Port]) -> None:
-        """Redirect exactly these IPv4 ports. Raises OSError, also before Linux 5.12."""
+        """Replace the set of redirected IPv4 ports. Requires Linux 5.12 or later. Raises OSError."""
         if ports == self._ports:
             return
         self._kernel.request(*table(ports))
@@ -46,7 +46,7 @@ class Redirects:
 
 
 def table(ports: Collection[Port]) -> list[Request]:
-    """The transaction that replaces the table. Pure."""
+    """Return the nftables transaction that redirects ``ports`` to localhost, replacing any earlier rules."""
     create = nft.add_table(TABLE, is_temporary=True)
     requests = [create, nft.delete_table(TABLE), create]
     requests.append(nft.add_base_chain(TABLE, "guard", "filter", nft.PRE_ROUTING, RAW))

@@ -1,7 +1,7 @@
-"""Adds a container's volumes to the host's files, in the mount namespace of the calling process only.
+"""Mounts a container's volumes on top of the host's file system, in the calling process's mount namespace.
 
-A mount needs a mount point, which must not be created on the host. So a directory that lacks one is *shadowed*: a tmpfs
-covers it, with a bind mount of each of its entries.
+Missing mount points must not be created on the host. Instead, the parent directory is *shadowed*: it is covered with a
+tmpfs, and its original entries are bind-mounted into that tmpfs.
 """
 
 import os
@@ -23,7 +23,7 @@ NSSWITCH = ETC / "nsswitch.conf"
 NSCD_SOCKET = Path("/var/run/nscd/socket")
 NAMESPACE = "/proc/self/ns/mnt"
 OVERFLOW_UID = 65534
-"""Without root, the files of the host's other users appear to have this owner."""
+"""The UID that the kernel reports for a file whose owner is not mapped in the current user namespace."""
 
 
 def add_volumes(
@@ -33,9 +33,10 @@ def add_volumes(
     shadows: "Shadows",
     prepare: Callable[[int], None] | None = None,
 ) -> list[Path]:
-    """Copy the mounts of the process with the pidfd ``container``, and return their paths. Warns of those left out.
+    """Copy a container's volume mounts into the current mount namespace, and return their paths.
 
-    ``prepare`` gets each copy while it is detached. It changes the working directory. Raises OSError.
+    ``container`` is a pidfd. A volume that overlaps ``own_paths`` or a system directory is skipped with a warning.
+    ``prepare`` is called with each mount before it is attached. This changes the working directory. Raises OSError.
     """
     mounted = []
     # The runtime's files in /dev mean nothing to a program of the host.
@@ -61,7 +62,7 @@ def add_volumes(
 
 
 class Shadows:
-    """The shadowed directories."""
+    """Creates mount points without modifying the host, by covering their parent directories with a tmpfs."""
 
     def __init__(self) -> None:
         self._devices: set[int] = set()
@@ -118,9 +119,10 @@ def _copy_entry(name: str, original: int, shadow: int) -> None:
 
 
 def _copy_mounts(container: int, targets: Sequence[str], stack: ExitStack) -> list[int]:
-    """Only a process in a mount's namespace can copy it. Meanwhile an import would run the image's code."""
+    """Clone the given mounts of a container, and return their file descriptors."""
     trees = []
     with Held(os.open(NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)) as own:
+        # A mount can be cloned only from inside its namespace. Import nothing there: it would run the image's code.
         setns(container, CLONE_NEWNS)
         try:
             root = stack.enter_context(Held(os.open("/", O_PATH | os.O_CLOEXEC)))
@@ -141,7 +143,7 @@ def _attach(tree: int, path: Path) -> None:
 
 
 def _resolve_by_dns(shadows: Shadows) -> None:
-    """Bypass the host's resolvers: systemd-resolved and nscd do not know the cluster, and mDNS takes all of .local."""
+    """Resolve host names through /etc/hosts and DNS only, since systemd-resolved, nscd and mDNS miss cluster names."""
     if NSSWITCH.exists():
         replacement = ETC / ".nsswitch.conf"
         shadows.make_mount_point(replacement, is_directory=False)

@@ -1,7 +1,7 @@
-"""The process that becomes the user's program.
+"""Forks and sets up the child process that runs the user's program.
 
-It is forked early, because the runtime identifies the program by its mount namespace. It then waits until the container
-has stopped. If ``ctl`` exits before that, it reads the end of its socket, and exits too.
+The child is forked early, because the runtime identifies the program by its mount namespace. The child then waits until
+the container has stopped. If ``ctl`` exits first, the child sees EOF on its socket and exits too.
 """
 
 import os
@@ -32,12 +32,12 @@ from knarr.linux.mount import mount
 from knarr.protos.knarr.pods_pb2 import InterceptResponse
 
 DAC_OVERRIDE = 1 << 1
-"""The capability with which the user can use the files of the container's users in a rootless cluster's volumes."""
+"""The bit for CAP_DAC_OVERRIDE, which lets a rootless user access volume files owned by the container's users."""
 DONE = b"."
 
 
 class User(NamedTuple):
-    """The user who runs the program. ``is_rootless``: ``ctl`` is root only in the cluster's user namespace."""
+    """The user who runs the local program. ``is_rootless`` is true if ``ctl`` was started without root."""
 
     uid: int
     gid: int
@@ -56,7 +56,7 @@ class User(NamedTuple):
 
     @property
     def uses_sudo(self) -> bool:
-        """Whether ``ctl`` is the host's root, and the program must not be."""
+        """Whether an ordinary user started ``ctl`` through sudo."""
         return bool(self.uid) and not self.is_rootless
 
     @property
@@ -66,7 +66,7 @@ class User(NamedTuple):
 
 
 class Program:
-    """The parent's side. ``namespace`` is a descriptor of the program's mount namespace."""
+    """A handle to the child process that runs the user's program. ``namespace`` is an fd for its mount namespace."""
 
     def __init__(self, command: Sequence[str], user: User, cluster: Cluster, host_ports: Collection[int]) -> None:
         """Fork the process. The caller must have only one thread. Raises Failure."""
@@ -81,7 +81,7 @@ class Program:
         self.namespace = os.open(f"/proc/{self.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
 
     def enter(self, replica: InterceptResponse.Replica) -> None:
-        """Let the process take the place of a container. Raises Failure, OSError."""
+        """Make the child process join the container's network and mount its volumes. Raises Failure, OSError."""
         message = replica.SerializeToString()
         self._socket.sendall(len(message).to_bytes(4) + message)
         self._await_step()
@@ -105,7 +105,7 @@ class Program:
 
 
 def id_map(cluster_map: str, own: int) -> str:
-    """The ID map in which the user has their own ID again, and all of the cluster's other IDs exist. Pure."""
+    """Build a user namespace ID map that shows the cluster's root as ``own``, and keeps all other IDs mapped."""
     count = sum(int(line.split()[2]) for line in cluster_map.splitlines())
     return swapped_map(cluster_map, own) if own < count else _move_root(swapped_map(cluster_map, 0), own)
 
@@ -175,14 +175,14 @@ def _receive(parent: socket.socket, size: int) -> bytes:
 
 def _host_variables(user: User) -> dict[str, str]:
     host = dict(os.environ)
-    if user.uses_sudo:  # it has set root's
+    if user.uses_sudo:  # sudo has set these to root's values
         account = pwd.getpwuid(user.uid)
         host |= {"HOME": account.pw_dir, "USER": account.pw_name, "LOGNAME": account.pw_name}
     return host
 
 
 def _find_homes(user: User, host: Mapping[str, str]) -> set[str]:
-    """Some clients take the home from the user database, and not from $HOME."""
+    """Return the user's home directories according to both $HOME and the password database."""
     homes = {host.get("HOME", "")}
     with suppress(KeyError):
         homes.add(pwd.getpwuid(user.uid).pw_dir)
@@ -192,7 +192,7 @@ def _find_homes(user: User, host: Mapping[str, str]) -> set[str]:
 def _merge_variables(
     host: Mapping[str, str], replica: InterceptResponse.Replica, cluster: Cluster, host_ports: Collection[int]
 ) -> dict[str, str]:
-    """The program's variables. Call it when the volumes are mounted, because paths may lead there."""
+    """Merge the host's and the container's environments. Mount the volumes first, because paths are checked."""
     pairs = (os.fsdecode(pair).partition("=") for pair in replica.environment)
     container = {name: value for name, _, value in pairs if name}
     container, notes = rules.drop_image_paths(host, container, os.path.exists)
