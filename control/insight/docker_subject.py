@@ -1,4 +1,7 @@
-"""A Docker container, as the Engine API reports it and as the shared checks see it. Pure."""
+"""Adapts Docker containers to the diagnostic checks that are shared with pods.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -17,18 +20,18 @@ TMPFS = "a tmpfs"
 
 @dataclass(frozen=True)
 class Container:
-    """``details`` is the response to ``GET /containers/ID/json``."""
+    """The diagnostic data for a Docker container. ``details`` is the response to ``GET /containers/ID/json``."""
 
     details: ContainerDetails
     log: Sequence[str] = ()
     sockets: Sequence[tuple[str, int]] | None = None
-    """The addresses and TCP ports that it listens on; None if they are not known."""
+    """The addresses and TCP ports that the container listens on, or None if unknown."""
     uptime_s: float = 0
     is_image_replaced: bool = False
     facts: InspectResponse | None = None
-    """What the runtime has found out about its files."""
+    """The runtime's report on the container's files, if available."""
     image_config: ImageConfig = field(default_factory=ImageConfig)
-    """The field ``Config`` of its image."""
+    """The ``Config`` section of the container's image."""
 
     @property
     def name(self) -> str:
@@ -37,38 +40,36 @@ class Container:
 
     @property
     def state(self) -> ContainerState:
-        """The field ``State``."""
         return self.details["State"]
 
     @property
     def is_running(self) -> bool:
-        """Whether its program runs now."""
         return self.state["Status"] == "running"
 
     @property
     def image(self) -> str:
-        """The name of its image, as it was given."""
+        """The image name that the container was created with."""
         return self.details.get("Config", {}).get("Image", "")
 
     @property
     def is_intercepted(self) -> bool:
-        """Whether a program of the host has its place."""
+        """Whether a host process is temporarily serving in place of the container."""
         return "ServedBy" in self.details.get("Knarr", {})
 
     @property
     def health(self) -> str:
-        """The status of its health check; empty if it has none."""
+        """The container's health status, or "" if the container has no health check."""
         health = self.state.get("Health")
         return health.get("Status", "") if health else ""
 
     @property
     def networks(self) -> Mapping[str, Endpoint]:
-        """Its endpoints, by the name of the network."""
+        """The container's network endpoints, by network name."""
         return dict(self.details["NetworkSettings"].get("Networks") or {})
 
     @property
     def published(self) -> list[tuple[int, int]]:
-        """Its published TCP ports, each as that of the host (0 if it is random) and that of the container."""
+        """The published TCP ports, as (host port, container port). The host port is 0 if it is chosen automatically."""
         bindings = self.details["HostConfig"].get("PortBindings") or {}
         published = []
         for port, items in bindings.items():
@@ -82,7 +83,7 @@ class Container:
 
     @property
     def environment(self) -> dict[str, str]:
-        """Its variables, including those of the image."""
+        """The container's environment variables, including variables from the image."""
         return dict(item.partition("=")[::2] for item in self.details["Config"].get("Env") or ())
 
     def label(self, name: str) -> str:
@@ -90,16 +91,16 @@ class Container:
         return str((self.details["Config"].get("Labels") or {}).get(f"{COMPOSE}.{name}", ""))
 
     def has_name(self, host: str) -> bool:
-        """Whether this is its name, or an alias in one of its networks."""
+        """Return whether ``host`` is the container's name, Compose service name or network alias."""
         aliases = [alias for endpoint in self.networks.values() for alias in endpoint.get("Aliases") or ()]
         return host in (name.lower() for name in (self.name, self.label("service"), *aliases))
 
     def step(self, verb: str, purpose: str) -> Step:
-        """The step ``ctl container VERB NAME``."""
+        """Suggest the command ``ctl container VERB NAME``."""
         return f"ctl container {verb} {quote(self.name)}", purpose
 
     def edit(self, change: str) -> Step:
-        """The step for a change that requires a new container."""
+        """Suggest a command for a change that requires recreating the container."""
         if self.label("service"):
             return (
                 f"ctl compose up -d {quote(self.label('service'))}",
@@ -109,7 +110,7 @@ class Container:
 
 
 class DockerSubject(Subject):
-    """A container among the ``others`` of its engine."""
+    """Adapts a Docker container to the diagnostic checks. ``others`` are the engine's other containers."""
 
     def __init__(self, container: Container, others: Sequence[Container] = ()) -> None:
         self._container = container
@@ -180,7 +181,7 @@ class DockerSubject(Subject):
 
 
 def _to_spec(container: Container) -> core.Container:
-    """As in a pod, ``env`` has only the variables that do not come from the image."""
+    """Convert a Docker container to a Kubernetes container spec, omitting variables that come from the image."""
     details = container.details
     inherited = container.image_config.get("Env") or ()
     config = details["Config"]

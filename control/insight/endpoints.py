@@ -1,4 +1,4 @@
-"""Which pods a Service sends requests to, using the functions of the endpoint controllers. Pure."""
+"""Determines which pods a Service sends requests to. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
@@ -21,7 +21,7 @@ def selected_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]
 
 
 def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
-    """Why a service does not send requests to a pod that it selects; "" if it does."""
+    """Return the reason why a selected pod gets no traffic from a Service, or "" if the pod gets traffic."""
     if meta.is_deleting(pod):
         return "it is being deleted"
     if not serves(pod):
@@ -35,7 +35,7 @@ def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
 
 
 def traffic(pod: core.Pod, cluster: ClusterView) -> Iterator[pb.Reason]:
-    """Which services send requests to a pod."""
+    """Describe which Services send requests to a pod."""
     namespace = pod.metadata.namespace
     services = [s for s in cluster.list("services", namespace) if s.spec.selector and pod in _filter_selected(s, [pod])]
     if not services:
@@ -57,7 +57,7 @@ def _filter_selected(service: core.Service, pods: Iterable[core.Pod]) -> list[co
 
 
 def describe_near_match(service: core.Service, pod: core.Pod) -> str:
-    """The labels that the pod lacks, for a service that selects some of its labels or similar ones."""
+    """Describe the labels that a pod lacks if a Service's selector almost matches. Otherwise return ""."""
     selector = service.spec.selector
     labels = pod.metadata.labels
     differing = [key for key in selector if labels.get(key) != selector[key]]

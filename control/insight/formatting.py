@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 Step = tuple[str, str]
 """A command to try next, and its purpose. Uppercase words are placeholders for the user to replace."""
 Finding = tuple[str, list[Step]]
-"""A cause, as the end of a sentence, and the steps that fix it."""
+"""A description of a problem's cause, and the suggested commands for fixing the problem."""
 
 NAME = r"[a-z0-9][-a-z0-9.]*"
 """The pattern of an object's name."""
 TRAILER = re.compile(r"\s|[]})]+$|Node\.js v\d")
-"""The lines that follow an error message: stack frames, and the version of the runtime."""
+"""Matches lines that typically follow an error message, such as stack frames or the Node.js version."""
 ERROR_LINE_MAX = 300
 
 
@@ -33,34 +33,33 @@ def kind_name(obj: "ApiObject") -> str:
 
 
 def builtin_kind(obj: "ApiObject") -> str:
-    """The kind of a built-in object; "" for custom ones, whose kinds may have the same names."""
+    """Return the kind of a built-in object, or "" for a custom resource."""
     kind = by_class(obj)
     return kind.native if kind is not None else ""
 
 
 def reference(obj: "ApiObject") -> pb.ObjectRef:
-    """A reference to an object."""
     version, kind = type_name(obj) or ("", "")
     return pb.ObjectRef(api_version=version, kind=kind, namespace=obj.metadata.namespace, name=obj.metadata.name)
 
 
 def object_arg(obj: "ApiObject") -> str:
-    """An object as a command argument: ``pod/web-1``. Quoted, because some kinds allow shell characters in names."""
+    """Format an object as a shell-quoted command argument, such as ``pod/web-1``."""
     return quote(f"{kind_name(obj).lower()}/{obj.metadata.name}")
 
 
 def namespace_flag(obj: "ApiObject") -> str:
-    """The flag that a command needs for the object's namespace."""
+    """Return the ``-n NAMESPACE`` flag for an object, or "" if no flag is needed."""
     return flag_for(obj.metadata.namespace)
 
 
 def flag_for(namespace: str) -> str:
-    """The flag that a command needs for a namespace."""
+    """Return the ``-n NAMESPACE`` flag with a leading space, or "" for the default namespace."""
     return f" -n {quote(namespace)}" if namespace not in ("", "default") else ""
 
 
 def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: "ApiObject | None" = None) -> pb.Reason:
-    """Build a reason with nested reasons. ``about`` is the object that it refers to."""
+    """Build one line of an explanation, with optional nested details and a reference to the object concerned."""
     nested = [reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons]
     return pb.Reason(text=text, because=nested, object=reference(about) if about is not None else None)
 
@@ -73,7 +72,7 @@ def build_response(
     is_problem: bool = True,
     cause: "ApiObject | None" = None,
 ) -> pb.WhyResponse:
-    """Build an explanation. ``cause`` is the object whose own explanation continues this one."""
+    """Build a ``ctl why`` response. ``cause`` is another object that is responsible for the problem."""
     return pb.WhyResponse(
         object=reference(obj),
         summary=summary,
@@ -85,12 +84,12 @@ def build_response(
 
 
 def is_noteworthy(response: pb.WhyResponse) -> bool:
-    """Whether a list of problems should mention an object, although it has none."""
+    """Return whether an object has no confirmed problem, but has warnings or is still starting or stopping."""
     return not response.is_problem and (response.is_progressing or bool(response.observations))
 
 
 def join_names(names: Sequence[str], limit: int = 4) -> str:
-    """``a, b and 3 more``."""
+    """Join names into an English list, such as "a, b and 3 more"."""
     if not names:
         return "none"
     if len(names) <= limit:
@@ -99,19 +98,19 @@ def join_names(names: Sequence[str], limit: int = 4) -> str:
 
 
 def similar_names(name: str, existing: Iterable[str], cutoff: float = 0.6) -> list[str]:
-    """The name that ``name`` may be a mistake for: a similar spelling, or the same with a prefix or a suffix."""
+    """Return at most one existing name that resembles ``name``, for a "did you mean" suggestion."""
     others = sorted(existing)
     related = [other for other in others if f"-{name}-" in f"-{other}-" or f"-{other}-" in f"-{name}-"]
     return get_close_matches(name, others, 1, cutoff) or get_close_matches(name, related, 1, 0)
 
 
 def count(number: int, noun: str, plural: str = "") -> str:
-    """``1 pod``, ``2 pods``."""
+    """Format a count with its noun, such as "1 pod" or "2 pods"."""
     return f"{number} {noun if number == 1 else plural or noun + 's'}"
 
 
 def ago(instant: Time | MicroTime, now: float) -> str:
-    """``5m ago``."""
+    """Format a past time, such as "5m ago"."""
     return f"{times.human_duration(times.seconds_since(instant, now))} ago"
 
 
@@ -122,7 +121,7 @@ def sentence(text: str) -> str:
 
 
 def error_line(output: str) -> str:
-    """The line of a program's output that states its error: the last one, not counting a stack trace after it."""
+    """Return the last line of a program's output that is not part of a stack trace."""
     lines = [line for line in output.splitlines() if line.strip()] or [""]
     return next((line for line in reversed(lines) if not TRAILER.match(line)), lines[-1]).strip()[:ERROR_LINE_MAX]
 

@@ -23,7 +23,7 @@ Json = Mapping[str, Any]
 
 
 def gateway_kind(obj: ApiObject) -> str:
-    """The kind of an object if it is one of ``RESOURCES``, else "". Other API groups also define a Gateway."""
+    """Return the kind of a supported Gateway API object, or "" for any other object."""
     version, kind = type_name(obj) or ("", "")
     return kind if version.startswith(f"{names.GROUP}/") and kind in RESOURCES else ""
 
@@ -34,13 +34,13 @@ def spec_of(obj: ApiObject) -> Json:
 
 
 def _entries(parent: object, name: str) -> list[Json]:
-    """The objects in a list field. A CRD without a schema allows any JSON."""
+    """Return the dicts in a list field, ignoring malformed data. A CRD without a schema allows any JSON."""
     value = parent.get(name) if isinstance(parent, dict) else None
     return [entry for entry in value if isinstance(entry, dict)] if isinstance(value, list) else []
 
 
 class Status:
-    """The conditions of an object, of one of its listeners, or of a route for one of its parents."""
+    """The status conditions of a Gateway API object, of a listener, or of a route's parent reference."""
 
     def __init__(self, obj: ApiObject, entry: Json) -> None:
         self.entry = entry
@@ -50,12 +50,12 @@ class Status:
 
     @property
     def is_reported(self) -> bool:
-        """Whether a controller has written the status. The defaults of the CRDs have the status Unknown."""
+        """Whether a controller has set any condition to True or False."""
         return bool(self._conditions)
 
     @property
     def outdated(self) -> str:
-        """How the status lags behind the spec, as the end of a sentence; "" if it is current."""
+        """A message if the status describes an older generation of the spec, or else an empty string."""
         observed = [item.get("observedGeneration") for item in self._conditions.values()]
         newest = max((number for number in observed if isinstance(number, int)), default=self._generation)
         if newest >= self._generation:
@@ -71,7 +71,7 @@ class Status:
         return str(self._conditions.get(type_, {}).get("reason", ""))
 
     def failure(self, *types: str) -> str:
-        """The message of the first of these conditions that reports a problem; "" if none does."""
+        """Return the message of the first given condition that reports a problem, or "" if there is no problem."""
         for type_ in types:
             condition = self._conditions.get(type_)
             if condition is not None and self.is_true(type_) == (type_ in UNHEALTHY_IF_TRUE):
@@ -100,7 +100,7 @@ class Listener(NamedTuple):
 
     @property
     def failure(self) -> str:
-        """Why the listener does not work as specified; "" if no condition reports a problem."""
+        """The reason why the listener is not working, or "" if no condition reports a problem."""
         return self.status.failure("Conflicted", "Accepted", "ResolvedRefs", "Programmed")
 
     def __str__(self) -> str:
@@ -133,7 +133,7 @@ def addresses_of(gateway: ApiObject) -> list[str]:
 
 
 def service_key(gateway: ApiObject) -> str:
-    """The key of the Service that knarr creates for a Gateway of its own class."""
+    """Return the ``namespace/name`` of the Service that knarr creates for a Gateway."""
     return f"{gateway.metadata.namespace}/{names.service_name(gateway.metadata.name)}"
 
 
@@ -178,9 +178,9 @@ def hostnames_on(route: ApiObject, listener: Listener) -> list[str]:
 
 
 def candidate_listeners(route: ApiObject, parent: Parent, gateway: ApiObject) -> list[Listener]:
-    """The listeners that a parentRef selects, without those that the status or the hostnames rule out.
+    """Return the Gateway listeners that a route may be attached to through a parentRef.
 
-    Conditions do not name the listeners of a route, and namespace selectors are not evaluated here.
+    The result may include extra listeners, because namespace selectors are not evaluated.
     """
     specs = spec_of(gateway).get("listeners", ())
     is_local = route.metadata.namespace == gateway.metadata.namespace
@@ -202,7 +202,7 @@ def candidate_listeners(route: ApiObject, parent: Parent, gateway: ApiObject) ->
 
 
 class Backend(NamedTuple):
-    """A backendRef. ``share`` is its part of the rule's requests, from 0 to 1; ``pointer`` is its JSON pointer."""
+    """A route's backendRef. ``share`` is the fraction of the rule's requests that the backend receives."""
 
     target: Reference
     port: int
@@ -238,7 +238,7 @@ def rules_of(route: ApiObject) -> Iterator[Rule]:
 
 
 def describe_requests(route: ApiObject, rule: Rule, backend: Backend | None = None) -> str:
-    """The requests that a rule matches, or a backend's share of them: ``10% of shop.example/cart``."""
+    """Describe the requests that a rule matches or a backend receives, such as "10% of shop.example/cart"."""
     hostnames = spec_of(route).get("hostnames") or ["*"]
     host = hostnames[0] if len(hostnames) == 1 else f"{{{','.join(hostnames)}}}"
     text = " or ".join(_describe_match(host, match) for match in rule.matches)
@@ -257,10 +257,10 @@ def _describe_match(host: str, match: Json) -> str:
 
 
 def name_from(obj: ApiObject, target: Reference) -> str:
-    """``Kind name``, with the namespace if it is not that of ``obj``."""
+    """Format a reference as "Kind name", adding the namespace if the target is in a different namespace from ``obj``."""
     return f"{target.kind} {target.name if target.namespace == obj.metadata.namespace else target.key}"
 
 
 def is_parent(gateway: ApiObject, parent: Parent) -> bool:
-    """Whether a parentRef names this Gateway."""
+    """Return whether a parentRef refers to the given Gateway."""
     return parent.is_gateway and parent.target.key == meta.key(gateway)

@@ -40,7 +40,7 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 
 def check_freshness(status: Status, controller: str, scope: str = "") -> Issue | None:
-    """The issue of a status that is missing or outdated. ``controller`` is "" if it is not known."""
+    """Return an issue if a status is missing or outdated. ``controller`` is the controller's name, if known."""
     if status.is_reported and not status.outdated:
         return None
     steps = [("ctl get pods -A", f"check that the controller {controller or 'of its GatewayClass'} is running")]
@@ -53,12 +53,12 @@ def check_freshness(status: Status, controller: str, scope: str = "") -> Issue |
 
 
 def edit_step(obj: ApiObject, purpose: str) -> Step:
-    """The step that opens an object in an editor."""
+    """Suggest a command that opens an object in an editor."""
     return f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", purpose
 
 
 def grant_step(obj: ApiObject, target: Reference, cluster: ClusterView) -> Step:
-    """The step that creates a ReferenceGrant for a reference of ``obj``."""
+    """Suggest a command that creates a ReferenceGrant, allowing ``obj`` to refer to ``target``."""
     kind = kind_name(obj)
     namespace = obj.metadata.namespace
     grants = cluster.custom_kind(names.GRANTS)
@@ -99,7 +99,10 @@ def class_issues(gateway_class: ApiObject) -> list[Issue]:
 
 
 def gateways_of(gateway_class: ApiObject, cluster: ClusterView) -> list[ApiObject]:
-    """The Gateways of a class; none if the caller may not list those of all namespaces."""
+    """Return the Gateways of a GatewayClass.
+
+    The result is empty unless the user may list Gateways in all namespaces.
+    """
     gateways = cluster.visible(names.GATEWAYS) or ()
     return [gateway for gateway in gateways if spec_of(gateway).get("gatewayClassName") == gateway_class.metadata.name]
 
@@ -111,7 +114,7 @@ def class_of(gateway: ApiObject, cluster: ClusterView) -> ApiObject | None:
 
 
 def controller_of(gateway: ApiObject, cluster: ClusterView) -> str:
-    """The name of a Gateway's controller; "" if it is not known."""
+    """Return the name of a Gateway's controller, or "" if it is unknown."""
     gateway_class = class_of(gateway, cluster)
     return str(spec_of(gateway_class).get("controllerName", "")) if gateway_class is not None else ""
 
@@ -170,7 +173,7 @@ def service_of(gateway: ApiObject, cluster: ClusterView) -> core.Service | None:
 
 
 def gateway_issues(gateway: ApiObject, listeners: Sequence[Listener], cluster: ClusterView) -> Iterator[Issue]:
-    """The problems of a Gateway that affect some of its listeners, the root cause first."""
+    """Yield the problems of a Gateway and of the given listeners, with the root cause first."""
     status = own_status(gateway)
     if meta.is_deleting(gateway):
         yield Issue("is being deleted")

@@ -31,7 +31,7 @@ BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
 
 
 def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.WhyResponse:
-    """Explain a claim with the plan of its controller."""
+    """Explain the binding state of a PersistentVolumeClaim, using the volume controller's own logic."""
     name = f"Claim {claim.metadata.name}"
     if claims.is_bound(claim) and claim.status.phase == "Bound":
         return build_response(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
@@ -67,7 +67,7 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
 
 
 def _is_releasing(pod: core.Pod, claim: core.PersistentVolumeClaim, cluster: ClusterView) -> bool:
-    """Whether a pod is stopping, or may be about to: its controller may have been deleted together with the claim."""
+    """Return whether a pod is stopping, or may stop soon because its controller was deleted along with the claim."""
     may_follow = bool(pod.metadata.ownerReferences) and progress.is_stopping(claim, cluster)
     return may_follow or progress.is_stopping(pod, cluster)
 
@@ -77,7 +77,7 @@ def _users_of(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> list[c
 
 
 def pinned_claim(pod: core.Pod, cluster: ClusterView) -> Finding | None:
-    """The claim that waits for the scheduler to select a node, although its pod already has one."""
+    """Detect a WaitForFirstConsumer claim that cannot be bound because the pod's nodeName bypasses the scheduler."""
     for name in claims.used_by(pod):
         claim = cluster.peek("persistentvolumeclaims", f"{pod.metadata.namespace}/{name}")
         if claim is None or claim.spec.volumeName or claims.SELECTED_NODE in claim.metadata.annotations:
@@ -169,7 +169,7 @@ def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterab
 
 
 def why_generic(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
-    """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
+    """Explain an object of any kind from its deletion state, conditions and events."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
     users = _users_of(obj, cluster) if isinstance(obj, core.PersistentVolumeClaim) and meta.is_deleting(obj) else []
     if users and all(_is_releasing(pod, obj, cluster) for pod in users):

@@ -35,7 +35,7 @@ from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressServiceBackend, I
 from knarr.protos.knarr import insight_pb2 as pb
 
 PATHS_MAX = 20
-"""The maximum number of paths for which a request is sent."""
+"""The maximum number of Ingress paths that are tested with a real request."""
 
 
 def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
@@ -117,7 +117,7 @@ def _check_tls(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> Non
 
 
 def _served_secret(ingress: Ingress, host: str, cluster: ClusterView) -> core.Secret | None:
-    """The Secret that a client gets for a host: the first usable one for the most specific pattern, of any Ingress."""
+    """Return the TLS Secret that is served for a host. The most specific match among all Ingresses wins."""
     served = cluster.cached(shadowing.visible_ingresses, ingress.metadata.namespace)
     is_served = any(meta.key(other) == meta.key(ingress) for other in served)
     owners = served if is_served else [ingress]
@@ -133,12 +133,12 @@ def _served_secret(ingress: Ingress, host: str, cluster: ClusterView) -> core.Se
 
 
 def _tls_hosts(entry: IngressTLS) -> list[str]:
-    """The patterns of an entry of spec.tls. Without hosts it has the empty one, which matches every host."""
+    """Return the host patterns of a ``spec.tls`` entry. An entry without hosts yields "", which matches every host."""
     return [host.lower() for host in entry.hosts] or [""]
 
 
 def _routes(ingress: Ingress) -> Iterator[tuple[Request, str, Any]]:
-    """The request of each route, the JSON pointer of its backend's service, and that service's name and port."""
+    """Yield a test request, the backend's JSON pointer and the backend Service reference for each Ingress path."""
     annotations = ingress.metadata.annotations
     strip = _annotate(ingress, REWRITE, "/", "remove the prefix from requests, if the application does not expect it")
     base = Request("everything else", backend_protocol(ingress), "", "/", partial(_use_protocol, ingress), strip)
@@ -169,13 +169,16 @@ def _use_protocol(ingress: Ingress, protocol: str) -> Step:
 
 
 def targets(ingress: Ingress, cluster: ClusterView) -> Iterator[tuple[str, str, core.Service | None]]:
-    """Host and path of each route, the name of its service, and the service if it exists."""
+    """Yield ``(host and path, Service name, Service or None)`` for each Ingress path."""
     for request, _, backend in _routes(ingress):
         yield request.label, backend.name, cluster.get("services", f"{ingress.metadata.namespace}/{backend.name}")
 
 
 def _check_backends(checks: Checklist, ingress: Ingress, is_owned: bool, cluster: ClusterView) -> None:
-    """``is_owned``: knarr serves the Ingress, so it is known which request the pods get."""
+    """Check the backend Services of an Ingress.
+
+    Test requests are sent only if knarr serves the Ingress (``is_owned``).
+    """
     by_name = {item.metadata.name: item for item in cluster.list("services", ingress.metadata.namespace)}
     if "services" in cluster.hidden:
         checks.skip("backends", "you may not list Services")

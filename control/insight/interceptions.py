@@ -1,4 +1,7 @@
-"""Explains objects that a program of the host serves, after ``ctl intercept`` or ``ctl dev --local``. Pure."""
+"""Explains containers that a host process has replaced, through ``ctl intercept`` or ``ctl dev --local``.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -17,23 +20,23 @@ PLACEHOLDER_STEP = ("ctl dev", "build and start it; run this in the project's di
 
 
 def is_placeholder(image: str) -> bool:
-    """Whether an image only keeps the place of a program of the host."""
+    """Return whether an image is the idle placeholder that ``ctl dev --local`` uses instead of building the real image."""
     return image.removeprefix("docker.io/").startswith(f"{interception.PLACEHOLDER}/")
 
 
 def has_placeholder(pod: core.Pod) -> bool:
-    """Whether a pod runs a placeholder that no program of the host has replaced."""
+    """Return whether a pod runs an idle placeholder image, with no host process serving in its place."""
     is_idle = pod.status.phase == "Running" and pod.status.reason != interception.REASON
     return is_idle and any(is_placeholder(container.image) for container in pod.spec.containers)
 
 
 def why_placeholder(obj: ApiObject) -> pb.WhyResponse:
-    """Explain a pod or a workload whose probes, log and usage are not those of the user's image."""
+    """Explain that a pod or workload runs an idle placeholder instead of its real image."""
     return build_response(obj, f"{kind_name(obj)} {obj.metadata.name} {PLACEHOLDER_TEXT}", steps=[PLACEHOLDER_STEP])
 
 
 def why_container_placeholder(name: str) -> pb.WhyResponse:
-    """The same for a container of the engine."""
+    """Explain that a Docker container runs an idle placeholder instead of its real image."""
     command, purpose = PLACEHOLDER_STEP
     subject = pb.ObjectRef(kind="Container", name=name)
     response = pb.WhyResponse(object=subject, summary=f"Container {name} {PLACEHOLDER_TEXT}", is_problem=True)
@@ -42,22 +45,22 @@ def why_container_placeholder(name: str) -> pb.WhyResponse:
 
 
 def intercepted_pods(pods: Iterable[core.Pod]) -> list[core.Pod]:
-    """Those in which a program of the host has a container's place."""
+    """Return the pods in which a host process has replaced a container."""
     return [pod for pod in pods if pod.status.reason == interception.REASON]
 
 
 def describe_programs(pods: Iterable[core.Pod]) -> str:
-    """The kubelet's sentences about who serves these intercepted pods."""
+    """Join the pods' status messages, which say which host processes have replaced their containers."""
     return " ".join(dict.fromkeys(pod.status.message for pod in pods))
 
 
 def why_intercepted(obj: ApiObject, pods: Sequence[core.Pod], reasons: Iterable[pb.Reason]) -> pb.WhyResponse:
-    """Explain a pod or a workload by its intercepted ``pods``. Their logs and probes say nothing about the program."""
+    """Explain that host processes are serving in place of a pod's or workload's containers."""
     summary = f"{kind_name(obj)} {obj.metadata.name} is intercepted. {describe_programs(pods)}"
     return build_response(obj, summary, [because(NOTE), *reasons], is_problem=False)
 
 
 def why_container_intercepted(name: str, program: str) -> pb.WhyResponse:
-    """Explain a container of the engine."""
+    """Explain that a host process is serving in place of a Docker container."""
     summary = f"Container {name} is intercepted. It is served by {program}."
     return pb.WhyResponse(object=pb.ObjectRef(kind="Container", name=name), summary=summary, reasons=[because(NOTE)])

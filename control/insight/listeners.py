@@ -11,7 +11,10 @@ from knarr.control.insight.formatting import Finding, ago
 from knarr.protos.k8s import core_v1_pb2 as core
 
 LISTEN_FAILURES_S = 75
-"""A proxy repeats its PortInUse or ListenFailed event every 30 seconds, so an older one no longer applies."""
+"""The age after which a PortInUse or ListenFailed event is considered stale.
+
+Proxies repeat these events every 30 seconds.
+"""
 
 
 def check_ports(
@@ -26,9 +29,9 @@ def check_ports(
 def check_connection(
     checks: Checklist, service: core.Service, port: int, cluster: ClusterView, node: str = "", is_new: bool = False
 ) -> None:
-    """Connect to a TCP port of a Service's cluster IP, from ``node`` or else from any node.
+    """Test a TCP connection to a Service's cluster IP, from ``node`` or else from any node.
 
-    ``is_new``: the proxy may not know yet of the object that needs this port.
+    If ``is_new`` is true, a failure is reported as pending, because the proxy may not have opened the port yet.
     """
     result = cluster.probe_listener(service, port, node)
     if result is None:
@@ -46,7 +49,7 @@ def check_connection(
 def listen_failures(
     service: core.Service, cluster: ClusterView, ports: Collection[int] | None = None
 ) -> Iterator[Finding]:
-    """The addresses of a Service that a proxy cannot open. ``ports`` limits the check."""
+    """Report the Service addresses that a proxy cannot listen on, optionally only for the given ports."""
     if not cluster.visible("events", service.metadata.namespace):
         return
     checked = [port for port in service.spec.ports if ports is None or port.port in ports]

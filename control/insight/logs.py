@@ -1,6 +1,7 @@
-"""Finds causes in a container's log. Pure.
+"""Finds the causes of failures in a container's log.
 
-A log line is only a lead. It becomes a cause when the cluster's objects or the node confirm it.
+An error in the log is reported as a cause only if the cluster's objects or the node confirm it. This module is pure (it
+does no I/O).
 """
 
 import re
@@ -23,7 +24,7 @@ ERROR = re.compile(
     r"(error|exception|\bfatal|\bpanic|\btraceback|\bemerg|\berrno|\brefused|\btimed out)\b", re.IGNORECASE
 )
 HARMLESS = re.compile(r"\b(info|notice|debug)\b[]:]|TLS handshake error.*(EOF|reset)", re.IGNORECASE)
-"""Lines with a low severity, and what Go's servers log for a connection that only checks the port."""
+"""Matches low-severity log lines, and the TLS handshake errors that port checks cause in Go servers."""
 FORBIDDEN = re.compile(
     r'User "system:serviceaccount:(?P<account>[-a-z0-9.:]+)" cannot (?P<verb>[a-z]+) '
     r'resource "(?P<resource>[-a-z0-9/]+)" in API group "(?P<group>[-a-z0-9.]*)"'
@@ -33,7 +34,7 @@ FORBIDDEN = re.compile(
 
 
 def last_lines(pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> list[str]:
-    """The last lines of a container's log; none if the caller may not read it."""
+    """Return the last lines of a container's log, or an empty list if the log is unavailable."""
     return tail(cluster.log(pod, container, previous))
 
 
@@ -51,18 +52,18 @@ def has_errors(lines: Sequence[str]) -> bool:
 
 
 def recent_lines(log: Sequence[str]) -> list[str]:
-    """The lines in which the checks look for errors."""
+    """Return the last few lines of a log, without low-severity messages."""
     return [line for line in clean(log[-LINES_MAX:]) if not HARMLESS.search(line)]
 
 
 def clean(log: Sequence[str]) -> list[str]:
-    """The lines of a log with a limited length, and without colors and control characters."""
+    """Truncate log lines, and remove colors and control characters."""
     lines = (re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX]) for line in log)
     return ["".join(char if char.isprintable() else " " for char in line).rstrip() for line in lines]
 
 
 def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> None:
-    """Add the causes that a log points to, and mounts of keys that do not exist. Their texts are complete clauses."""
+    """Check a container's log and configuration for known problems, and add the findings to ``checks``."""
     log = clean(cluster.log(pod, container, previous))
     spec = remedies.container_named(pod, container)
     if log:

@@ -1,4 +1,4 @@
-"""Which pods the network policies keep from connecting to another pod, evaluated as the proxies do. Pure."""
+"""Finds connections between pods that network policies block. This module is pure (it does no I/O)."""
 
 import json
 from collections.abc import Sequence
@@ -17,11 +17,11 @@ from knarr.network import ranges
 from knarr.protos.k8s import core_v1_pb2 as core
 
 CLIENTS_MAX = 100
-"""How many of the denied pods are searched for a reference to the Service."""
+"""The maximum number of blocked client pods whose configuration is searched for the Service's name."""
 
 
 def _isolation(cluster: ClusterView, namespace: str) -> Isolation | None:
-    """The effect of the policies on the pods that the caller may list; None if it depends on hidden objects."""
+    """Evaluate the network policies. Return None if that requires objects that the user may not list."""
     policies = cluster.nearby("networkpolicies", namespace)
     namespaces = cluster.visible("namespaces")
     peers = [peer for policy in policies for rule in policy.spec.ingress for peer in getattr(rule, "from")]
@@ -62,7 +62,7 @@ def selecting(pod: core.Pod, direction: str, cluster: ClusterView) -> list[Any]:
 
 
 def names(policies: Sequence[Any]) -> str:
-    """``network policies a and b``."""
+    """Format policy names, such as "network policies a and b"."""
     return (
         f"network polic{'y' if len(policies) == 1 else 'ies'} {join_names([item.metadata.name for item in policies])}"
     )
@@ -76,7 +76,7 @@ def _describe(policy: ApiObject) -> tuple[str, str]:
 
 
 def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, cluster: ClusterView) -> Finding | None:
-    """The policies that deny a connection between two pods."""
+    """Explain which network policies block a connection between two pods, or return None."""
     isolation = cluster.cached(_isolation, client.metadata.namespace)
     if isolation is None or not _has_own_address(target):
         return None

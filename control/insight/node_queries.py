@@ -1,4 +1,4 @@
-"""Turns the queries of an explanation into calls to kubelets. ``Kubelets`` does the I/O."""
+"""Fetches the diagnostic data that ``ctl why`` needs from the kubelets."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 QUERY_TIMEOUT_S = 3.0
 """Timeout for one round of queries, in seconds."""
 PROBE_TIMEOUT_S = 7.0
-"""The same for probes, which wait for the application."""
+"""The timeout for a test connection to an application, in seconds."""
 ROUNDS = 4
-"""A result may lead to another query."""
+"""The maximum number of rounds of node queries. One query's result may lead to further queries."""
 QUERIES_MAX = 800
 HOSTS_MAX = 50
-"""Each host gets a request, so an explanation in a large cluster asks only some."""
+"""The maximum number of hosts to ask for a Service's recent clients."""
 
 
 class Kubelets(Protocol):
@@ -32,7 +32,7 @@ class Kubelets(Protocol):
         """``await call(node, rpc, request)`` returns the response of one node. Raises ApiError."""
 
     async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
-        """The responses of those nodes that respond in time."""
+        """Call the Callers RPC on several nodes, and return the responses that arrive in time."""
 
 
 def timeout_of(question: NodeQuery) -> float:
@@ -41,16 +41,16 @@ def timeout_of(question: NodeQuery) -> float:
 
 
 def node_of(question: NodeQuery, cluster: ClusterView) -> Node | None:
-    """The node of the pod that a query is about, if it is ready."""
+    """Return the node that runs the queried pod, or None if the node is unknown or not ready."""
     pod = cluster.peek("pods", f"{question.namespace}/{question.name}")
     node: Node | None = cluster.peek("nodes", pod.spec.nodeName) if pod is not None else None
     return node if node is not None and meta.condition_is(node.status.conditions, "Ready") else None
 
 
 async def run_query(question: NodeQuery, cluster: ClusterView, kubelets: Kubelets, with_files: bool) -> object:
-    """The result of any query but one for a log; None if it is not known. Raises ApiError.
+    """Run a node query and return its result, or None if no result is available. Log queries are not handled here.
 
-    ``with_files``: whether the user may know a container's files.
+    ``with_files`` says whether the user may see information about a container's files. Raises ApiError.
     """
     if question.topic in ("callers", "listener"):
         service = cluster.peek("services", f"{question.namespace}/{question.name}")
@@ -90,7 +90,7 @@ async def _probe_listener(question: NodeQuery, service: Service, nodes: Sequence
 
 
 async def _callers(service: Service, nodes: Sequence[Node], kubelets: Kubelets) -> list[node_pb2.Caller] | None:
-    """The callers that each host has seen. A connection to a service is tracked on the host where it arrives."""
+    """Collect a Service's recent clients from the hosts, each of which tracks only its own connections."""
     balancer_ips = [entry.ip for entry in service.status.loadBalancer.ingress]
     addresses = [
         address for address in (*service.spec.clusterIPs, *service.spec.externalIPs, *balancer_ips) if "." in address

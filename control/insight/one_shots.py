@@ -13,7 +13,10 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 
 def why_completed(obj: Any, cluster: ClusterView) -> pb.WhyResponse | None:
-    """The explanation of such a pod, or of an object that has only such pods; otherwise None."""
+    """Explain a ``ctl dev`` pod that completed and is deliberately not restarted, or its Deployment or Service.
+
+    Return None for all other objects.
+    """
     kind = builtin_kind(obj)
     if kind in ("Deployment", "ReplicaSet") and KEEP_COMPLETED in obj.spec.template.metadata.annotations:
         pods = pods_of(obj, cluster)
