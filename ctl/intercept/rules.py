@@ -1,7 +1,7 @@
-"""Decides what a workload may give to a program of the host, and who may start one. Pure.
+"""The security rules of ``ctl intercept``: who may use it, and what the local program inherits from the workload.
 
-A workload's spec comes from the API, and the program has the user's files. So the spec must not choose the code that
-the program loads, neither by a variable nor by a mount, and must not lead traffic to its debugger.
+The program can access the user's files, whereas the workload's spec comes from the API. So the spec must not be able to
+inject code through a variable or a mount, or to send traffic to a debugger. This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -18,7 +18,7 @@ from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL
 from knarr.network.http_proxy import is_loopback, normalize_proxy
 
 SESSION_VARIABLES = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "TERM", "TMPDIR", "DISPLAY", "XDG_*")
-"""They describe the user's session, so the host's values stay."""
+"""Environment variables that describe the user's session. The container's values never override them."""
 TOOLCHAIN_VARIABLES = (
     *("LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "GCONV_PATH", "OPENSSL_CONF", "OPENSSL_MODULES", "KUBECONFIG"),
     *("BASH_*", "SHELLOPTS", "PS4", "ZDOTDIR", "EDITOR", "PAGER", "BROWSER", "MAKEFLAGS", "MAKEFILES"),
@@ -31,26 +31,26 @@ TOOLCHAIN_VARIABLES = (
     *("JAVA_HOME", "JAVA_OPTS", "*JAVA_OPTIONS", "JAVA_TOOL_OPTIONS", "CLASSPATH", "MAVEN_*", "GRADLE_*"),
     *("RUBYOPT", "RUBYLIB", "GEM_*", "BUNDLE_*", "PERL5*", "PERLLIB", "PHPRC", "PHP_INI_*"),
 )
-"""They select code to run. In a container, they refer to the toolchain of its image."""
+"""Environment variables that control which code a program loads. They are never copied from the container."""
 CLUSTER_VARIABLES = (
     *("KUBECONFIG", "KUBERC", "KUBERNETES_*", "HELM_KUBE*", "HELM_NAMESPACE", "K8S_AUTH_*"),
     *("KUBE_CONFIG*", "KUBE_CTX*", "KUBE_CONTEXT", "KUBE_HOST", "KUBE_TOKEN", "KUBE_CLIENT_*", "KUBE_CLUSTER_*"),
     *("KNARR_SERVER", "KNARR_CA", "KNARR_CERT", "KNARR_KEY"),
 )
-"""On the host, they select the user's cluster or identity, so the program gets only the container's."""
+"""Environment variables that select a Kubernetes cluster or user. They are never inherited from the host."""
 SYSTEM_PATHS = (
     *("/bin", "/sbin", "/lib*", "/nix", "/proc", "/sys", "/dev", "/run/user"),
     *(f"{prefix}/{name}" for prefix in ("/usr", "/usr/local") for name in ("bin", "sbin", "lib*", "include")),
     *(f"/etc/{name}" for name in ("ld.so.*", "profile*", "bash*", "zsh*", "python*", "alternatives", "ssh")),
     *(f"/etc/{name}" for name in ("passwd", "group", "nsswitch.conf", "gitconfig", "pip.conf", "ssl/openssl.cnf")),
 )
-"""The host's programs and libraries, and the files that choose among them."""
+"""The host's system directories and configuration files, which a container's volumes must not cover."""
 PATH_VARIABLES = ("*_FILE", "*_DIR", "*_HOME", "*_BUNDLE", "*_CERTS")
-"""Their values are paths of files. Any other that begins with a slash may be part of a URL."""
+"""Name patterns of environment variables that hold file paths."""
 TRUST_VARIABLES = ("SSL_CERT_*", "*_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
-"""If one names a missing file, the program trusts no server."""
+"""Environment variables that point to CA certificates. If the file is missing, the program trusts no server."""
 PROXY_VARIABLES = ("http_proxy", "https_proxy", "all_proxy")
-"""Programs also read them in upper case."""
+"""The environment variables that configure an HTTP proxy. They may also be written in upper case."""
 X11_SOCKETS = "/tmp/.X11-unix"
 
 ServicePort = tuple[int, int]
@@ -65,7 +65,7 @@ class Owner(NamedTuple):
 
 
 def owner_in_volume(user: Owner, volume: Owner, container: Owner, groups: Collection[int]) -> Owner:
-    """Whose permissions the user of sudo has in a volume. ``groups`` are the container's supplementary groups."""
+    """Choose the UID and GID with which a sudo user accesses a volume. ``groups`` are the container's extra groups."""
     if volume.uid == user.uid:
         return user
     if container.uid == 0:  # it may use anyone's files, but a mount can give the user those of only one owner
@@ -74,7 +74,10 @@ def owner_in_volume(user: Owner, volume: Owner, container: Owner, groups: Collec
 
 
 def why_not_owner(user: int, runtime_user: int | None) -> str:
-    """Why a user may not intercept; empty if they may. ``runtime_user`` is None if the socket refuses them."""
+    """Return the reason why ``user`` may not intercept workloads, or an empty string if that is allowed.
+
+    ``runtime_user`` is the UID of the runtime, or None if access to its socket was denied.
+    """
     if user == runtime_user:
         return ""
     if user == 0:
@@ -83,7 +86,7 @@ def why_not_owner(user: int, runtime_user: int | None) -> str:
 
 
 def merge_environment(host: Mapping[str, str], container: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
-    """The program's variables, and the names of the container's toolchain variables that it does not get."""
+    """Merge the host's and the container's environments. Also return the names of the withheld toolchain variables."""
     withheld = sorted(name for name in container if _matches(name, TOOLCHAIN_VARIABLES))
     merged = {name: value for name, value in host.items() if not _matches(name, CLUSTER_VARIABLES)}
     for name, value in container.items():
@@ -95,7 +98,10 @@ def merge_environment(host: Mapping[str, str], container: Mapping[str, str]) -> 
 def drop_image_paths(
     host: Mapping[str, str], container: Mapping[str, str], exists: Callable[[str], bool]
 ) -> tuple[dict[str, str], list[str]]:
-    """The container's variables without those whose missing paths would do harm, and notes for the user."""
+    """Filter out container variables that point to paths missing on the host. Also return notes for the user.
+
+    A variable is dropped only if the host has its own value, or if the variable selects CA certificates.
+    """
     missing = [
         name
         for name, value in sorted(container.items())
@@ -119,7 +125,7 @@ def drop_image_paths(
 def drop_local_proxies(
     host: Mapping[str, str], container: Mapping[str, str], host_ports: Collection[int]
 ) -> tuple[dict[str, str], list[str]]:
-    """The host's variables without the proxies that the pod's network cannot reach, and notes for the user."""
+    """Filter out the host's proxy variables that are unreachable from the pod. Also return notes for the user."""
     names = sorted(name for name in host if name.lower() in PROXY_VARIABLES and host[name] and name not in container)
     ports = {name: _local_port(host[name]) for name in names}
     dropped = [name for name in names if ports[name] and ports[name] not in host_ports]
@@ -138,7 +144,7 @@ def drop_local_proxies(
 
 
 def _local_port(proxy: str) -> int:
-    """The port of a proxy on localhost; 0 for any other."""
+    """Return the port of a proxy URL if it points to localhost, and 0 otherwise."""
     with suppress(ValueError):
         url = urlsplit(normalize_proxy(proxy))
         if is_loopback(url.netloc.rpartition("@")[2]):
@@ -147,7 +153,7 @@ def _local_port(proxy: str) -> int:
 
 
 def user_paths(directory: str, variables: Mapping[str, str]) -> list[str]:
-    """The working directory, the home, the toolchains in PATH, and the sockets of the user's session."""
+    """Return the user's paths that volumes must not cover, such as the home, the working directory and PATH entries."""
     paths = [directory, *(variables.get(name, "") for name in ("HOME", "VIRTUAL_ENV", "SSH_AUTH_SOCK"))]
     if variables.get("DISPLAY", "").startswith(":"):
         paths.append(X11_SOCKETS)
@@ -158,7 +164,7 @@ def user_paths(directory: str, variables: Mapping[str, str]) -> list[str]:
 
 
 def protected_by(target: str, own_paths: Iterable[str]) -> str:
-    """The path of the host that a mount at ``target`` would cover or change; empty if there is none."""
+    """Return the protected host path that a mount at ``target`` would overlap, or an empty string if there is none."""
     parts = PurePosixPath(target).parts
     for path in own_paths:
         if all(mine == theirs for mine, theirs in zip(parts, PurePosixPath(path).parts, strict=False)):
@@ -182,7 +188,7 @@ def gets_traffic(
         return False
     if declared or requested or is_host_network:  # in the host's network, other hosts would reach the port
         return (port.protocol, port.number) in declared
-    return port.number < FIRST_EPHEMERAL  # as a Compose service may, it declares none
+    return port.number < FIRST_EPHEMERAL  # the workload declares no ports, as is common with Compose
 
 
 def forwardable_ports(declared: Collection[ServicePort], requested: Collection[ServicePort]) -> set[int]:

@@ -1,4 +1,4 @@
-"""The runtimes of this host's nodes: checks that they are the user's, and claims containers in them."""
+"""Asks the container runtimes on this host to hand containers over to ``ctl intercept``."""
 
 import os
 import socket
@@ -21,7 +21,7 @@ TIMEOUT_S = 30
 
 
 class Runtimes:
-    """Their sockets have mode 0600, which is the only authorization: the API has no part in an interception."""
+    """The connections to this host's container runtimes. Access is controlled only by their sockets' mode, 0600."""
 
     def __init__(self, context: Context) -> None:
         """Raises CtlError unless this user runs the cluster."""
@@ -35,7 +35,7 @@ class Runtimes:
         self.request = InterceptRequest()
 
     def pod_uids(self) -> set[str]:
-        """The pods on this host. Raises CallFailed."""
+        """Return the UIDs of the pods on this host. Raises CallFailed."""
 
         async def list_pods(service: Service) -> set[str]:
             response = await service.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=TIMEOUT_S)
@@ -50,13 +50,16 @@ class Runtimes:
                 setns(namespace, CLONE_NEWUSER)
 
     def set_terms(self, program_pid: int, description: str, ports: Iterable[int]) -> None:
-        """Make this process the holder of the claims that follow."""
+        """Set the local program, description and ports that later ``claim`` calls send to the runtimes."""
         holder = _identify(os.getpid())
         program = _identify(program_pid)
         self.request = InterceptRequest(holder=holder, program=program, description=description, ports=ports)
 
     async def claim(self, selectors: Sequence[Mapping[str, str]]) -> list[InterceptResponse.Replica]:
-        """Claim the containers with these labels, and return those that run. Raises CallFailed, CtlError."""
+        """Intercept the containers that match any selector, and return the running ones.
+
+        Raises CallFailed, CtlError.
+        """
         del self.request.selectors[:]
         self.request.selectors.extend(InterceptRequest.Selector(labels=labels) for labels in selectors)
         replicas = []
@@ -71,7 +74,7 @@ class Runtimes:
 
 
 def _peer_of(endpoint: str) -> tuple[int, int | None]:
-    """The pid and the user of the process that listens on a socket; no user if it refuses this one."""
+    """Return the pid and UID of the process that listens on a Unix socket, or (0, None) if access is denied."""
     with socket.socket(socket.AF_UNIX) as connection:
         try:
             connection.connect(endpoint.removeprefix("unix://"))

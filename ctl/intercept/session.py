@@ -1,4 +1,4 @@
-"""One interception: waits for the containers to stop, starts the program, and serves it until either ends."""
+"""Runs an interception: waits for the containers to stop, starts the local program, and routes traffic to it."""
 
 import asyncio
 import os
@@ -35,10 +35,10 @@ GRACE_S = 10
 
 
 class Session:
-    """The process that runs this holds the lease. Its exit is all that is needed to end the interception."""
+    """One interception of a workload. It ends automatically when the current process exits."""
 
     def __init__(self, workload: Workload, runtimes: Runtimes, program: Program, is_under_dev: bool = False) -> None:
-        """If it ``is_under_dev``, only ``ctl dev`` knows whether the workload has an image to start again."""
+        """Create a session. ``is_under_dev`` is true if ``ctl dev`` started it."""
         self._workload = workload
         self._runtimes = runtimes
         self._program = program
@@ -46,7 +46,7 @@ class Session:
         self._selectors: list[dict[str, str]] = []
 
     def take_over(self, timeout_s: float) -> Replica:
-        """Wait until no replica runs its own program, and return the one in whose place the program will run.
+        """Wait until all replicas have stopped their own programs, and return the replica for the local program.
 
         Raises CtlError, ApiError.
         """
@@ -98,6 +98,7 @@ class Session:
         if is_lost:
             cli.echo(f"The program was stopped, because its container of {self._workload.name} was.", err=True)
             return INTERCEPT_LOST_CODE
+        # Under 'ctl dev', the workload may have no image to start again.
         effect = "" if self._is_under_dev else f", so {self._workload.name} starts again"
         cli.echo(f"The program has exited with code {code}{effect}.", err=True)
         return code
@@ -105,7 +106,7 @@ class Session:
     async def _serve(
         self, traffic: Traffic, primary: Replica, stand_in: int, program: int, host_ports: Collection[int]
     ) -> None:
-        """Return when one of the processes has exited, or ``ctl`` is asked to stop."""
+        """Start the program, and route traffic until the program or its container exits, or ``ctl`` is told to stop."""
         loop = asyncio.get_running_loop()
         signals = Signals()
         loop.add_reader(stand_in, signals.stop.set)

@@ -17,7 +17,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.linux.paths import Held
 
 REORDER_S = 0.2
-"""Signals that are pending together reach their handlers in any order."""
+"""How long to delay handling SIGUSR1, so that a SIGINT sent at the same time is handled first."""
 
 
 class Signals:
@@ -25,7 +25,7 @@ class Signals:
 
     def __init__(self) -> None:
         self.stop = asyncio.Event()
-        """It is set when the program must be stopped."""
+        """An event that is set when the local program must be stopped."""
         self.interrupts = 0
         """How many signals the terminal has sent."""
         loop = asyncio.get_running_loop()

@@ -1,7 +1,7 @@
-"""Keeps ssh, and so git, working for the program of a rootless cluster.
+"""Keeps ssh and git working under ``ctl intercept`` in a rootless cluster.
 
-In its user namespace, root's files appear to belong to an unknown user, and ssh refuses to include such a file in its
-configuration. So the program sees the user's own copy of each of them.
+Inside a user namespace, root's files appear to belong to an unknown user, and ssh refuses to include such config files.
+This module covers each of them with a copy that the user owns.
 """
 
 import glob
@@ -18,7 +18,7 @@ _INCLUDE = re.compile(r"^\s*include[\s=]+(.*)", re.IGNORECASE | re.MULTILINE)
 
 
 def copy_included_files(home: str, shadows: Shadows) -> None:
-    """Cover each file of another user that ssh would include. Raises OSError."""
+    """Mount a user-owned copy over each ssh config file that belongs to another user. Raises OSError."""
     files: set[Path] = set()
     for config in (ETC / "ssh/ssh_config", Path(home, ".ssh/config")):
         _collect(config, config.parent, files)
@@ -31,7 +31,7 @@ def copy_included_files(home: str, shadows: Shadows) -> None:
 
 
 def _collect(config: Path, directory: Path, files: set[Path]) -> None:
-    """Add a readable file, and those that it includes. A relative pattern begins in ``directory``."""
+    """Add ``config`` and everything it includes to ``files``. Relative includes are resolved against ``directory``."""
     with suppress(OSError):
         file = config.resolve()
         if file in files or not file.is_file():

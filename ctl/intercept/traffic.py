@@ -1,7 +1,7 @@
-"""Connects the ports on which the program listens to the workload's other replicas, and to the host.
+"""Routes traffic from the workload's replicas and from the host to the local program.
 
-The program is in the network of one replica, so that replica's traffic needs no help, unless the program listens only
-on localhost (``loopback.py``). The other replicas, and the host's localhost, get the port forwarder's relays.
+The program shares the network namespace of one replica, and receives that replica's traffic directly, or through
+``loopback.py`` if it listens on localhost. Traffic from the other replicas and from the host goes through relays.
 """
 
 import time
@@ -25,19 +25,20 @@ from knarr.linux.constants import CLONE_NEWNET
 
 
 class Plan(NamedTuple):
-    """Sockets of the program, by where their clients are."""
+    """The local program's listening ports, grouped by how they are exposed."""
 
     redirected: set[Port]
-    """On localhost, for the clients of its own replica."""
+    """The ports that are bound to localhost, and to which the pod's incoming traffic is redirected."""
     shared: set[Port]
-    """For the clients of the other replicas."""
+    """The ports that also receive the traffic sent to the workload's other replicas."""
     private: set[Port]
-    """For the host's localhost, such as those of a debugger."""
+    """The ports that are exposed on the host's localhost, such as a debugger's port."""
 
 
 def plan_ports(listening: Iterable[Port], gets_traffic: Callable[[Port], bool]) -> Plan:
-    """Pure. Of several sockets with one number, that on all addresses counts, and otherwise one of IPv4."""
+    """Decide how to expose each listening port."""
     best: dict[tuple[int, int], Port] = {}
+    # If several sockets share a port number, prefer the wildcard address, and then IPv4.
     for port in sorted(listening, key=lambda port: (is_loopback(port.address), port.address)):
         best.setdefault((port.protocol, port.number), port)
     local = {port for port in best.values() if is_loopback(port.address)}
@@ -47,10 +48,13 @@ def plan_ports(listening: Iterable[Port], gets_traffic: Callable[[Port], bool]) 
 
 
 class Traffic:
-    """Follows the sockets of the program in the mount ``namespace``, whose network is that of the process ``pid``."""
+    """Tracks the local program's listening sockets, and routes traffic to them.
+
+    ``namespace`` is the program's mount namespace. ``pid`` is a process in the pod's network namespace.
+    """
 
     def __init__(self, namespace: int, pid: int, is_host_network: bool, gets_traffic: Callable[[Port], bool]) -> None:
-        """Raises OSError."""
+        """Attach to the network namespace of the process ``pid``. Raises OSError."""
         self._namespace = namespace
         self._is_host_network = is_host_network
         self._gets_traffic = gets_traffic
@@ -65,7 +69,7 @@ class Traffic:
         self._reported: set[str] = set()
 
     def lead_to_host(self, numbers: Iterable[int]) -> None:
-        """Let these TCP ports of the pod's localhost lead to those of the host's. Raises CtlError."""
+        """Forward these TCP ports from the pod's localhost to the host's localhost. Raises CtlError."""
 
         def choose(client: Endpoint, local: Endpoint) -> Hop:
             return Hop(self._host, local)
@@ -77,14 +81,14 @@ class Traffic:
                 fail(f"--host-port {number}: cannot listen on that port in the container's network: {err.strerror}")
 
     def poll(self) -> None:
-        """Catch up with the sockets that the program has opened or closed. Raises OSError."""
+        """Update the routing if the program has opened or closed listening sockets. Raises OSError."""
         now = time.monotonic()
         if self._listeners.may_have_changed(now) and self._listeners.refresh(now):
             self._plan = plan_ports(_own_ports(self._namespace, self._listeners.ports), self._gets_traffic)
             self._reconcile()
 
     def set_replicas(self, pids: Collection[int]) -> None:
-        """Take the traffic of the other replicas, whose stand-ins these are."""
+        """Relay the other replicas' traffic to the program. ``pids`` contains one process from each replica."""
         self._replicas = {pid: network for pid, network in self._replicas.items() if pid in pids}
         for pid in set(pids) - self._replicas.keys():
             with suppress(FileNotFoundError, ProcessLookupError):  # it has just been stopped
@@ -109,7 +113,7 @@ class Traffic:
             self._report(f"The workload's traffic goes to {port}")
 
     def _redirect_in_kernel(self, ports: set[Port]) -> set[Port]:
-        """Returns the ports for which that has worked. The host's own network is never changed."""
+        """Redirect traffic to these localhost ports with nftables, and return the ports for which that succeeded."""
         ports = {port for port in ports if port.address != LOCALHOST6 and not self._is_host_network}
         try:
             self._pod.call(self._redirects.update, ports)
@@ -146,7 +150,7 @@ def _network_of(pid: int) -> NetworkNamespace:
 
 
 def _own_ports(namespace: int, ports: Mapping[int, Port]) -> list[Port]:
-    """Those of a pod's ports, by inode, that belong to the program and not to a sidecar or a relay."""
+    """Return the ports that belong to processes in the given mount namespace. ``ports`` is keyed by socket inode."""
     files: set[str] = set()
     for pid in members(namespace):
         with suppress(OSError):  # it has exited

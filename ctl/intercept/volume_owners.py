@@ -1,6 +1,6 @@
-"""Under sudo, gives the user the container's permissions in its volumes, with ID-mapped mounts.
+"""Uses ID-mapped mounts to give a sudo user the same access to volumes as the container has.
 
-A capability such as CAP_DAC_OVERRIDE would apply to all files of the host.
+A capability such as CAP_DAC_OVERRIDE is not used, because it would apply to all of the host's files.
 """
 
 import os
@@ -19,7 +19,7 @@ from knarr.linux.paths import Held
 
 
 def map_owner(tree: int, stand_in_pid: int, user: Owner) -> None:
-    """Let the user and the container's user trade places in a detached mount, if that is possible. Raises OSError."""
+    """ID-map a detached mount, if supported, so that ``user`` owns the container's files. Raises OSError."""
     status = procfs.status(stand_in_pid)
     container = Owner(int(status["Uid"].split()[0]), int(status["Gid"].split()[0]))
     groups = [int(group) for group in status["Groups"].split()]
@@ -37,7 +37,7 @@ def map_owner(tree: int, stand_in_pid: int, user: Owner) -> None:
 
 
 def warn_of_other_owner(volumes: Iterable[Path], stand_in_pid: int) -> None:
-    """Without such a mount, the container's user may be unable to change what the program creates. Raises OSError."""
+    """Warn if files that the program creates in volumes will not belong to the container's user. Raises OSError."""
     uid = int(procfs.status(stand_in_pid)["Uid"].split()[0])
     writable = [str(volume) for volume in volumes if _is_writable_directory(volume)]
     if uid != os.geteuid() and writable:
@@ -53,7 +53,7 @@ def _is_writable_directory(volume: Path) -> bool:
 
 
 def find_inaccessible(volumes: Iterable[Path]) -> Iterator[Path]:
-    """For each volume, the first path at its top level that this process cannot use."""
+    """Yield at most one top-level path per volume for which this process lacks permissions."""
     for volume in volumes:
         try:
             entries = sorted(volume.iterdir()) if volume.is_dir() else [volume]

@@ -1,4 +1,4 @@
-"""Finds the containers and the ports of what the user has named: a workload of the cluster, or of the engine."""
+"""Finds the containers and ports of the Kubernetes workload or Docker container to intercept."""
 
 from collections.abc import Iterator, Sequence
 from socket import IPPROTO_TCP, IPPROTO_UDP
@@ -29,9 +29,9 @@ class Workload(Protocol):
     name: str
     namespace: str
     note: str
-    """Which replica is intercepted, if there are others that are not."""
+    """A message that tells the user which replica is intercepted. It is empty if all replicas are."""
     ports: set[ServicePort]
-    """They are read only once, so that a later change in the API cannot expose another port of the program."""
+    """The workload's declared ports. They are read once, so that a later API change cannot expose more ports."""
 
     def selectors(self) -> list[dict[str, str]]:
         """The CRI labels of each replica that exists now."""
@@ -40,11 +40,11 @@ class Workload(Protocol):
         """Whether any replica exists, intercepted or not."""
 
     def start(self) -> None:
-        """Start the replicas that would otherwise stay stopped. They are claimed, so their programs do not run."""
+        """Start any stopped replicas, so that the local program can take their place."""
 
 
 def find_workload(context: Context, name: str, container: str, runtimes: Runtimes) -> Workload:
-    """Raises CtlError, ApiError."""
+    """Look up the workload to intercept, and check that it runs on this host. Raises CtlError, ApiError."""
     if name.startswith(ENGINE_PREFIX):
         if container:
             fail(f"-c selects a container of a pod: omit it for {name}")
@@ -90,19 +90,20 @@ class PodWorkload:
         self.ports = {port for pod in pods for port in ports_of(pod, self._container, services)}
 
     def selectors(self) -> list[dict[str, str]]:
-        """See :class:`Workload`."""
+        """Return the CRI labels of each container to intercept."""
         container = {"io.kubernetes.container.name": self._container}
         return [{"io.kubernetes.pod.uid": pod.metadata.uid, **container} for pod in self._select(self._list_pods())]
 
     def has_replicas(self) -> bool:
-        """See :class:`Workload`."""
+        """Return whether the workload has any active pods."""
         return bool(self._list_pods())
 
     def start(self) -> None:
-        """Nothing to do: the kubelet starts them."""
+        """Do nothing, because the kubelet starts the pods' containers."""
 
     def _select(self, pods: Sequence[core.Pod]) -> list[core.Pod]:
-        """The pods that the program stands for. The first choice lasts, because the program has that pod's volumes."""
+        """Return the pods that the local program replaces."""
+        # The first choice is final, because the program has mounted that pod's volumes.
         if self._identity is None:
             self._identity = choose_identity(self._owner, pods)
         if self._identity is None:
@@ -131,13 +132,16 @@ class PodWorkload:
 
 
 def is_replica(pod: core.Pod, controllers: Sequence[Any]) -> bool:
-    """Whether a pod is one of these objects or belongs to one, and is meant to run. Labels prove nothing. Pure."""
+    """Return whether a pod is active, and is either listed in ``controllers`` or owned by one of them."""
     is_own = any(pod.metadata.uid == item.metadata.uid or meta.is_controlled_by(pod, item) for item in controllers)
     return is_own and not meta.is_deleting(pod) and not meta.pod_is_finished(pod)
 
 
 def identity_of(owner: Any, pod: core.Pod) -> str | None:
-    """What distinguishes a pod from the other replicas: empty if nothing does, None if it is not known yet. Pure."""
+    """Return a pod's identity: its name in a StatefulSet, its node in a DaemonSet, or its index in a Job.
+
+    Returns an empty string for interchangeable pods, and None for a DaemonSet pod that is not scheduled yet.
+    """
     if isinstance(owner, apps.StatefulSet):
         return pod.metadata.name
     if isinstance(owner, apps.DaemonSet):
@@ -146,7 +150,7 @@ def identity_of(owner: Any, pod: core.Pod) -> str | None:
 
 
 def choose_identity(owner: Any, pods: Sequence[core.Pod]) -> str | None:
-    """The identity of the pods that the program replaces; None if no pod has one yet. Pure."""
+    """Choose which replica to intercept, by pod name, node name or Job index. Returns None if none is known yet."""
     if isinstance(owner, apps.StatefulSet):  # also while a rollout replaces that pod
         return f"{owner.metadata.name}-{owner.spec.ordinals.start}"
     identities = (identity_of(owner, pod) for pod in pods)
@@ -154,7 +158,7 @@ def choose_identity(owner: Any, pods: Sequence[core.Pod]) -> str | None:
 
 
 def ports_of(pod: core.Pod, container: str, services: Sequence[core.Service]) -> Iterator[ServicePort]:
-    """The ports that a container declares, and those to which Services send the pod's traffic. Pure."""
+    """Yield the ports that a container declares, and the target ports of the Services that select its pod."""
     specs = [spec for spec in pod.spec.containers if spec.name == container]
     ports = [(port.protocol, port.containerPort) for spec in specs for port in spec.ports]
     for service in services:
@@ -166,7 +170,7 @@ def ports_of(pod: core.Pod, container: str, services: Sequence[core.Service]) ->
 
 
 class EngineWorkload:
-    """A container of the engine, with the other replicas of its Compose service."""
+    """A Docker container, together with the other replicas of its Compose service."""
 
     def __init__(self, client: engine.Client, name: str) -> None:
         self._client = client
@@ -183,15 +187,15 @@ class EngineWorkload:
         self.ports = {(PROTOCOLS[protocol], int(number)) for number, _, protocol in exposed if protocol in PROTOCOLS}
 
     def selectors(self) -> list[dict[str, str]]:
-        """See :class:`Workload`."""
+        """Return the CRI labels of each container to intercept."""
         return [{"dev.knarr/container": summary["Id"]} for summary in self._list()]
 
     def has_replicas(self) -> bool:
-        """See :class:`Workload`."""
+        """Return whether any of the containers still exists."""
         return bool(self._list())
 
     def start(self) -> None:
-        """See :class:`Workload`."""
+        """Start the containers that are not running."""
         for summary in self._list():
             if summary["State"] in ("created", "exited", "restarting"):
                 self._client.post(f"{engine.path_of(summary['Id'])}/start")

@@ -1,1 +1,1 @@
-"""Clusters for experiments and tests: ``ctl lab`` with its machines, and a cluster as a Python object."""
+"""Clusters for experiments and tests: the ``ctl lab`` command and the ``knarr.Cluster`` class."""

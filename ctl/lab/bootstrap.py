@@ -8,10 +8,10 @@ from knarr.ctl.lab.machine import Machine
 from knarr.ctl.local.state.errors import LocalClusterError
 
 LAN_FIRST, LAN_BITS = 240, 28
-"""The addresses of the link that services of type LoadBalancer get."""
+"""The last octet and the prefix length of the lab's address range for LoadBalancer Services."""
 
 HA_CONTROL_PLANES = 3
-"""With this many control planes, a cluster survives the loss of any machine."""
+"""The number of control planes that a cluster needs to survive the loss of any one machine."""
 
 
 def default_control_planes(machines: int) -> int:

@@ -38,17 +38,21 @@ OFFSETS = PORT_OFFSETS[37:]
 
 
 class Cluster:
-    """``nodes``: the number of nodes. ``rest``: also serve Kubernetes' HTTP API, for kubectl and client libraries.
+    """A local cluster that starts when a ``with`` block is entered, and is removed when the block ends.
 
-    ``restart``: restart components that die. Without it they stay dead until ``up()``, so that a test can kill one and
-    observe the cluster without it.
+    ``nodes`` is the number of nodes. If ``rest`` is true, the cluster also serves Kubernetes' HTTP API, for kubectl and
+    client libraries.
 
-    ``machines``: start this many machines, named a, b, c and so on, with a node each. The first three are control
-    planes, unless ``control_planes`` is another number. They always serve the HTTP API, and restart components.
+    If ``restart`` is true, components that die are restarted. Otherwise they stay stopped until ``up()``, so that a
+    test can observe the failure.
 
-    ``node_specs``: the sizes, labels and taints of the nodes, as values of ``ctl up --node-spec``.
+    ``machines`` starts that many simulated machines, named a, b, c and so on, with one node each. ``control_planes``
+    defaults to 3, or to 1 if there are fewer than three machines. Machines always serve the HTTP API and restart
+    components.
 
-    ``kubernetes``: a version or a directory, to run Kubernetes' own control plane as ``ctl up --kubernetes`` does.
+    ``node_specs`` sets the sizes, labels and taints of the nodes, in the format of ``ctl up --node-spec``.
+
+    ``kubernetes`` is a version or a directory. It selects Kubernetes' own control plane, like ``ctl up --kubernetes``.
     """
 
     def __init__(
@@ -134,7 +138,7 @@ class Cluster:
                 self._remove_temporary()
 
     def _remove_temporary(self) -> None:
-        """Remove a temporary directory. In a directory given by the caller, files that knarr did not create stay."""
+        """Remove the state directory, unless the caller supplied it."""
         if self._is_temporary:
             shutil.rmtree(self.state_dir, ignore_errors=True)
 
@@ -203,11 +207,18 @@ class Cluster:
     # -- several machines ------------------------------------------------------------------------------------------
 
     def cut(self, machine: str, *others: str, one_way: bool = False) -> None:
-        """Drop all packets between a machine and others, by default all others. ``one_way``: only those it sends."""
+        """Drop all packets between ``machine`` and ``others``, which defaults to all other machines.
+
+        If ``one_way`` is true, only the packets that ``machine`` sends are dropped.
+        """
         self._required_lab.cut(machine, *others, one_way=one_way)
 
     def heal(self, *machines: str) -> None:
-        """Remove all cuts, those of one machine, or those between it and others."""
+        """Restore the network links that ``cut()`` has broken.
+
+        Without arguments, all links are restored. With one machine, all of that machine's links are restored. With
+        several machines, the links between the first and the rest are restored.
+        """
         self._required_lab.heal(*machines)
 
     def kill(self, *machines: str) -> None:
@@ -224,7 +235,7 @@ class Cluster:
             start(self._pick_machine(machine))
 
     def pause(self, *machines: str) -> None:
-        """Stop all processes of machines, as if they hang: connections stay open."""
+        """Freeze all processes on the given machines to simulate a hang. Their connections stay open."""
         for machine in machines:
             self._required_lab.pause(machine)
 

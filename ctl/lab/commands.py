@@ -27,7 +27,7 @@ from knarr.streams.pump import pump
 
 
 def with_lab(command: Callable[..., None]) -> Callable[..., None]:
-    """Call a command with the lab next to the state directory. Without root, the lab runs in its own namespaces."""
+    """Decorate a command so that it receives the Lab. Without root, the command runs in the lab's namespaces."""
 
     @functools.wraps(command)
     def call(context: Context, **values: object) -> None:
@@ -231,7 +231,7 @@ lab = cli.Group(
 
 
 async def forward_port(machine: Machine, port: int) -> asyncio.Server:
-    """Listen on the same port on the host, or on another if it is in use, and forward connections to the machine."""
+    """Forward a local port to ``port`` on the machine. The local port has the same number if that is free."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         inside = machine.socket(socket.SOCK_STREAM)

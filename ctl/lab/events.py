@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from knarr.protos.k8s import core_v1_pb2 as core
 
 DEADLINE_S = 120.0
-"""How long to retry. A cluster without quorum accepts no events; the next publisher sends the remaining ones."""
+"""How long to keep trying to publish events, for example while the cluster has no quorum."""
 RETRY_S = 1.0
 
 
 def start_publisher(machine: Machine, directory: Path) -> None:
-    """Start the publisher in ``machine``. It exits when the machine stops."""
+    """Start a background process on ``machine`` that publishes the lab's timeline as Kubernetes Events."""
     argv = machine.words(installed.python, "-P", "-m", __name__, str(directory))
     subprocess.run(
         ["sh", "-c", '"$@" >/dev/null 2>&1 &', "send", *argv],
@@ -41,7 +41,7 @@ def start_publisher(machine: Machine, directory: Path) -> None:
 
 
 def best_connected(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
-    """The control plane with two-way connectivity to the most others: it is on the side that has quorum. Pure."""
+    """Return the control plane that has two-way connectivity to the most other control planes."""
 
     def reached(plane: str) -> int:
         return sum((plane, other) not in cuts and (other, plane) not in cuts for other in planes)
@@ -72,7 +72,7 @@ async def publish_events(directory: Path, state_dir: Path) -> None:
 
 
 def event_of(entry: Entry) -> "core.Event":
-    """The event for an entry. Pure."""
+    """Convert a timeline entry to a Kubernetes Event."""
     from knarr.protos.k8s import core_v1_pb2 as core
 
     kind = "Warning" if entry.what in timeline.WARNING_REASONS else "Normal"

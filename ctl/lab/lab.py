@@ -36,7 +36,7 @@ from knarr.storage.stored_records import from_stored
 
 MACHINES_MAX = 20
 NETWORKS = [f"198.18.{number}" for number in range(256)]
-"""The links: a range for benchmarks (RFC 2544), which is routed nowhere."""
+"""The /24 prefixes that a lab may use. They are reserved for benchmarks (RFC 2544), and not publicly routed."""
 SWITCH = "switch"
 SWITCH_OCTET, HOST_OCTET, FIRST_MACHINE_OCTET = 1, 2, 10
 """The last octet of the addresses of the switch, the host and the first machine."""
@@ -48,18 +48,18 @@ class State:
 
     network: str
     device: str = ""
-    """The host's interface on the link; empty if it has none."""
+    """The name of the host's interface on the lab network, or an empty string if the host is not connected."""
     processes: dict[str, list[int]] = field(default_factory=dict)
-    """The first process of each machine and of the switch: its pid and start time."""
+    """The pid and start time of each machine's init process, keyed by machine name. The switch is included."""
     paused: list[str] = field(default_factory=list)
     cuts: list[list[str]] = field(default_factory=list)
 
 
 class Lab:
-    """The lab in ``directory``.
+    """A set of simulated machines on a shared network, whose state is stored in ``directory``.
 
-    ``is_linked``: the host is also on the link, so that it can reach the machines and their services.
-    ``is_verbose``: the cluster on the machines gets an event for each entry of the timeline.
+    If ``is_linked`` is true, the host is connected to that network too. If ``is_verbose`` is true, operations such as
+    killing a machine are published as Kubernetes Events.
     """
 
     def __init__(self, directory: Path, is_linked: bool = True, is_verbose: bool = True) -> None:
@@ -75,7 +75,7 @@ class Lab:
         return self._file.exists()
 
     def machines(self) -> dict[str, Machine]:
-        """All machines by name, also those that are off."""
+        """Return all machines by name, including those that are powered off."""
         state = self._read()
         return {name: self._machine(state, name) for name in state.processes if name != SWITCH}
 
@@ -86,11 +86,11 @@ class Lab:
         return "Paused" if name in self._read().paused else "On"
 
     def cuts(self) -> set[Cut]:
-        """The directions in which packets are dropped: sender and receiver."""
+        """Return the (sender, receiver) pairs of machines between which packets are dropped."""
         return {(sender, receiver) for sender, receiver in self._read().cuts}
 
     def machine(self, name: str) -> Machine:
-        """A machine on which commands can run. Raises LocalClusterError."""
+        """Return the machine with this name. Raises LocalClusterError if it is unknown, off or paused."""
         self._check([name])
         status = self.status(name)
         if status == "Off":
@@ -109,12 +109,12 @@ class Lab:
 
     @property
     def switch(self) -> Machine:
-        """The switch, from which commands reach all machines. It is not part of a cluster."""
+        """The machine that acts as the lab's network switch. It can reach all other machines."""
         return self._machine(self._read(), SWITCH)
 
     @property
     def network(self) -> str:
-        """The link's addresses."""
+        """The CIDR of the lab's network."""
         return f"{self._read().network}.0/24"
 
     # -- operations ----------------------------------------------------------------------------------------------
@@ -153,9 +153,10 @@ class Lab:
         return off
 
     def cut(self, name: str, *others: str, one_way: bool = False) -> str:
-        """Drop all packets between a machine and ``others``, by default all others. ``one_way``: only those it sends.
+        """Drop all packets between a machine and ``others``, which defaults to all other machines.
 
-        Returns a message for the user. Raises LocalClusterError.
+        If ``one_way`` is true, only outgoing packets are dropped. Returns a message for the user. Raises
+        LocalClusterError.
         """
         others = self._others(name, others)
         with self._edit_state() as state:
@@ -168,8 +169,11 @@ class Lab:
         return self._record(timeline.CUT, name, message)
 
     def heal(self, *names: str) -> str:
-        """Remove all cuts; those of one machine; or those between the first machine and others. Raises
-        LocalClusterError."""
+        """Restore broken network links, and return a message for the user. Raises LocalClusterError.
+
+        Without names, all links are restored. With one name, all of that machine's links are restored. With several
+        names, the links between the first machine and the rest are restored.
+        """
         self._check(names)
         first = names[:1]
         others = names[1:]
@@ -190,8 +194,7 @@ class Lab:
         return self._record(timeline.HEALED, first[0] if first else healed[0][0], message)
 
     def kill(self, name: str) -> str:
-        """Power off a machine: it stops responding immediately, without notifying its peers. Raises
-        LocalClusterError."""
+        """Power off a machine without notifying its peers. Raises LocalClusterError."""
         self._check([name])
         with self._edit_state() as state:
             machine = self._machine(state, name)
@@ -203,7 +206,7 @@ class Lab:
         return self._record(timeline.KILLED, name, f"machine {name} was killed")
 
     def pause(self, name: str) -> str:
-        """Stop all processes of a machine, as if it hangs: connections stay open. Raises LocalClusterError."""
+        """Freeze all processes on a machine to simulate a hang. Raises LocalClusterError."""
         if self.status_of(name) == "Paused":
             return f"machine {name} is already paused"
         machine = self.machine(name)
@@ -224,8 +227,7 @@ class Lab:
         return self._record(timeline.RESUMED, name, f"machine {name} was resumed")
 
     def revive(self, name: str) -> str:
-        """Start a machine that was killed, with the files that it had. Its cluster is not started. Raises
-        LocalClusterError."""
+        """Boot a killed machine again, without starting its cluster components. Raises LocalClusterError."""
         if self.status_of(name) == "Paused":
             self.machine(name)  # raises an error with the remedy
         if self.status_of(name) == "On":
@@ -273,7 +275,7 @@ class Lab:
         return self.status(name)
 
     def describe_cuts(self) -> str:
-        """The cuts as text."""
+        """Describe the broken network links, as in "a to b, b to a"."""
         return ", ".join(f"{sender} to {receiver}" for sender, receiver in sorted(self.cuts()))
 
     @property
@@ -288,7 +290,7 @@ class Lab:
 
     @contextmanager
     def _edit_state(self) -> Iterator[State]:
-        """Lock and read the state, and store it again. It is also stored after a failure, which may be partial."""
+        """Yield the lab's state under a lock, and save it afterwards, even if the block fails partway."""
         try:
             self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
             lock = os.open(self.directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -308,7 +310,7 @@ class Lab:
         replace_file(self._file, json.dumps(state.__dict__))
 
     def _has_other_files(self) -> bool:
-        """Whether the directory has more than a command leaves that is killed before it has stored the state."""
+        """Return whether the lab's directory contains anything besides knarr's lock and temporary files."""
         own = ("lock", UNFINISHED, self._file.with_suffix(TEMP_SUFFIX).name)
         return any(path.name not in own for path in self.directory.glob("*"))
 
@@ -388,7 +390,7 @@ def _address(state: State, name: str) -> str:
 
 @contextmanager
 def free_network() -> Iterator[str]:
-    """The first network that the host has no route to. It is reserved during the block, which adds the route."""
+    """Yield a network prefix that overlaps none of the host's routes, and reserve it during the block."""
     for network in NETWORKS:
         if (reservation := claim_network(f"link {network}")) is not None:
             with reservation:
