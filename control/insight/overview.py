@@ -1,4 +1,7 @@
-"""``ctl why`` without a name: all objects that need attention, the most severe first. Pure."""
+"""Lists all objects that need attention, for ``ctl why`` without arguments.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator
 from typing import Any
@@ -22,7 +25,10 @@ EXPLAINED_MAX = 200
 
 
 def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyResponse:
-    """The problems in a namespace ("" for all), or only those of one kind. A workload represents its pods."""
+    """List the problems in a namespace ("" for all), optionally for one resource.
+
+    Pods are reported through their workloads.
+    """
 
     def is_ready(obj: meta.ApiObject) -> bool:
         _, is_problem = state_of(obj, cluster)
@@ -71,7 +77,7 @@ def _objects(cluster: ClusterView, namespace: str, plural: str) -> Iterator[Any]
 
 
 def _rank(obj: Any, cluster: ClusterView) -> int:
-    """Sort key: unready nodes, workloads without a ready pod, objects that refer to pods, then partial failures."""
+    """Return a sort key that orders problems by severity, with unready nodes first and partial failures last."""
     kind = kind_name(obj)
     if kind == "Node":
         return 3 if meta.condition_is(obj.status.conditions, "Ready") else 0

@@ -1,4 +1,7 @@
-"""A container of a pod, as the shared checks see it. Pure."""
+"""Adapts a pod's container to the diagnostic checks that are shared with Docker containers.
+
+This module is pure (it does no I/O).
+"""
 
 from posixpath import basename
 from shlex import quote
@@ -20,7 +23,7 @@ GROUP_OWNED_SOURCES = (*READ_ONLY_SOURCES, "emptyDir")
 
 
 class PodSubject(Subject):
-    """The container ``name`` of a pod. Changes target the workload that owns the pod."""
+    """Adapts a pod's container to the diagnostic checks. Suggested changes apply to the workload that owns the pod."""
 
     def __init__(self, pod: core.Pod, name: str, cluster: ClusterView) -> None:
         self.pod = pod
@@ -109,7 +112,7 @@ class PodSubject(Subject):
         return remedies.patch_container(self.pod, self.cluster, self.spec.name, fields, change)
 
     def set_image(self, purpose: str) -> Step:
-        """The step that changes the container's image."""
+        """Suggest a command that changes the container's image."""
         return remedies.change(self.pod, self.cluster, "set image", f"{self.spec.name}=IMAGE", purpose)
 
     def add_scratch_space(self, path: str) -> Step:

@@ -44,7 +44,7 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 
 def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
-    """Explain the state of a pod. ``placement``: the scheduler's decision, if the caller may see nodes."""
+    """Explain the state of a pod. ``placement`` is the scheduler's decision, if available."""
     if meta.is_deleting(pod):
         return _explain_terminating(pod, cluster)
     if pod.spec.nodeName and pod.status.phase != "Succeeded" and not meta.pod_is_ready(pod):
@@ -116,7 +116,7 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
 
 
 def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse | None:
-    """Why the containers of a pod are not running; None if they are."""
+    """Explain why a pod's containers are not running, or return None if they are running."""
     name = pod.spec.nodeName
     node = cluster.get("nodes", name)
     if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
@@ -278,7 +278,7 @@ def _check_exited_containers(checks: Checklist, pod: core.Pod, cluster: ClusterV
 
 
 def _unready_issue(pod: core.Pod) -> Issue:
-    """The issue of a pod that is not ready, although its containers show no cause."""
+    """Return the issue to report for a pod that is not ready although its containers look healthy."""
     gates = [gate.conditionType for gate in pod.spec.readinessGates]
     unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
     text = "is not ready"
@@ -292,7 +292,8 @@ def _as_clause(text: str) -> str:
 
 
 def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> None:
-    """Check a running container. The text of each issue follows "is running, but"."""
+    """Check a running container's configuration, log and probes."""
+    # Each issue's text must be able to follow the words "is running, but".
     name = status.name
     spec = remedies.container_named(pod, status.name)
     configuration.check_current(checks, pod, name, cluster)

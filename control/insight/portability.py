@@ -1,9 +1,8 @@
-"""What works on this cluster and fails on many others. Pure.
+"""Warns about setups that work on knarr but fail on many other clusters.
 
-| here | elsewhere |
-| --- | --- |
-| the node serves DNS and Ingresses, and no network policy applies to it | both run in pods of another namespace |
-| a volume is a directory that every user may write to | it is a disk that belongs to root, on one node at a time |
+In knarr, the node serves DNS and Ingresses, so network policies do not affect them. Elsewhere, both run in pods in
+another namespace. In knarr, a volume is a world-writable directory. Elsewhere, it is often a root-owned disk that only
+one node can attach. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,7 +21,7 @@ from knarr.protos.k8s import networking_v1_pb2 as networking
 
 
 def check_pod(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
-    """Add what would keep a running pod from working on another cluster."""
+    """Report DNS and volume permission problems that a running pod would have on other clusters."""
     policies = network_policies.selecting(pod, "Egress", cluster)
     if policies and portability.uses_cluster_dns(pod):
         checks.warnings += _dns_warning(policies, cluster)
@@ -33,7 +32,7 @@ def check_pod(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
 
 
 def check_workload(checks: Checklist, owner: ApiObject, pods: Sequence[core.Pod], cluster: ClusterView) -> None:
-    """Warn about a claim that replicas share, also during a rollout, although only one node can mount it."""
+    """Warn if a workload's pods share a ReadWriteOnce claim, even if only during a rollout."""
     if not pods or kind_name(owner) == "DaemonSet" or pods[0].spec.affinity.HasField("podAffinity"):
         return
     for name in sorted(set(claims.used_by(pods[0])) & set(claims.used_by(pods[-1]))):
@@ -58,12 +57,12 @@ def surges(owner: Any) -> bool:
 
 
 def recreate(deployment: ApiObject) -> Step:
-    """The step that sets the strategy Recreate."""
+    """Suggest a command that sets a Deployment's strategy to Recreate."""
     return remedies.set_field(deployment, "/spec/strategy", {"type": "Recreate"}, "stop the old pod first")
 
 
 def check_backend(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
-    """Warn if the policies of a pod behind an Ingress or a route admit no client from another namespace."""
+    """Warn if a pod's network policies would block an ingress controller that runs in another namespace."""
     policies = network_policies.selecting(pod, "Ingress", cluster)
     if policies and not portability.admits_other_namespaces(policies):
         text = f"on clusters whose ingress controller runs in another namespace, {network_policies.names(policies)} "
@@ -74,7 +73,7 @@ def check_backend(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> Non
 def check_policy(
     checks: Checklist, policy: networking.NetworkPolicy, pods: Sequence[Any], cluster: ClusterView
 ) -> None:
-    """Warn if a policy would block DNS for ``pods``, which it selects. Another policy may allow it."""
+    """Warn if the pods that a network policy selects would lose DNS access on other clusters."""
     if "Egress" in policy.spec.policyTypes:
         checks.checked.append("DNS on other clusters")
         for policies in [network_policies.selecting(pod, "Egress", cluster) for pod in pods] or [[policy]]:

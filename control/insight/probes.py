@@ -15,7 +15,7 @@ RECENT_S = 60
 REFUSED = re.compile(r"refused|Errno 111|connect call failed|cannot connect|failed to connect", re.IGNORECASE)
 TIMED_OUT = re.compile(r"timed out|deadline exceeded|Timeout exceeded", re.IGNORECASE)
 ERRORED = "probe errored"
-"""In the event for a probe that cannot be run. The kubelet ignores its result, so it never restarts the container."""
+"""The text that marks an event about a probe that could not be run. Such a probe never restarts the container."""
 NO_PROGRAM = re.compile(r"no such program|executable file not found|cannot exec|no such file|: (command )?not found$")
 
 
@@ -30,7 +30,7 @@ def probe_event(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> co
 
 
 def killing_probe(pod: core.Pod, name: str, last: core.ContainerStateTerminated, cluster: ClusterView) -> str:
-    """The kind of the probe whose failure caused this termination of a container; "" if none did."""
+    """Return "liveness" or "startup" if that probe caused the container's termination, or else ""."""
     event = cluster.last_event(pod, "Killing")
     match = re.search(f"{name} failed (liveness|startup) probe", event.message) if event is not None else None
     return match[1] if event and match and abs(event.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S else ""
@@ -38,7 +38,7 @@ def killing_probe(pod: core.Pod, name: str, last: core.ContainerStateTerminated,
 
 @dataclass(frozen=True)
 class _FailingProbe:
-    """``detail`` is the error in the kubelet's last report; "" if there is none."""
+    """A failing probe and its context. ``detail`` is the last error that the kubelet reported, if any."""
 
     pod: core.Pod
     container: core.Container
@@ -61,7 +61,7 @@ class _FailingProbe:
 
     @property
     def port(self) -> int:
-        """The port of the pod that the probe connects to; 0 if there is none."""
+        """The pod port that the probe connects to, or 0 if the probe uses no pod port."""
         port = 0 if getattr(self.action, "host", "") else getattr(self.action, "port", 0)
         if isinstance(port, int):
             return port
@@ -79,7 +79,7 @@ def _examine(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> _Fail
 
 
 def errored_liveness(pod: core.Pod, name: str, cluster: ClusterView) -> Finding | None:
-    """Why the liveness probe of a container cannot be run, if the kubelet has reported that for this run."""
+    """Explain why a container's liveness probe cannot be run, or return None if no such error was reported."""
     event = probe_event(pod, name, "liveness", cluster)
     if event is None or ERRORED not in event.message.partition(": ")[0]:
         return None
@@ -102,7 +102,7 @@ def is_misconfigured(pod: core.Pod, name: str, kind: str, cluster: ClusterView) 
 
 
 def failing_probe(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> Finding:
-    """Why a probe of a container fails, and the steps that fix the probe."""
+    """Explain why a container's probe fails, and suggest fixes."""
     probe = _examine(pod, name, kind, cluster)
     for check in (_wrong_target, _closed_port, _wrong_scheme, _rejected, _missing_program, _timeout):
         if finding := check(probe):
@@ -117,7 +117,7 @@ def failing_probe(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> 
 
 
 def _allow_slow_start(probe: _FailingProbe) -> list[Step]:
-    """The step for a probe that may kill a program before it has started, if its connection was refused."""
+    """Suggest a generous startup probe if the container may be killed before it has finished starting."""
     purpose = "if it starts slowly, allow it 5 minutes"
     patience: dict[str, object] = {"periodSeconds": 2, "failureThreshold": 150}
     if probe.kind == "readiness" or not (probe.port or REFUSED.search(probe.detail)) or "statuscode" in probe.detail:

@@ -1,7 +1,8 @@
-"""Tells the normal steps of a start, a rollout and a deletion from failures. Pure.
+"""Distinguishes failures from the normal stages of a start, rollout or deletion.
 
-An object in such a step is reported as progressing: neither healthy nor a problem. Each step has a time limit, after
-which the same state is a problem. Only a wait that ``ctl dev`` has announced has none.
+An object in a normal stage is reported as progressing. Each stage has a time limit, after which the same state counts
+as a problem. There is no limit while ``ctl dev`` deliberately holds an object back. This module is pure (it does no
+I/O).
 """
 
 from collections.abc import Iterable
@@ -22,15 +23,18 @@ WAITING = "knarr.dev/waiting"
 APPLY_S = 3
 """How long a client may take to create objects that belong together."""
 REACTION_S = 10
-"""How long a controller may take to act on a change, and a program without a probe to open its port."""
+"""The time allowed for a controller to react to a change, or for a new container to open its port."""
 START_S = 60
-"""How long a pod may take to start its containers, and the most that a readiness probe is given after its delay."""
+"""The time allowed for a pod's containers to start. It also caps the time allowed for readiness probe attempts."""
 
 
 def report(
     obj: ApiObject, text: str, reasons: Iterable[str | pb.Reason] = (), steps: Iterable[Step] = ()
 ) -> pb.WhyResponse:
-    """The explanation of an object that is progressing. ``text`` follows its name."""
+    """Build the explanation for an object that is still progressing.
+
+    ``text`` is a phrase such as "is being deleted".
+    """
     summary = sentence(f"{kind_name(obj)} {obj.metadata.name} {text}")
     response = build_response(obj, summary, reasons, steps, is_problem=False)
     response.is_progressing = True
@@ -48,20 +52,20 @@ def is_stopping(obj: ApiObject, cluster: ClusterView) -> bool:
 
 
 def announced_wait(obj: Any) -> str:
-    """Why ``ctl dev`` holds an object back; "" if it does not, or if a user has resumed it."""
+    """Return the reason why ``ctl dev`` is holding an object back, or "" if the object is not held back."""
     field = {"Deployment": "paused", "Job": "suspend"}.get(kind_name(obj))
     return str(obj.metadata.annotations.get(WAITING, "")) if field is None or getattr(obj.spec, field) else ""
 
 
 def why_held(obj: ApiObject) -> pb.WhyResponse:
-    """The explanation of an object with an announced wait."""
+    """Explain that ``ctl dev`` is holding an object back."""
     note = "'ctl dev' holds it back, and starts it when the wait is over. If 'ctl dev' has stopped, run it again."
     step = f"ctl why{namespace_flag(obj)}", "check whether what it waits for has a problem"
     return report(obj, f"is {announced_wait(obj)}", [note], [step])
 
 
 def awaited_by(owner: Any, cluster: ClusterView) -> str:
-    """What a workload that lacks pods is waiting for, as the words after "is"; "" if it should have them by now."""
+    """Describe what a workload with missing pods is waiting for. Return "" if there is no normal reason to wait."""
     if wait := announced_wait(owner):
         return wait
     replica_sets = cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else ()
@@ -93,7 +97,7 @@ def is_warming_up(spec: core.Container, status: core.ContainerStatus, cluster: C
 
 
 def has_just_started(pod: core.Pod, cluster: ClusterView) -> bool:
-    """Whether a pod became ready only a moment ago, in its first run. Without a probe, that is when it starts."""
+    """Return whether a pod became ready within the last few seconds and has never restarted."""
     ready = meta.find_condition(pod.status.conditions, "Ready")
     has_restarted = any(status.restartCount for status in pod.status.containerStatuses)
     return ready is not None and not has_restarted and cluster.now - ready.lastTransitionTime.seconds < REACTION_S
@@ -106,7 +110,7 @@ def may_open_port(pod: core.Pod, cluster: ClusterView) -> bool:
 
 
 def owner_behind(service: core.Service, cluster: ClusterView) -> Any | None:
-    """The workload whose pods a Service would select."""
+    """Return a workload whose pod template matches a Service's selector, or None."""
     selector = from_labels(service.spec.selector)
     for plural in ("deployments", "statefulsets", "daemonsets", "replicationcontrollers"):
         for owner in cluster.visible(plural, service.metadata.namespace) or ():
@@ -116,7 +120,7 @@ def owner_behind(service: core.Service, cluster: ClusterView) -> Any | None:
 
 
 def expects_endpoints(service: core.Service, cluster: ClusterView) -> bool:
-    """Whether the pods of a Service are on their way, judging by the objects alone."""
+    """Return whether a Service's pods are still being created or started."""
     if pods := [pod for pod in selected_pods(service, cluster) if not meta.is_deleting(pod)]:
         return all(_is_starting(pod, cluster) for pod in pods)
     owner = owner_behind(service, cluster)

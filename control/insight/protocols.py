@@ -32,14 +32,14 @@ EXPECTED_STATUSES = (
 
 
 class Request(NamedTuple):
-    """What the HTTP proxy sends to a backend.
+    """A request as the HTTP proxy would send it to a backend.
 
     Attributes:
-        label: the requests in words, such as ``shop.test/api``.
-        protocol: one of ``NAMES``; "" if the port's ``appProtocol`` decides.
-        path: "" if it is not known, because of a rewrite or a regular expression.
-        use_protocol: returns the step that makes the proxy use another protocol.
-        strip_path: the step that removes the path prefix from the requests.
+        label: A description of the request, such as ``shop.test/api``.
+        protocol: "http", "https", "h2c" or "h2". If it is empty, the port's ``appProtocol`` decides.
+        path: The request path, or "" if a rewrite or regular expression makes the path unknown.
+        use_protocol: A function that suggests a command for switching the backend protocol.
+        strip_path: A suggested command for removing the path prefix from requests.
     """
 
     label: str
@@ -51,13 +51,16 @@ class Request(NamedTuple):
 
 
 def set_app_protocol(service: core.Service, port: core.ServicePort, protocol: str) -> Step:
-    """The step that declares the protocol of a Service's port."""
+    """Suggest a command that sets the ``appProtocol`` of a Service port."""
     pointer = f"/spec/ports/{[*service.spec.ports].index(port)}/appProtocol"
     return remedies.set_field(service, pointer, APP_PROTOCOLS[protocol], "declare the protocol that the pod speaks")
 
 
 def _mismatch(result: "ProbeResponse", expected: str) -> str:
-    """How the response to a request in the ``expected`` protocol fails, after "which"; "" if it does not."""
+    """Describe how a test request failed, such as "speaks HTTPS".
+
+    Return "" if the server used the expected protocol.
+    """
     if result.error:
         return f"refuses the connection ({result.error})"
     if result.protocol:
@@ -72,7 +75,7 @@ def _mismatch(result: "ProbeResponse", expected: str) -> str:
 def check_declared(
     checks: Checklist, service: core.Service, port: core.ServicePort, pod: core.Pod, cluster: ClusterView
 ) -> None:
-    """Check the protocol that a port declares with ``appProtocol``, or suggests with its name or its number."""
+    """Check that a pod speaks the protocol implied by a Service port's ``appProtocol``, name or number."""
     declared = "h2c" if port.appProtocol == H2C else port.appProtocol.lower()
     suggested = declared or _conventional_protocol(port)
     number = target_port(port, pod) or 0
@@ -107,7 +110,7 @@ def check_declared(
 
 
 def _http_probes(pod: core.Pod, number: int) -> list[core.HTTPGetAction]:
-    """The requests with which the kubelet probes a port. The pod is ready, so it accepts them."""
+    """Return the httpGet actions of the pod's readiness and startup probes for a port."""
     actions = []
     for spec in pod.spec.containers:
         names = {port.name for port in spec.ports if port.containerPort == number and port.name}
@@ -131,7 +134,7 @@ def _probed_scheme(pod: core.Pod, number: int) -> str:
 
 
 def _is_web_server(port: core.ServicePort, pod: core.Pod, number: int, cluster: ClusterView) -> bool:
-    """Whether a port that declares no protocol speaks HTTP. Other servers use numbers such as 8080 too."""
+    """Guess from the port number and the container's log whether a port speaks HTTP."""
     if port.port == 80:
         return True
     if port.port not in HTTP_PORTS:
@@ -141,7 +144,10 @@ def _is_web_server(port: core.ServicePort, pod: core.Pod, number: int, cluster: 
 
 
 def _accepted_host(pod: core.Pod, number: int, cluster: ClusterView) -> str:
-    """A Host header that the application accepts. Django, Rails and Vite log an error for names they do not know."""
+    """Choose a Host header that the application probably accepts.
+
+    Django, Rails and Vite log errors for unknown hosts.
+    """
     headers = [header for action in _http_probes(pod, number) for header in action.httpHeaders]
     hosts = [header.value for header in headers if header.name.lower() == "host"]
     spec = remedies.container_named(pod, _container_at(pod, number))

@@ -1,4 +1,7 @@
-"""Reports what a cluster of ``ctl kind`` has ignored, although the real kind would have acted on it. Pure."""
+"""Reports settings that real kind would act on, but that clusters created by ``ctl kind`` ignore.
+
+This module is pure (it does no I/O).
+"""
 
 from knarr.containers.component_records import NAMESPACE
 from knarr.containers.kind import REAL_KIND_COMMAND, differences
@@ -13,7 +16,7 @@ STEP = REAL_KIND_COMMAND, "run this in a new shell, and then run your script the
 
 
 def why_ignored(node: core.Node, cluster: ClusterView) -> pb.WhyResponse | None:
-    """Explain what a ready node has ignored, or return None if it has ignored nothing."""
+    """Explain which kind features a node has ignored, or return None if nothing was ignored."""
     texts = _differences(node)
     for name in ("coredns", "kube-proxy") if CONTROL_PLANE in node.metadata.labels else ():
         if _is_edited(cluster.peek("configmaps", f"{NAMESPACE}/{name}")):
@@ -25,7 +28,10 @@ def why_ignored(node: core.Node, cluster: ClusterView) -> pb.WhyResponse | None:
 
 
 def add_differences(response: pb.WhyResponse, obj: ApiObject, cluster: ClusterView) -> None:
-    """Add the differences that mention an object or its owner. If the object has a problem, add all of them."""
+    """Add the known differences from real kind to an object's explanation.
+
+    For a healthy object, only differences that mention the object or its owner are added.
+    """
     if builtin_kind(obj) == "Node":
         return
     names = [obj.metadata.name, *(owner.name for owner in obj.metadata.ownerReferences)]

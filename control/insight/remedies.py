@@ -20,7 +20,7 @@ KEEPS_PODS = ("ReplicaSet", "ReplicationController", "StatefulSet")
 
 
 def top_owner(obj: ApiObject, cluster: ClusterView) -> Any:
-    """The top-level workload that owns an object and is visible to the caller; the object itself if there is none."""
+    """Return the top-level workload that owns an object, or the object itself if no owner is visible."""
     for _ in range(2):  # a Deployment's ReplicaSet, or a CronJob's Job, is between it and its pods
         owner = meta.controller_of(obj)
         plural = OWNERS.get(owner.kind) if owner is not None else None
@@ -32,7 +32,7 @@ def top_owner(obj: ApiObject, cluster: ClusterView) -> Any:
 
 
 def change(obj: ApiObject, cluster: ClusterView, verb: str, arguments: str, purpose: str) -> Step:
-    """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with any extra commands that its kind needs."""
+    """Suggest the command ``ctl VERB WORKLOAD ARGUMENTS``, adapted for immutable kinds such as Pods and Jobs."""
     top = top_owner(obj, cluster)
     flag = namespace_flag(obj)
     kind = kind_name(top)
@@ -51,7 +51,7 @@ def change(obj: ApiObject, cluster: ClusterView, verb: str, arguments: str, purp
 
 
 def patch(obj: ApiObject, cluster: ClusterView, spec: dict[str, Any], purpose: str) -> Step:
-    """The step that merges ``spec`` into the spec of a pod, or into the template that it comes from."""
+    """Suggest a command that patches a pod's spec, or the pod template of its workload."""
     kind = kind_name(top_owner(obj, cluster))
     data = dict[str, Any](spec=spec)
     for field in {"Pod": (), "CronJob": ("template", "jobTemplate")}.get(kind, ("template",)):
@@ -60,19 +60,19 @@ def patch(obj: ApiObject, cluster: ClusterView, spec: dict[str, Any], purpose: s
 
 
 def patch_container(pod: core.Pod, cluster: ClusterView, name: str, fields: dict[str, Any], purpose: str) -> Step:
-    """The step that merges ``fields`` into one container."""
+    """Suggest a command that patches the fields of one container."""
     group = "initContainers" if is_init(pod, name) else "containers"
     return patch(pod, cluster, {group: [{"name": name, **fields}]}, purpose)
 
 
 def set_field(obj: ApiObject, path: str, value: object, purpose: str) -> Step:
-    """The step that sets the field at a JSON pointer."""
+    """Suggest a command that sets the field at a JSON pointer."""
     patch = as_patch([{"op": "add", "path": path, "value": value}])
     return f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=json {patch}", purpose
 
 
 def restart(pod: core.Pod, cluster: ClusterView, purpose: str) -> Step:
-    """The step that replaces a pod with a new one."""
+    """Suggest a command that recreates a pod."""
     top = top_owner(pod, cluster)
     flag = namespace_flag(pod)
     if kind_name(top) in ("Deployment", "StatefulSet", "DaemonSet"):
@@ -83,12 +83,12 @@ def restart(pod: core.Pod, cluster: ClusterView, purpose: str) -> Step:
 
 
 def as_patch(data: object) -> str:
-    """The flag of ``ctl patch`` that carries ``data``."""
+    """Format ``data`` as the ``-p`` argument of ``ctl patch``."""
     return f"-p {quote(json.dumps(data, separators=(',', ':')))}"
 
 
 def without_finalizers(obj: ApiObject) -> Step:
-    """The step that removes the finalizers of an object, so that its deletion completes."""
+    """Suggest a command that removes an object's finalizers."""
     command = (
         f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=merge {as_patch({'metadata': {'finalizers': None}})}"
     )
@@ -96,17 +96,17 @@ def without_finalizers(obj: ApiObject) -> Step:
 
 
 def manifest(obj: ApiObject, cluster: ClusterView, purpose: str) -> Step:
-    """The step that shows the user-written manifest from which an object derives."""
+    """Suggest a command that prints the YAML of an object's top-level owner, or of the object if it has no owner."""
     return f"ctl get {object_arg(top_owner(obj, cluster))}{namespace_flag(obj)} -o yaml", purpose
 
 
 def describe(pod: core.Pod, purpose: str) -> Step:
-    """The step that shows a pod with its events."""
+    """Suggest ``ctl describe`` for a pod."""
     return f"ctl describe {object_arg(pod)}{namespace_flag(pod)}", purpose
 
 
 def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) -> Step:
-    """The step that prints a container's log."""
+    """Suggest a command that prints a container's log."""
     command = f"ctl logs {pod.metadata.name}"
     if container and (len(pod.spec.containers) > 1 or is_init(pod, container)):  # otherwise it is the default
         command += f" -c {container}"
@@ -121,5 +121,5 @@ def is_init(pod: core.Pod, name: str) -> bool:
 
 
 def container_named(pod: core.Pod, name: str) -> core.Container:
-    """The spec of a container; an empty one if the pod has none of this name."""
+    """Return the spec of the named container, or an empty spec if the pod has no such container."""
     return next((c for c in (*pod.spec.containers, *pod.spec.initContainers) if c.name == name), core.Container())

@@ -1,4 +1,7 @@
-"""Explain HTTPRoutes and GRPCRoutes: their Gateways by the status conditions, and their backends down to pods. Pure."""
+"""Explains HTTPRoutes and GRPCRoutes by checking their Gateways, backend Services and pods.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator
 from difflib import get_close_matches
@@ -80,18 +83,21 @@ def _add(checks: Checklist, results: Iterator[Check]) -> None:
 
 
 def gateway_of(parent: Parent, cluster: ClusterView) -> ApiObject | None:
-    """The Gateway that a parentRef names, if it exists and the caller may see it."""
+    """Return the Gateway that a parentRef refers to, or None if the Gateway is missing or not visible."""
     return cluster.peek(names.GATEWAYS, parent.target.key) if parent.is_gateway else None
 
 
 def is_missing(parent: Parent, cluster: ClusterView) -> bool:
-    """Whether a parentRef names a Gateway that is known not to exist."""
+    """Return whether a parentRef refers to a Gateway that definitely does not exist."""
     is_visible = parent.is_gateway and cluster.visible(names.GATEWAYS, parent.target.namespace) is not None
     return is_visible and gateway_of(parent, cluster) is None
 
 
 def routes_of(gateway: ApiObject, cluster: ClusterView) -> list[ApiObject]:
-    """The routes that name a Gateway: those of all namespaces if the caller may list them, else those of its own."""
+    """Return the routes that refer to a Gateway.
+
+    Without cluster-wide access, only the Gateway's namespace is searched.
+    """
     routes = [
         route
         for resource in names.ROUTES.values()
@@ -212,7 +218,10 @@ def _check_rules(checks: Checklist, route: ApiObject, parents: list[Parent], clu
 def _check_backend(
     checks: Checklist, route: ApiObject, rule: Rule, backend: Backend, is_resolved: bool, cluster: ClusterView
 ) -> Iterator[Check]:
-    """``is_resolved``: no condition reports an invalid reference."""
+    """Check one backend of a route.
+
+    ``is_resolved`` is false if the route's status already reports an invalid reference.
+    """
     target = backend.target
     name = name_from(route, backend.target)
     requests = describe_requests(route, rule, backend)
@@ -245,7 +254,10 @@ def _is_owned(route: ApiObject) -> bool:
 
 
 def _request(route: ApiObject, rule: Rule, label: str, service: core.Service, port: ServicePort) -> protocols.Request:
-    """The request for the first match of a rule. Filters and other conditions make its path or its effect unknown."""
+    """Build a test request for a rule's first match.
+
+    The path is left empty unless the match is a plain path without filters.
+    """
     match = rule.matches[0]
     host = next(iter(spec_of(route).get("hostnames", ())), "")
     is_known = (
