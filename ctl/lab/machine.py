@@ -37,22 +37,25 @@ echo started
 exec </dev/null >/dev/null 2>&1
 while :; do sleep 1000000 & wait; done
 """
-"""The machine's init process. While it waits for its own child, the shell also reaps orphans.
+"""The shell script that runs as a machine's init process. It sets up the mounts, and then reaps orphans forever.
 
-Only this machine's clusters are in its table of networks (``knarr.ctl.local.state.reservations``).
+The tmpfs gives each machine a private table of network reservations (``knarr.ctl.local.state.reservations``).
 """
 LAUNCH = '"$@" & echo $!'
-"""Starts the machine as an orphan, so that the caller does not have to reap it."""
+"""A shell script that starts a command in the background and prints its pid, so that the caller need not reap it."""
 RUN = '"$@"; exit $?'
-"""Runs a command in the namespaces that its shell has entered. The shell itself stays outside the PID namespace, so
-that pausing the machine does not stop it. nsenter would stop with its child, and not resume with it."""
+"""A shell script that runs a command as its child process.
+
+The shell stays outside the machine's PID namespace, so it keeps running while the machine is paused. Without the shell,
+nsenter would stop together with the command and never resume.
+"""
 NAMESPACE_FLAGS = ("--net", "--mount", "--uts", "--pid")
 STOP_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True)
 class Machine:
-    """``process`` is the init process. When it exits, the kernel kills all others and removes the namespaces."""
+    """A simulated machine. Its namespaces and processes exist for as long as its init ``process`` runs."""
 
     name: str
     address: str
@@ -108,15 +111,15 @@ class Machine:
         return subprocess.CompletedProcess(command, started.returncode, output, errors)
 
     def signal(self, name: str) -> None:
-        """Send a signal to all processes of the machine except init, atomically: no fork escapes it."""
+        """Send a signal to all of the machine's processes except init. This is atomic, so no new child is missed."""
         subprocess.run(self.words("sh", "-c", f"kill -s {name} -- -1"), capture_output=True, check=False, cwd="/")
 
     def network(self) -> AbstractContextManager[int]:
-        """Its network namespace as a descriptor."""
+        """Open the machine's network namespace as a file descriptor."""
         return netns.opened(f"/proc/{self.process.pid}/ns/net")
 
     def socket(self, kind: socket.SocketKind) -> socket.socket:
-        """An IPv4 socket of its network, for this process. Only the calling thread enters the network meanwhile."""
+        """Create an IPv4 socket in the machine's network namespace."""
         with self.network() as namespace, netns.entered(namespace):
             return socket.socket(socket.AF_INET, kind)
 
@@ -176,7 +179,7 @@ def boot(name: str, address: str, directory: Path) -> Machine:
 
 
 def end_unrecorded(directory: Path) -> None:
-    """Kill a machine in ``directory`` that was booted by a command that was killed before it could record it."""
+    """Kill any machine that an interrupted command left running in ``directory``."""
     for pid in procfs.pids():
         argv = command_line(pid)
         is_init = [*argv[:4], *argv[5:6]] == ["sh", "-euc", BOOT, "machine", str(directory)]

@@ -1,4 +1,4 @@
-"""The link between machines: a switch in its own namespace, which can drop packets from one machine to another."""
+"""The virtual switch that connects the lab's machines. It can drop packets to simulate network partitions."""
 
 import os
 from collections.abc import Collection
@@ -16,7 +16,7 @@ MTU = 1500
 HOST_PORT = "to-host"
 
 Cut = tuple[str, str]
-"""Sender and receiver."""
+"""A (sender, receiver) pair of machines between which packets are dropped."""
 
 
 def set_up(switch: Machine) -> None:
@@ -30,7 +30,7 @@ def set_up(switch: Machine) -> None:
 
 
 def plug(switch: Machine, machine: Machine) -> None:
-    """Connect a machine: ``eth0`` in the machine, and a port with its name on the switch."""
+    """Connect a machine to the switch with a veth pair, which appears as ``eth0`` in the machine."""
     with switch.network() as switch_ns, machine.network() as machine_ns, links.netlink_in(machine_ns) as kernel:
         unplug(switch, machine.name)  # the kernel may still have the port of one that was killed
         _connect(switch_ns, machine_ns, f"to-{machine.name}", "eth0", IPv4Interface(f"{machine.address}/24"))
@@ -38,7 +38,7 @@ def plug(switch: Machine, machine: Machine) -> None:
 
 
 def plug_host(switch: Machine, device: str, address: str) -> None:
-    """Connect the host, which gets ``device`` with ``address``."""
+    """Connect the host to the switch through a new interface called ``device``, with the given IP address."""
     host_ns = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         with switch.network() as switch_ns:
@@ -54,16 +54,15 @@ def unplug(switch: Machine, name: str) -> None:
 
 
 def apply_cuts(switch: Machine, cuts: Collection[Cut]) -> None:
-    """Silently drop all packets from the first to the second machine of each cut, and no others."""
+    """Replace the switch's filter rules, so that it drops packets for exactly these (sender, receiver) pairs."""
     with switch.network() as switch_ns, links.netlink_in(switch_ns, NETLINK_NETFILTER) as kernel:
         kernel.request(*nft.transaction(rules(cuts)))
 
 
 def rules(cuts: Collection[Cut]) -> list[Request]:
-    """The packet filter of the switch. Pure.
+    """Return the nftables requests that drop packets for each (sender, receiver) pair in ``cuts``.
 
-    If only one direction is cut, ARP passes. Otherwise the other direction would also fail, because ARP requests
-    would get no reply.
+    If only one direction is blocked, ARP is still allowed, because the other direction needs ARP replies to work.
     """
     family = nft.NFPROTO_BRIDGE
     fresh = [nft.add_table(TABLE, family), nft.delete_table(TABLE, family=family), nft.add_table(TABLE, family)]

@@ -1,4 +1,4 @@
-"""The timeline of the actions on the machines: a file with a line for each entry."""
+"""Logs what was done to the lab's machines, in a JSON Lines file."""
 
 import json
 from dataclasses import asdict, dataclass
@@ -17,7 +17,7 @@ WARNING_REASONS = frozenset({KILLED, PAUSED, CUT})
 
 @dataclass(frozen=True)
 class Entry:
-    """``what`` happened to ``machine`` (and to others, as the message says) at a time in Unix seconds."""
+    """One event in the lab's timeline. ``at`` is a Unix timestamp, and ``what`` is a reason such as "LinkCut"."""
 
     at: float
     what: str

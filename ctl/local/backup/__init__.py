@@ -1,1 +1,1 @@
-"""Backups: their file format, and how a state directory is created from one."""
+"""Defines the backup file formats, and restores a state directory from a backup."""

@@ -1,7 +1,7 @@
-"""Describes the anonymous volumes in a full backup.
+"""Finds Docker's anonymous volumes, so that a restore can warn that they are no longer attached.
 
-A backup has no containers, so nothing refers to such a volume after a restore. It is not given to a new container of
-the same name either, because a name does not prove that it is the same container.
+Backups do not include containers. A restored volume is not attached to a new container of the same name either, because
+that may be an unrelated container.
 """
 
 import json
@@ -20,7 +20,7 @@ _UNREADABLE = (OSError, ValueError, KeyError, TypeError, AttributeError, DecodeE
 
 
 def find_names(layout: Layout) -> list[str]:
-    """The anonymous volumes. Those of ``ctl dev`` do not count, because it names them and finds them by labels."""
+    """Return the names of the anonymous Docker volumes. The volumes of ``ctl dev`` are named, and so excluded."""
     names = []
     for directory in sorted(layout.volumes.glob("*")):
         is_anonymous = bool(re.fullmatch(r"[0-9a-f]{64}", directory.name))
@@ -32,7 +32,7 @@ def find_names(layout: Layout) -> list[str]:
 
 
 def find_uses(layout: Layout) -> dict[str, str]:
-    """Where a container mounts each anonymous volume, as text. Reads the files of a stopped runtime."""
+    """Map each anonymous volume to a description such as "/data in the container db", using the runtime's files."""
     uses = {}
     names = find_names(layout)
     for record in sorted(layout.runtime_root.glob("records/sandboxes/*.json")):
@@ -47,7 +47,7 @@ def find_uses(layout: Layout) -> dict[str, str]:
 
 
 def format_warning(names: list[str], uses: Mapping[str, str]) -> str:
-    """The warning of a restore that has brought back these volumes. Pure."""
+    """Return the warning that the restored anonymous volumes ``names`` are not attached to any container."""
     lines = []
     for name in names:
         use = f" (was {uses[name]})" if name in uses else ""

@@ -1,8 +1,6 @@
-"""The backup file: a tar archive with ``backup.json`` (version, time and settings), ``pki/`` (the keys) and ``store``
-(a snapshot of the store).
+"""Reads and writes the backup file, a tar archive of ``backup.json`` (metadata), ``pki/`` and a ``store`` snapshot.
 
-A backup may come from anywhere. So only the content of regular files with these names is read, and nothing else in the
-archive, such as a link, an owner or a mode, has an effect.
+A backup is untrusted input. Only regular files with these names are read, and owners and modes are ignored.
 """
 
 import io
@@ -27,7 +25,7 @@ from knarr.ctl.local.state.resolution import check
 from knarr.ctl.local.state.settings import Settings, settings_for
 
 FORMAT = 2
-"""Format 2 has the objects of Kubernetes' API server. Other backups keep format 1, which earlier releases restore."""
+"""The newest backup format, used only for clusters that run kube-apiserver. Other clusters still write format 1."""
 METADATA = "backup.json"
 KEYS = "pki/"
 STORE = "store"
@@ -87,7 +85,7 @@ def unpack(file: Path, scratch: Path) -> dict[str, Any]:
 
 
 def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, scratch: Path) -> None:
-    """Copy one member, or skip it if a backup has no such member. Raises TarError, OSError."""
+    """Extract one archive member, ignoring names that are not part of the backup format. Raises TarError, OSError."""
     name = member.name.removeprefix("./")
     if name.startswith("/") or ".." in name.split("/"):
         raise tarfile.ExtractError(f"{member.name!r} is outside the archive")

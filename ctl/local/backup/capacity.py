@@ -1,4 +1,4 @@
-"""Checks in advance whether a directory can take a copy of a cluster's data."""
+"""Checks in advance whether a directory has room for a copy of a cluster's data."""
 
 import fcntl
 import mmap
@@ -15,12 +15,12 @@ from knarr.ctl.lib.printing.formatting import human_size
 from knarr.ctl.local.state.errors import LocalClusterError
 
 NAME_LENGTH = 128
-"""The longest name in a backup, that of a SHA-512 blob."""
+"""The length of the longest file name in a backup, which is a SHA-512 digest in hex."""
 
 
 @dataclass(frozen=True)
 class Room:
-    """What a directory can take. None means that the file system reports no limit."""
+    """A file system's free space and limits. None means that the file system reports no limit."""
 
     block_bytes: int
     free_bytes: int | None
@@ -29,7 +29,7 @@ class Room:
 
 
 def shortage(sizes: list[int], room: Room) -> str:
-    """Why files of these sizes do not fit; empty if they do. Pure."""
+    """Return the reason why files of these sizes do not fit, or an empty string if they fit."""
     total_bytes = sum(_round_up(size, room.block_bytes) for size in sizes)
     if room.free_bytes is not None and total_bytes > room.free_bytes:
         return f"it needs about {human_size(total_bytes, 3)}, but only {human_size(room.free_bytes, 3)} are free"
@@ -42,7 +42,10 @@ def shortage(sizes: list[int], room: Room) -> str:
 
 
 def measure_room(directory: Path) -> Room:
-    """Try what a copy does in the empty ``directory``: write, lock, map and rename a file. Raises OSError."""
+    """Return the free space and limits of an empty directory.
+
+    Raises OSError if files cannot be written, locked, memory-mapped or renamed there.
+    """
     probe = directory / "probe"
     with probe.open("w+b", buffering=0) as file:
         file.write(b"probe")
@@ -63,7 +66,8 @@ def measure_room(directory: Path) -> Room:
 
 
 def _largest_offset(fd: int) -> int:
-    """lseek(2) refuses offsets beyond the file system's largest file, such as FAT's 4 GiB, and allocates nothing."""
+    """Return the largest file size that the file system allows, such as 4 GiB on FAT."""
+    # This is a binary search with lseek(2), which rejects larger offsets and allocates no disk space.
     offset = 0
     for bit in reversed(range(62)):
         with suppress(OSError):
@@ -72,7 +76,7 @@ def _largest_offset(fd: int) -> int:
 
 
 def keeps_modes(directory: Path) -> bool:
-    """Whether files in the empty ``directory`` can be made private, which FAT silently ignores. Raises OSError."""
+    """Return whether the directory's file system stores file permissions. FAT does not. Raises OSError."""
     probe = directory / "probe"
     probe.touch()
     probe.chmod(0o600)
@@ -82,7 +86,7 @@ def keeps_modes(directory: Path) -> bool:
 
 
 def can_link(file: Path, directory: Path) -> bool:
-    """Whether ``directory`` can have hard links to ``file``, which take no space."""
+    """Return whether a hard link to ``file`` can be created in ``directory``."""
     try:
         os.link(file, directory / "probe")
     except OSError:
@@ -92,17 +96,17 @@ def can_link(file: Path, directory: Path) -> bool:
 
 
 def file_sizes(top: Path) -> list[int]:
-    """The sizes of the files below ``top``, and 0 for its other entries. Raises LocalClusterError."""
+    """Return the size of each entry below ``top``, counting all but regular files as 0. Raises LocalClusterError."""
     return [info.st_size if stat.S_ISREG(info.st_mode) else 0 for info in _walk(top)]
 
 
 def archive_size(top: Path) -> int:
-    """About the size of a tar archive of ``top``, where sparse files take their full size. Raises LocalClusterError."""
+    """Estimate the size of a tar archive of ``top``, counting sparse files in full. Raises LocalClusterError."""
     return sum(tarfile.BLOCKSIZE + _round_up(size, tarfile.BLOCKSIZE) for size in file_sizes(top))
 
 
 def _walk(top: Path) -> Iterator[os.stat_result]:
-    """Each inode below ``top`` once. Skips files that vanish meanwhile, and mounts, which a stopped cluster lacks."""
+    """Yield the stat result of each inode below ``top`` once, skipping mount points and files that disappear."""
     directories = [os.fspath(top)]
     linked: set[int] = set()
     while directories:

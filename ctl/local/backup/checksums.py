@@ -1,4 +1,4 @@
-"""Records and verifies the files of a snapshot or a full backup."""
+"""Computes and verifies the checksums of the files in a snapshot or a full backup."""
 
 import hashlib
 from collections.abc import Callable, Mapping
@@ -12,7 +12,7 @@ ALGORITHMS = ("sha256", "sha512")
 
 
 class Damaged(CtlError):
-    """Saved data is incomplete or has changed. The message names the file; the caller adds the remedy."""
+    """Raised if a file in a backup or snapshot is missing, truncated or corrupt."""
 
 
 class Checksum(TypedDict):
@@ -35,7 +35,7 @@ def _checksum_of(path: Path) -> Checksum:
 
 
 def is_checksums(stored: object) -> TypeGuard[dict[str, Checksum]]:
-    """Whether decoded JSON has the form of the result of :func:`record_files`. Pure."""
+    """Return whether decoded JSON is a valid mapping from relative paths to checksums."""
     return isinstance(stored, dict) and all(
         {"", ".."}.isdisjoint(name.split("/"))
         and isinstance(entry, dict)
@@ -48,7 +48,7 @@ def is_checksums(stored: object) -> TypeGuard[dict[str, Checksum]]:
 def verify_files(
     directory: Path, files: Mapping[str, Checksum], should_hash: Callable[[str], bool] = lambda _: True
 ) -> None:
-    """Raise Damaged unless all ``files`` have their size and, if ``should_hash``, their digest. Raises OSError."""
+    """Check each file's size, and also its digest if ``should_hash(name)`` is true. Raises Damaged, OSError."""
     # The sizes come first, so that a truncated copy fails before any large file is read.
     for name, expected in files.items():
         if not (directory / name).is_file():

@@ -31,23 +31,25 @@ VOLUMES = "volumes"
 RESTORED = ("cri", "kubelet", "nodes", "registry", "volumes")
 """The entries of a state directory that a restore of images and volumes creates."""
 _ARCHIVED = re.compile(r"registry|(nodes/\w[\w.-]*/)?(kubelet/(pulled-images|claims/[\w-]+)|volumes/\w[\w.-]*)")
-"""The directories that are archived, and the only ones that a restore creates. ``pulled-images`` records which images
-need a pull secret."""
+"""Matches the directories that a full backup archives. A restore accepts archives for no other directories.
+
+``pulled-images`` is included because it records which images need a pull secret.
+"""
 
 
 @dataclass(frozen=True)
 class Contents:
-    """What a full backup has. All paths are relative."""
+    """The table of contents of a full backup. All paths are relative."""
 
     archives: dict[str, str]
-    """The archive of each directory of the state directory."""
+    """Maps each saved directory to its tar archive in the backup."""
     files: dict[str, Checksum]
     uses: dict[str, str] = field(default_factory=dict)
-    """Where each anonymous volume was mounted, as text. Backups of earlier releases lack this."""
+    """Describes where each anonymous volume was mounted. This is empty in backups from earlier releases."""
 
     @property
     def summary(self) -> str:
-        """The data, for a message."""
+        """A short description for messages, such as "the images and 2 volumes"."""
         count = sum(Path(name).parent.name in ("claims", "volumes") for name in self.archives)
         return f"the images and {count} volume{'' if count == 1 else 's'}"
 
@@ -62,7 +64,7 @@ def check_location(directory: Path, layout: Layout) -> None:
 
 
 def has_only(earlier: Contents | None, names: Set[str]) -> bool:
-    """Whether all these entries of a directory belong to the ``earlier`` backup in it. Pure."""
+    """Return whether all the file names in ``names`` belong to the ``earlier`` backup."""
     own = set()
     if earlier:
         own = {Path(name).parts[0] for name in earlier.files}
@@ -71,7 +73,7 @@ def has_only(earlier: Contents | None, names: Set[str]) -> bool:
 
 
 def can_replace(directory: Path) -> bool:
-    """Whether a backup in ``directory`` would replace no other files. Raises OSError."""
+    """Return whether ``directory`` is missing, is empty, or contains only an earlier backup. Raises OSError."""
     recover(directory)
     earlier = None
     with suppress(LocalClusterError):
@@ -87,7 +89,7 @@ def check_source(layout: Layout) -> None:
 
 
 def sizes_to_save(layout: Layout, directory: Path) -> list[int]:
-    """About the sizes of the files that a backup in ``directory`` writes. Raises LocalClusterError, OSError."""
+    """Estimate the size of each file that a full backup will write. Raises LocalClusterError, OSError."""
     top = layout.state_dir
     sizes = [capacity.archive_size(top / name) for name in _archived_directories(top)]
     store_bytes = sum(capacity.file_sizes(top / "store" / "member" / "db"))
@@ -101,7 +103,7 @@ def sizes_to_save(layout: Layout, directory: Path) -> list[int]:
 
 
 def sizes_to_restore(directory: Path, contents: Contents, layout: Layout) -> list[int]:
-    """About the sizes of the files that a restore writes, with each volume as one file."""
+    """Estimate the size of each file that a restore will write, counting a volume as one file."""
     blobs = {name for name in contents.files if BLOBS in Path(name).parts[:-1]}
     can_link = bool(blobs) and capacity.can_link(directory / min(blobs), layout.state_dir)
     linked = blobs if can_link else set()
@@ -109,7 +111,7 @@ def sizes_to_restore(directory: Path, contents: Contents, layout: Layout) -> lis
 
 
 def save_data(layout: Layout, directory: Path) -> Contents:
-    """Add the images and volumes of a stopped cluster to ``directory``, and complete it. Raises CtlError, OSError."""
+    """Save a stopped cluster's images and volumes, and write the table of contents. Raises CtlError, OSError."""
     top = layout.state_dir
     for node in _node_directories(top):
         share_images(top / node, directory / node, is_independent=True)
@@ -160,7 +162,7 @@ def _node_directories(top: Path) -> list[Path]:
 
 
 def read_contents(directory: Path) -> Contents:
-    """What a full backup claims to have. Raises LocalClusterError, OSError."""
+    """Read and validate a full backup's ``contents.json``. Raises LocalClusterError, OSError."""
     try:
         stored = json.loads((directory / CONTENTS).read_bytes())
     except (FileNotFoundError, NotADirectoryError):

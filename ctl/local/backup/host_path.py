@@ -1,7 +1,7 @@
-"""Keeps a path of the host usable in the namespaces of a rootless cluster.
+"""Keeps a host path accessible after entering a rootless cluster's mount namespace.
 
-Unless the host's mounts are shared, the cluster does not see a disk that was mounted after it started: the same path
-leads to the directory below the disk. A descriptor that was opened outside still leads to the disk.
+A disk that was mounted after the cluster started may be invisible in that namespace. A file descriptor that was opened
+beforehand still refers to the disk.
 """
 
 import os
@@ -17,7 +17,7 @@ DESCRIPTORS = Path("/proc/self/fd")
 
 @dataclass(frozen=True)
 class HostPath:
-    """``path`` as the user sees it, and a descriptor of ``anchor``, the nearest directory on it that exists."""
+    """A path on the host, with an open descriptor for ``anchor``, the deepest existing directory along that path."""
 
     path: Path
     anchor: Path
@@ -34,7 +34,7 @@ class HostPath:
 
 @contextmanager
 def held(path: Path) -> Iterator[HostPath]:
-    """Hold on to the absolute ``path``, which need not exist. Raises OSError."""
+    """Yield a handle that keeps an absolute path accessible from other mount namespaces. Raises OSError."""
     anchor = next(directory for directory in (path, *path.parents) if os.path.isdir(directory))  # noqa: PTH112
     fd = os.open(anchor, O_PATH | os.O_DIRECTORY)
     try:
@@ -44,5 +44,5 @@ def held(path: Path) -> Iterator[HostPath]:
 
 
 def descriptors_of(path: Path) -> list[int]:
-    """The descriptors that a child process must inherit to use a result of :meth:`HostPath.reachable`. Pure."""
+    """Return the descriptor that a child process must inherit to use a ``/proc/self/fd/N`` path, as a list."""
     return [int(path.relative_to(DESCRIPTORS).parts[0])] if DESCRIPTORS in path.parents else []

@@ -25,10 +25,10 @@ BUILD_CACHE = "build-cache"
 
 
 def share_images(source_dir: Path, target_dir: Path, is_independent: bool = False, kept: Collection[str] = ()) -> None:
-    """Add the images of the state directory ``source_dir``, if it has any, to ``target_dir``, where no runtime runs.
+    """Copy the images and the build cache from one state directory to another, linking blobs where possible.
 
-    A name that both have moves to the source's image, unless it is in ``kept``. ``is_independent``: the target must
-    outlive the source. Raises Damaged, OSError.
+    No runtime may be running in ``target_dir``. If both directories use an image name, the source wins, unless the name
+    is in ``kept``. If ``is_independent`` is true, no symlinks to the source are created. Raises Damaged, OSError.
     """
     source, target = source_dir.absolute() / STORE, target_dir / STORE
     if not (source / CATALOG).exists():
@@ -50,7 +50,7 @@ def share_images(source_dir: Path, target_dir: Path, is_independent: bool = Fals
 
 
 def read_catalog(directory: Path) -> catalog.Table:
-    """The images of a state directory; none if it has no catalog. Raises Damaged, OSError."""
+    """Read the image catalog of a state directory. A missing catalog counts as empty. Raises Damaged, OSError."""
     try:
         return catalog.load(path := directory / STORE / CATALOG)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ImageError) as err:
@@ -63,7 +63,7 @@ def blob_path(digest: Digest) -> Path:
 
 
 def required_blobs(directory: Path, manifest: Descriptor) -> dict[str, Checksum]:
-    """The config and the layers of an image. Raises Damaged if its manifest is, and OSError."""
+    """Return the paths and checksums of an image's config and layers. Raises Damaged, OSError."""
 
     def checksums(*blobs: Descriptor) -> dict[str, Checksum]:
         return {str(blob_path(blob.digest)): {"size": blob.size, "digest": str(blob.digest)} for blob in blobs}
@@ -77,7 +77,7 @@ def required_blobs(directory: Path, manifest: Descriptor) -> dict[str, Checksum]
 
 
 def check_images(directory: Path, should_hash: bool = False) -> None:
-    """Raise CtlError if an image lacks a blob or, with ``should_hash``, has a corrupt one. Raises OSError."""
+    """Raise CtlError if an image's blob is missing or truncated. ``should_hash`` also verifies the digests."""
     table = read_catalog(directory)
     verified = set[str]()
     for image_id, row in table.images.items():
@@ -97,7 +97,7 @@ def _merge(table: catalog.Table, added: catalog.Table, kept: Collection[str]) ->
 
 
 def _link(blob: Path, link: Path, is_independent: bool) -> None:
-    """Prefer a hard link, which outlives the original."""
+    """Hard-link a blob. If that fails, copy it if ``is_independent`` is true, and create a symlink otherwise."""
     if os.path.lexists(link):
         return
     with suppress(FileNotFoundError):  # it has just been removed

@@ -20,9 +20,10 @@ from knarr.raftstore.errors import StorageError
 def populate(
     cluster: LocalCluster, unpacked: Path, edit: snapshot.Edit, files: etcd.Files = etcd.NO_FILES, restorer: str = ""
 ) -> None:
-    """Create the keys and the store, with the objects as ``edit`` returns them. Raises LocalClusterError, OSError.
+    """Restore the keys and the store from an unpacked backup, passing each stored object through ``edit``.
 
-    ``files`` and ``restorer`` are for an external etcd cluster; see ``ownership.RESTORER_KEY``.
+    With an external etcd, ``files`` are its TLS files, and ``restorer`` identifies this host and state directory.
+    Raises LocalClusterError, OSError.
     """
     layout = cluster.layout
     settings = cluster.settings
@@ -54,7 +55,7 @@ def initialize_store(file: Path, data_dir: Path, settings: Settings, edit: snaps
 
 
 def _fill_etcd(cluster: LocalCluster, unpacked: Path, edit: snapshot.Edit, files: etcd.Files, restorer: str) -> None:
-    """Write the backup's objects to an etcd that has none. Raises LocalClusterError, StorageError."""
+    """Write the backup's objects to an external etcd, which must be empty. Raises LocalClusterError, StorageError."""
     from knarr.ctl.local.external_etcd import ownership
     from knarr.ctl.local.external_etcd.transfer import is_copied, write_objects
 

@@ -37,11 +37,14 @@ NEW = "new"
 OLD = "old"
 READY = "ready"
 DISK_ENTRIES = ("lost+found", ".Trash*", "System Volume Information", "$RECYCLE.BIN", ".fseventsd", ".Spotlight-V100")
-"""Patterns of what file systems and desktops create on an empty disk."""
+"""Name patterns of the files that operating systems create on an otherwise empty disk."""
 _INSIDE_PREFIX = ".knarr.part-"
 _RANDOM = "?" * 8
 WATCHDOG = 'read _; [ ! -d "$0" ] || "$@" || "$@"'
-"""Waits until the writer's pipe is closed. The second attempt is for files that the writer's child has just added."""
+"""A shell script that waits for EOF on stdin, and then runs a cleanup command if the scratch directory remains.
+
+The command is retried once, because a surviving child process may have just added files.
+"""
 
 
 @contextmanager
@@ -69,9 +72,9 @@ def scratch_for(destination: Path) -> Iterator[Path]:
 
 @contextmanager
 def partial_directory(destination: Path) -> Iterator[Path]:
-    """Yield a private directory whose entries durably replace :func:`content_of` ``destination`` if the block succeeds.
+    """Yield a temporary directory whose contents replace those of ``destination`` if the block succeeds.
 
-    Its parent is the scratch directory, where the block may put temporary files. Raises OSError.
+    The block may put temporary files in the yielded directory's parent. Raises OSError.
     """
     make_directory(destination.parent)
     with scratch_for(destination) as scratch:
@@ -92,7 +95,7 @@ def partial_directory(destination: Path) -> Iterator[Path]:
 
 
 def content_of(directory: Path) -> set[str]:
-    """The names in a directory, if it exists, except scratch directories and ``DISK_ENTRIES``. Raises OSError."""
+    """List a directory, if it exists, ignoring scratch directories and entries such as lost+found. Raises OSError."""
     names = [path.name for path in directory.iterdir()] if directory.exists() else []
     ignored = (*DISK_ENTRIES, _INSIDE_PREFIX + _RANDOM)
 
@@ -103,7 +106,7 @@ def content_of(directory: Path) -> set[str]:
 
 
 def recover(destination: Path) -> None:
-    """Clean up after the writers of ``destination`` that were killed with their watchdogs."""
+    """Finish or roll back interrupted writes to ``destination``, and remove their scratch directories."""
     places = ((destination.parent, glob.escape(_beside_prefix(destination))), (destination, _INSIDE_PREFIX))
     for directory, prefix in places:
         for name in glob.glob(prefix + _RANDOM, root_dir=directory):  # noqa: PTH207 - it ignores all errors

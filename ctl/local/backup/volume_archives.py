@@ -1,7 +1,7 @@
 """Packs and unpacks volumes: ``python -m knarr.ctl.local.backup.volume_archives pack|unpack STATE_DIR``.
 
-Its input is JSON, with the archive of each directory. It is a program because, without root, only a process in the
-cluster's user namespace can read and create the files of a container's users, and it cannot leave that again.
+The input is a JSON object that maps directories to archives. Without root, this runs as a separate process, because it
+must enter the cluster's user namespace to access the containers' files, and cannot leave that namespace again.
 """
 
 import json
@@ -24,11 +24,11 @@ from knarr.storage.files import make_directory
 PACK = "pack"
 UNPACK = "unpack"
 TOP = "volume"
-"""The name of the volume's own directory in its archive. It is a member, because it has an owner and a mode, too."""
+"""The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
 
 
 def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:
-    """Pack or unpack volumes. ``files`` has the archive of each directory. Returns warnings. Raises CtlError."""
+    """Pack or unpack volumes, and return any warnings. ``files`` maps directories to archives. Raises CtlError."""
     if os.geteuid() == 0 or not files:
         return _transfer(verb, files)
     pairs = json.dumps({str(directory): str(file) for directory, file in files.items()})
@@ -77,7 +77,7 @@ def _pack(directory: Path, file: Path) -> None:
 
 
 def _unpack(directory: Path, file: Path) -> list[archives.Owner]:
-    """Returns the owners that could not be restored."""
+    """Unpack a volume's archive, and return the file owners that could not be restored."""
     make_directory(scratch := directory.with_name(".partial"), 0o700)
     with file.open("rb") as source:
         archives.unpack_into(scratch, source)

@@ -1,7 +1,6 @@
-"""Moves the local volumes of a restored cluster to its own state directory.
+"""Rewrites the paths of restored PersistentVolumes, so that they point into the new state directory.
 
-A PersistentVolume has the absolute path of its directory. Unchanged, it would let the restored cluster write to the
-data of the original one.
+Otherwise the restored cluster could write to the original cluster's data.
 """
 
 from dataclasses import replace
@@ -16,26 +15,26 @@ from knarr.protos.k8s.core_v1_pb2 import PersistentVolume
 
 PREFIX = b"/registry/persistentvolumes/"
 CLAIMS = "claims"
-"""The directory of a kubelet that has its volumes."""
+"""The name of the kubelet's subdirectory for provisioned volumes."""
 
 
 def claim_directories(settings: Settings) -> dict[str, Path]:
-    """The directory of the volumes of each node that this host may have, relative to the state directory. Pure."""
+    """Map each possible local node name to that node's volume directory, relative to the state directory."""
     all_nodes = nodes(replace(settings, nodes=NODES_MAX))
     return {node.name: node.files(Layout(Path())).kubelet / CLAIMS for node in all_nodes}
 
 
 class VolumeRelocation:
-    """An edit of the store that points the volumes of this host's nodes to the state directory of ``layout``."""
+    """A callback for restores that points this host's PersistentVolumes at the new state directory."""
 
     def __init__(self, layout: Layout, settings: Settings) -> None:
         self._state_dir = layout.state_dir.absolute()
         self._directories = claim_directories(settings)
         self.paths: dict[Path, str] = {}
-        """The new directory of each of those volumes, and the one in the backup."""
+        """Maps the new path of each relocated volume to its original path."""
 
     def __call__(self, key: bytes, value: bytes) -> tuple[bytes, bytes]:
-        """See ``knarr.raftstore.snapshot.Edit``. Raises DecodeError."""
+        """Return a stored key and value, with the path rewritten if the value is a local volume. Raises DecodeError."""
         if not key.startswith(PREFIX):
             return key, value
         volume: PersistentVolume = from_envelope(value, PersistentVolume)

@@ -19,7 +19,7 @@ WSL_REMEDY = (
 
 
 def version(facts: Facts) -> Iterator[Finding]:
-    """Whether there is a writable hierarchy. A rootless cluster also runs without one."""
+    """Check that a writable cgroup hierarchy exists. It is optional for a rootless cluster."""
     groups = facts.cgroups
     if facts.user and facts.has_cgroup:
         yield ok("your systemd delegates a control group")
@@ -53,7 +53,7 @@ def _delegation_remedy(facts: Facts) -> str:
 
 
 def controllers(facts: Facts) -> Iterator[Finding]:
-    """Whether the controllers for limits exist. In a delegated cgroup, its parent decides which ones are available."""
+    """Check that the memory, cpu and pids cgroup controllers are available."""
     if facts.user and not facts.has_cgroup:
         yield ok("no controller is used")
         return
@@ -88,7 +88,7 @@ def _enable_remedy(controller: str, facts: Facts) -> str:
 
 
 def session(facts: Facts) -> Iterator[Finding]:
-    """Whether the cluster stops when its user logs out."""
+    """Check whether the cluster would stop when its user logs out."""
     if WSL in facts.places:
         remedy = "keep a terminal open, or set instanceIdleTimeout=-1 under [general] in Windows' .wslconfig"
         yield note("WSL stops the distribution, and the cluster with it, soon after its last terminal closes", remedy)

@@ -1,6 +1,6 @@
-"""The table of all checks. ``docs/reference/doctor.md`` explains each by its name.
+"""Lists all checks of ``ctl doctor``. They are documented in ``docs/reference/doctor.md``.
 
-Modules are imported when a check runs, so that one that fails to load affects only the checks that need it.
+Each check's module is imported lazily, so that an import error does not affect the other checks.
 """
 
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ def examine(checks: Iterable[Check], layout: "Layout", settings: "Settings | Non
 
 
 def _check(name: str, function: str, is_quick: bool = False) -> Check:
-    """The check that runs ``MODULE.FUNCTION`` of this package."""
+    """Create a check that lazily imports and runs ``function``, which is given as "module.name"."""
     module_name, _, function_name = function.partition(".")
 
     def run(facts: "Facts") -> Iterable[Finding]:
@@ -89,4 +89,4 @@ CHECKS = (
 )
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)
-"""The checks that ``ctl up`` also runs. It checks ports and Python packages itself."""
+"""The quick checks, which ``ctl up`` also runs before it starts a cluster."""

@@ -10,7 +10,7 @@ ENABLE_NTP = "timedatectl set-ntp true"
 
 
 def time(facts: Facts) -> Iterator[Finding]:
-    """Whether the clock is behind. Then new certificates are not valid yet, and leases last too long."""
+    """Check that the system clock is not behind the cluster's certificates or the last write to its store."""
     issued_s = max((certificate.not_before_s for certificate in facts.certificates), default=0.0)
     if facts.now_s < issued_s:
         lag = _format_duration(issued_s - facts.now_s)
@@ -25,7 +25,7 @@ def time(facts: Facts) -> Iterator[Finding]:
 
 
 def check_synchronization(facts: Facts) -> Iterator[Finding]:
-    """Whether the clock is synchronized. Certificates and tokens of registries depend on it."""
+    """Check that the system clock is synchronized, because TLS and registry logins fail if it drifts."""
     if facts.is_clock_synchronised:
         yield ok("the clock is synchronized")
     else:

@@ -13,8 +13,7 @@ RENEWED_BEFORE_S = 30 * DAY_S
 
 
 def components(facts: Facts) -> Iterator[Finding]:
-    """Whether all components are healthy, or none is running. Runtimes may run alone: ``ctl image`` and
-    ``ctl container`` start them."""
+    """Check that all components are healthy. It is also fine if the cluster is down, or only its runtimes run."""
     states = facts.components
     if all(state == "Stopped" for name, state in states.items() if not name.startswith(RUNTIME)):
         states = {name: state for name, state in states.items() if state != "Stopped"}
@@ -29,7 +28,7 @@ def components(facts: Facts) -> Iterator[Finding]:
 
 
 def kubernetes(facts: Facts) -> Iterator[Finding]:
-    """Whether the programs of ``--kubernetes`` can still be started."""
+    """Check that the Kubernetes binaries selected with ``--kubernetes`` are still usable."""
     if facts.kubernetes is None:
         yield ok("this host runs none of Kubernetes' own programs")
         return
@@ -39,7 +38,7 @@ def kubernetes(facts: Facts) -> Iterator[Finding]:
 
 
 def store(facts: Facts) -> Iterator[Finding]:
-    """Whether the store responds, if it is an external etcd cluster."""
+    """Check that the external etcd responds, if the cluster uses one."""
     if facts.etcd is None:
         yield ok("the cluster uses the built-in store")
         return
@@ -48,7 +47,7 @@ def store(facts: Facts) -> Iterator[Finding]:
 
 
 def runtime(facts: Facts) -> Iterator[Finding]:
-    """Whether the node's runtime can run pods, if it is an external one."""
+    """Check that the external container runtime can run pods, if the node uses one."""
     if facts.foreign_runtime is None:
         yield ok("the node uses the built-in runtime")
         return
@@ -57,7 +56,7 @@ def runtime(facts: Facts) -> Iterator[Finding]:
 
 
 def keys(facts: Facts) -> Iterator[Finding]:
-    """Whether the cluster's keys are private."""
+    """Check that other users cannot access the cluster's private keys."""
     if not facts.exposed_keys:
         yield ok("the cluster's keys are not accessible to other users")
         return
@@ -66,8 +65,7 @@ def keys(facts: Facts) -> Iterator[Finding]:
 
 
 def certificates(facts: Facts) -> Iterator[Finding]:
-    """Whether certificates expire soon. They are valid for a year, and renewed automatically, except those for an
-    etcd cluster."""
+    """Check that no certificate has expired or is about to expire."""
     left_s = {certificate.name: certificate.not_after_s - facts.now_s for certificate in facts.certificates}
     expiring = {name: left for name, left in left_s.items() if left < RENEWED_BEFORE_S}
     if external := [name for name in (ETCD, ETCD_CA) if expiring.pop(name, None) is not None]:
@@ -86,7 +84,7 @@ def certificates(facts: Facts) -> Iterator[Finding]:
 
 
 def local_ca(facts: Facts) -> Iterator[Finding]:
-    """Whether the CA of the local HTTPS names must be replaced."""
+    """Check whether the CA for local HTTPS URLs is outdated."""
     if facts.outdated_local_ca:
         yield warning(facts.outdated_local_ca, f"{facts.ctl} trust")
     elif facts.outdated_local_ca is not None:
@@ -94,7 +92,7 @@ def local_ca(facts: Facts) -> Iterator[Finding]:
 
 
 def renewal(facts: Facts) -> Iterator[Finding]:
-    """Whether renewals succeed, and each running component serves its current certificate."""
+    """Check that certificate renewal works, and that each running component serves its current certificate."""
     if facts.renewal_failure:
         yield error(f"certificates cannot be renewed: {facts.renewal_failure}", f"fix the cause, then {facts.ctl} up")
     for name, problem in facts.served_certificates.items():

@@ -16,12 +16,12 @@ documentation of overlayfs."""
 EVICTION_BYTES = 1 << 30
 EVICTION_SHARE = 0.10
 INODES_SHARE = 0.05
-"""The kubelet evicts pods when less than this is free. Free bytes must be below both thresholds."""
+"""The fraction of free inodes below which the kubelet evicts pods."""
 LOW_SPACE_BYTES = 5 << 30
 
 
 def space(facts: Facts) -> Iterator[Finding]:
-    """Whether there is space for images and logs."""
+    """Check that the state directory has enough free space for images and logs."""
     disk = facts.disk
     free = f"{disk.free_bytes / (1 << 30):.1f} GiB are free in {disk.path}"
     if disk.free_bytes < min(EVICTION_BYTES, disk.total_bytes * EVICTION_SHARE):
@@ -33,7 +33,7 @@ def space(facts: Facts) -> Iterator[Finding]:
 
 
 def inodes(facts: Facts) -> Iterator[Finding]:
-    """Whether there are free inodes; each file needs one. Some file systems, such as btrfs, have no limit."""
+    """Check that the state directory's file system has enough free inodes."""
     disk = facts.disk
     if disk.total_inodes and disk.free_inodes < disk.total_inodes * INODES_SHARE:
         message = f"{disk.free_inodes} inodes are free in {disk.path}: pods are evicted"
@@ -43,7 +43,7 @@ def inodes(facts: Facts) -> Iterator[Finding]:
 
 
 def upper_layer(facts: Facts) -> Iterator[Finding]:
-    """Whether overlayfs can write to the state directory, which has the upper layers of containers."""
+    """Check that the state directory's file system can hold the writable layers of overlayfs."""
     disk = facts.disk
     if "ro" in disk.options:
         yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())
@@ -56,7 +56,7 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
 
 
 def mount_options(facts: Facts) -> Iterator[Finding]:
-    """Mount options that restrict the volumes of pods. The containers' own files are not affected."""
+    """Check whether the state directory is mounted with ``noexec`` or ``nodev``, which restrict pods' volumes."""
     disk = facts.disk
     options = [option for option in ("noexec", "nodev") if option in disk.options]
     if "noexec" in options:

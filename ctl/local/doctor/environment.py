@@ -12,7 +12,7 @@ OWN_ENVIRONMENT = "install knarr in its own virtual environment, for example wit
 
 
 def python(facts: Facts) -> Iterator[Finding]:
-    """Whether the version of Python is supported."""
+    """Check that the Python version is supported."""
     text = ".".join(map(str, facts.python))
     oldest, newest = TESTED
     if facts.python[:2] < oldest:
@@ -24,7 +24,7 @@ def python(facts: Facts) -> Iterator[Finding]:
 
 
 def system_calls(facts: Facts) -> Iterator[Finding]:
-    """Whether this Python can make the system calls that every component needs."""
+    """Check that this Python can make the system calls that knarr needs."""
     if failure := facts.system_call_failure:
         remedy = "use a Python with the module ctypes, on Linux 5.3 or newer, without a seccomp filter against the call"
         yield error(f"Python cannot make a system call that knarr needs: {failure}", remedy)
@@ -33,7 +33,7 @@ def system_calls(facts: Facts) -> Iterator[Finding]:
 
 
 def dependencies(facts: Facts) -> Iterator[Finding]:
-    """Whether the installed packages have the versions that knarr requires."""
+    """Check that the installed packages have the versions that knarr requires."""
     bad = 0
     for requirement, installed in facts.requirements.items():
         if not installed or not satisfies(installed, requirement):
@@ -45,7 +45,7 @@ def dependencies(facts: Facts) -> Iterator[Finding]:
 
 
 def satisfies(version: str, requirement: str) -> bool:
-    """Whether a version is in the range of a requirement such as ``name>=1.2,<2``. Source: PEP 440, plain releases."""
+    """Return whether a version satisfies a PEP 440 requirement such as ``name>=1.2,<2``, ignoring any suffixes."""
     actual = _release(version)
     for operator, bound in re.findall(r"([<>=!]=|[<>])\s*([\w.]+)", requirement):
         limit = _release(bound)

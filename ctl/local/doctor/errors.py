@@ -1,5 +1,5 @@
-"""The error that facts raise, and that the runner of checks handles."""
+"""Defines the error raised when ``ctl doctor`` cannot determine something about the host."""
 
 
 class FactUnavailable(Exception):
-    """A fact cannot be determined; the message has the reason."""
+    """Raised if information that a check needs cannot be determined."""

@@ -10,7 +10,7 @@ from knarr.ctl.local.doctor.facts.installation import Program
 
 
 def _load(module: str, name: str) -> type:
-    """One part of the facts. If its module cannot be imported, only the checks that use it fail, with that error."""
+    """Import a class. If that fails, return a stub class that raises ImportError only when an attribute is used."""
     try:
         part: type = getattr(import_module(f"{__name__}.{module}"), name)
     except Exception as err:
