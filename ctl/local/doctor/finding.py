@@ -30,17 +30,17 @@ class Level(IntEnum):
 
 
 class Finding(NamedTuple):
-    """``remedy`` is a command to type or a change to make; empty if no action is needed."""
+    """One result of a check. ``remedy`` tells the user how to fix the problem, and may be empty."""
 
     level: Level
     text: str
     remedy: str = ""
     is_unseen: bool = False
-    """Whether the check was not possible because a fact is unknown."""
+    """Whether the check could not be carried out."""
 
 
 class Check(NamedTuple):
-    """``run`` is a pure function of facts. ``is_quick``: ``ctl up`` runs it too."""
+    """A named check of the host. If ``is_quick`` is true, ``ctl up`` runs the check too."""
 
     name: str
     run: Callable[["Facts"], Iterable[Finding]]
@@ -55,22 +55,22 @@ class Result(NamedTuple):
 
 
 def ok(text: str) -> Finding:
-    """A finding without a problem."""
+    """Create a finding for a check that passed."""
     return Finding(Level.OK, text)
 
 
 def note(text: str, remedy: str = "") -> Finding:
-    """See :class:`Level`."""
+    """Create an informational finding."""
     return Finding(Level.NOTE, text, remedy)
 
 
 def warning(text: str, remedy: str) -> Finding:
-    """See :class:`Level`."""
+    """Create a finding for a problem that breaks only part of the cluster."""
     return Finding(Level.WARNING, text, remedy)
 
 
 def error(text: str, remedy: str) -> Finding:
-    """See :class:`Level`."""
+    """Create a finding for a problem that keeps the cluster from starting or from running pods."""
     return Finding(Level.ERROR, text, remedy)
 
 
@@ -97,13 +97,13 @@ def _run_check(check: Check, facts: "Facts") -> Sequence[Finding]:
 
 
 def cannot_import(cause: BaseException) -> Finding:
-    """The finding for a module that fails to load. It is an error, because the cluster uses the same installation."""
+    """Create an error finding for a module that cannot be imported."""
     text = f"not checked: a module cannot be imported: {_describe(cause)}"
     return Finding(Level.ERROR, text, REINSTALL, is_unseen=True)
 
 
 def _describe(err: BaseException) -> str:
-    """An exception in one line, with the place that raised it."""
+    """Format an exception as one line, including the file and line that raised it."""
     import traceback
 
     frames = [frame for frame in traceback.extract_tb(err.__traceback__) if not frame.filename.startswith("<")]

@@ -17,19 +17,19 @@ APPARMOR_SYSCTL = "kernel.apparmor_restrict_unprivileged_userns"
 HOMES = ("/home", "/var/home", "/root", "/var/roothome")
 """SELinux labels the files below these directories as users' data."""
 SERVERS = ("/usr/sbin/mysqld", "/usr/sbin/mariadbd", "/usr/sbin/slapd", "/usr/sbin/named")
-"""Programs that popular images run from the same path as a distribution's package, which comes with a profile."""
+"""Server binaries in popular images that a host's AppArmor profile may confine, because the paths are the same."""
 SNAP_PATHS = ("/snap/", "/usr/lib/snapd/")
-"""Images have no programs there."""
+"""The directories of snap packages. Their AppArmor profiles are ignored, because images do not use these paths."""
 SYSCTL_REMEDIES = {
     APPARMOR_SYSCTL: ("AppArmor restricts them", 0),
     "kernel.unprivileged_userns_clone": ("only root may create them", 1),
     "user.max_user_namespaces": ("they are disabled", 15000),
 }
-"""For each sysctl that denies user namespaces: what that means, and the value that allows them."""
+"""Maps each sysctl that can block user namespaces to an explanation and the value that allows them."""
 
 
 def kind(facts: Facts) -> Iterator[Finding]:
-    """Who runs the cluster, and where."""
+    """Report whether the cluster runs as root, and whether it runs in a container, a chroot or WSL."""
     where = "".join(
         f" {'in' if place in (USER_NAMESPACE, CHROOT, CONTAINER) else 'on'} {place}" for place in facts.places
     )
@@ -40,7 +40,7 @@ def kind(facts: Facts) -> Iterator[Finding]:
 
 
 def privileges(facts: Facts) -> Iterator[Finding]:
-    """Whether the kernel allows what the start of a container needs."""
+    """Check that knarr may create the namespaces, mounts and networks that containers need."""
     if facts.refusal is None:
         yield ok("namespaces, mounts and networks can be created")
         return
@@ -84,7 +84,7 @@ def _chroot_remedy(facts: Facts) -> str:
 
 
 def apparmor(facts: Facts) -> Iterator[Finding]:
-    """Which of the host's profiles attach to programs in containers. With root, a container has its own profile."""
+    """Check whether any of the host's AppArmor profiles would also confine programs in containers."""
     containers = "containers" if facts.user else "privileged containers"
     profiles = [profile for profile in facts.apparmor_profiles if not profile.pattern.startswith(SNAP_PATHS)]
     others = []
@@ -108,7 +108,7 @@ def apparmor(facts: Facts) -> Iterator[Finding]:
 
 
 def selinux(facts: Facts) -> Iterator[Finding]:
-    """Whether SELinux lets the system's systemd start the cluster. A user's systemd may run the user's programs."""
+    """Check that SELinux allows systemd to start the cluster at boot."""
     if not facts.enforces_selinux:
         yield ok("SELinux is not enforcing")
     elif not facts.user and (
@@ -122,7 +122,7 @@ def selinux(facts: Facts) -> Iterator[Finding]:
 
 
 def ids(facts: Facts) -> Iterator[Finding]:
-    """Whether containers can run as users other than root."""
+    """Check that containers can run as users other than root."""
     if facts.user and not facts.has_subordinate_ids:
         text = "you have no subordinate user IDs: a container's users are not separated, and all files have one owner"
         yield note(text, id_mapping.remedy())

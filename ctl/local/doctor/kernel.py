@@ -20,12 +20,12 @@ FEATURES = {
     "NFT_FIB_INET": ("nft_fib_inet", "published ports"),
     "NF_CONNTRACK": ("nf_conntrack", "published ports, and outbound traffic of pods"),
 }
-"""Options of the kernel's configuration: the module of each, and what a cluster needs it for."""
+"""Maps each required kernel config option to its module name and its purpose."""
 ROOTLESS_FEATURES = {"INET_DIAG": ("inet_diag", "the ports of a rootless cluster")}
 
 
 def version(facts: Facts) -> Iterator[Finding]:
-    """Whether the kernel is new enough for the runtime's system calls, and the architecture is supported."""
+    """Check that the kernel version and the CPU architecture are supported."""
     number = tuple(map(int, re.findall(r"\d+", facts.release)[:2]))
     if facts.release.endswith("-Microsoft"):
         yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")
@@ -38,7 +38,7 @@ def version(facts: Facts) -> Iterator[Finding]:
 
 
 def overlay(facts: Facts) -> Iterator[Finding]:
-    """Whether there is overlayfs, which containers' file systems need."""
+    """Check that the kernel supports overlayfs."""
     if "overlay" in facts.filesystems or "overlay" in facts.modules_on_disk or CONTAINER in facts.places:
         yield ok("overlayfs is available")
     else:
@@ -46,7 +46,7 @@ def overlay(facts: Facts) -> Iterator[Finding]:
 
 
 def namespaces(facts: Facts) -> Iterator[Finding]:
-    """Whether all namespaces exist. Only some pods need user namespaces."""
+    """Check that the kernel supports all the namespace types that containers use."""
     missing = [name for name in NAMESPACES if name not in facts.namespaces]
     if missing:
         yield error(f"the kernel does not support these namespaces: {', '.join(missing)}", _upgrade_remedy(facts))
@@ -62,7 +62,7 @@ def namespaces(facts: Facts) -> Iterator[Finding]:
 
 
 def seccomp(facts: Facts) -> Iterator[Finding]:
-    """Whether the kernel can filter system calls."""
+    """Check that the kernel supports seccomp filters."""
     if facts.has_seccomp:
         yield ok("system calls can be filtered")
     else:
@@ -70,7 +70,7 @@ def seccomp(facts: Facts) -> Iterator[Finding]:
 
 
 def features(facts: Facts) -> Iterator[Finding]:
-    """Whether the network features exist. Distributions for small devices leave some out."""
+    """Check that the kernel has the required networking features, such as bridges and nftables."""
     needed = FEATURES | (ROOTLESS_FEATURES if facts.user else {})
     state = {option: facts.kernel_config.get(option, "n") for option in needed}
     absent = {
@@ -85,7 +85,7 @@ def features(facts: Facts) -> Iterator[Finding]:
 
 
 def modules(facts: Facts) -> Iterator[Finding]:
-    """Whether modules can be loaded. A kernel upgrade removes those of the running kernel."""
+    """Check that the running kernel's modules are still on disk, since a kernel upgrade may remove them."""
     if {CONTAINER, WSL} & {*facts.places}:
         yield ok("the host provides the modules")
     elif facts.has_modules and not facts.modules_on_disk:
@@ -96,7 +96,7 @@ def modules(facts: Facts) -> Iterator[Finding]:
 
 
 def _can_load(module: str, facts: Facts) -> bool:
-    """The kernel loads modules from the host's files, which a container does not see."""
+    """Return whether a kernel module is available. In a container, which cannot see the host's modules, assume so."""
     return module in facts.modules_loaded or module in facts.modules_on_disk or CONTAINER in facts.places
 
 

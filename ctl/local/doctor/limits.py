@@ -11,7 +11,7 @@ FILES_MIN, FILES_LOW = 1024, 8192
 
 
 def inotify(facts: Facts) -> Iterator[Finding]:
-    """Inotify limits. When they are reached, programs that watch files fail with "too many open files"."""
+    """Check that the inotify limits are high enough, and not nearly reached."""
     instances = facts.inotify_instances_max
     watches = facts.inotify_watches_max
     used = facts.inotify_instances_used
@@ -30,7 +30,7 @@ _WATCHES = "sysctl -w fs.inotify.max_user_watches=524288"
 
 
 def open_files(facts: Facts) -> Iterator[Finding]:
-    """Limits of open files. Each connection counts as one. Components raise their own limit as far as they may."""
+    """Check the per-process and system-wide limits on open files."""
     limit = facts.open_files_max
     used = facts.files_used
     host_limit = facts.files_max
@@ -44,7 +44,7 @@ def open_files(facts: Facts) -> Iterator[Finding]:
 
 
 def pids(facts: Facts) -> Iterator[Finding]:
-    """The limit of threads."""
+    """Check that the host is not close to its limit on threads."""
     used = facts.threads_used
     limit = facts.threads_max
     if used >= limit * WARNING_RATIO:
@@ -55,8 +55,7 @@ def pids(facts: Facts) -> Iterator[Finding]:
 
 
 def connections(facts: Facts) -> Iterator[Finding]:
-    """The limit of tracked connections. When it is reached, the kernel drops all new connections, not only the
-    cluster's."""
+    """Check that the conntrack table is not nearly full, because the kernel would then drop all new connections."""
     used = facts.conntrack_used
     limit = facts.conntrack_max
     if limit and used >= limit * WARNING_RATIO:

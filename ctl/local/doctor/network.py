@@ -14,7 +14,7 @@ PROXIES = ("http_proxy", "https_proxy", "all_proxy")
 
 
 def ports(facts: Facts) -> Iterator[Finding]:
-    """Whether another program uses the port of a component."""
+    """Check that no other program uses a port that a component needs."""
     for taken in facts.ports_taken:
         owner = taken.holder or "another program"
         yield error(f"{owner} is using port {taken.port}, which the {taken.component} needs", facts.to_shift_ports)
@@ -23,7 +23,7 @@ def ports(facts: Facts) -> Iterator[Finding]:
 
 
 def service_ports(facts: Facts) -> Iterator[Finding]:
-    """Whether the proxy has opened the ports of Services. Node ports are ports of the host, so they can conflict."""
+    """Check that the proxy was able to open the ports of all Services."""
     if facts.service_conflicts is None:
         yield ok("no service proxy responds, so there are no ports of Services to check")
     elif not facts.service_conflicts:
@@ -41,7 +41,7 @@ def redirects(facts: Facts) -> Iterator[Finding]:
 
 
 def ranges(facts: Facts) -> Iterator[Finding]:
-    """Whether another network, for example of a company or a VPN, uses addresses of the cluster's ranges."""
+    """Check that no other network, such as a VPN, overlaps the cluster's address ranges."""
     taken = {network: device for network, device in facts.routes.items() if network.prefixlen}
     if not (overlaps := _overlaps(facts.settings, taken)):
         yield ok("no other network overlaps the cluster's address ranges")
@@ -64,7 +64,7 @@ def ranges(facts: Facts) -> Iterator[Finding]:
 
 
 def _overlaps(settings: Settings, taken: Iterable[IPv4Network]) -> dict[IPv4Network, list[IPv4Network]]:
-    """The networks of ``taken`` that overlap with the cluster's ranges, and these ranges."""
+    """Map each conflicting network in ``taken`` to the cluster's address ranges that it overlaps."""
     overlaps = {other: [own for own in _cluster_ranges(settings) if own.overlaps(other)] for other in taken}
     return {other: own for other, own in overlaps.items() if own}
 
@@ -74,7 +74,7 @@ def _cluster_ranges(settings: Settings) -> list[IPv4Network]:
 
 
 def firewall(facts: Facts) -> Iterator[Finding]:
-    """Packet filters that drop the cluster's packets despite the cluster's own rules."""
+    """Check that no firewall on the host drops the cluster's traffic."""
     if facts.user:
         yield ok("the host's packet filter treats the cluster like your other programs")
         return
@@ -86,7 +86,7 @@ def firewall(facts: Facts) -> Iterator[Finding]:
 
 
 def port_forwarding(facts: Facts) -> Iterator[Finding]:
-    """Whether the ports of a rootless cluster are published on the host."""
+    """Check that a rootless cluster's ports are published on the host."""
     if not facts.user or not facts.is_held:
         yield ok("no ports need to be forwarded")
         return
@@ -110,7 +110,7 @@ def port_forwarding(facts: Facts) -> Iterator[Finding]:
 
 
 def name_servers(facts: Facts) -> Iterator[Finding]:
-    """The name servers that builds and pods use for external names."""
+    """Check that builds and pods have a DNS server for external names."""
     if missing := facts.resolver.missing:
         message = missing.partition("; ")[0]
         yield warning(
@@ -121,8 +121,10 @@ def name_servers(facts: Facts) -> Iterator[Finding]:
 
 
 def proxies(facts: Facts) -> Iterator[Finding]:
-    """Whether requests to the cluster's addresses would go to a proxy, which cannot reach them. A proxy's URL may
-    contain a password, so it is not shown."""
+    """Check that requests to the cluster bypass any HTTP proxy.
+
+    The proxy URL may hold a password, so it is not shown.
+    """
     # The lower-case variable takes precedence.
     lower = {name.lower(): value for name, value in sorted(facts.environment.items())}
     named = [name for name in PROXIES if lower.get(name)]

@@ -11,7 +11,7 @@ ENGINES = {
     "containerd": ("containerd", "ctr images export - IMAGE | ctl image load"),
     "crio": ("CRI-O", "skopeo copy containers-storage:IMAGE docker-archive:/dev/stdout | ctl image load"),
 }
-"""By process name: the engine's name, and the command that copies an image from it."""
+"""Maps a container engine's process name to its display name and a command that copies its images to knarr."""
 CLUSTERS = {
     "kubelet": "systemctl disable --now kubelet",
     "k3s-server": "systemctl disable --now k3s",
@@ -19,11 +19,11 @@ CLUSTERS = {
     "k0s": "k0s stop",
     "kubelite": "microk8s stop",
 }
-"""By process name: the command that stops another Kubernetes node."""
+"""Maps the process name of another Kubernetes distribution to the command that stops it."""
 
 
 def engines(facts: Facts) -> Iterator[Finding]:
-    """Other container engines. They do not conflict with knarr, but have their own images."""
+    """Report other running container engines, because knarr does not share their images."""
     installed = [name for name in ENGINES if name in facts.programs]
     if "dockerd" in installed and "containerd" in installed:
         installed.remove("containerd")  # it is part of Docker
@@ -35,7 +35,7 @@ def engines(facts: Facts) -> Iterator[Finding]:
 
 
 def clusters(facts: Facts) -> Iterator[Finding]:
-    """Other Kubernetes nodes. They use the same ports and directories."""
+    """Warn if another Kubernetes distribution runs on this host, because it uses the same ports and directories."""
     installed = [name for name in CLUSTERS if name in facts.programs]
     for name in installed:
         message = (
@@ -47,8 +47,7 @@ def clusters(facts: Facts) -> Iterator[Finding]:
 
 
 def cni(facts: Facts) -> Iterator[Finding]:
-    """CNI configurations. A cluster does not use them, because it has its own network, but a runtime that is started by
-    hand can."""
+    """Report any CNI configuration files, because ``ctl up`` ignores them and creates its own network."""
     if facts.user:
         yield ok("a rootless cluster has its own network")
     elif facts.cni_files:

@@ -8,7 +8,7 @@ from knarr.ctl.local.doctor.finding import Level, Result
 
 
 def as_json(results: Sequence[Result]) -> str:
-    """An object with all findings, and whether a cluster can come up."""
+    """Format the findings as JSON, with a ``ready`` field that says whether the host can run a cluster."""
     findings = [
         {
             "check": result.check,
@@ -22,7 +22,7 @@ def as_json(results: Sequence[Result]) -> str:
 
 
 def as_text(results: Sequence[Result]) -> str:
-    """A table of all findings, then the remedies, then the conclusion."""
+    """Format the findings as a table, followed by the suggested fixes and a summary."""
     rows = [(str(result.finding.level), result.check, result.finding.text) for result in results]
     table = render(("LEVEL", "CHECK", "FINDING"), rows)
     to_do: dict[str, list[str]] = {}
@@ -34,7 +34,7 @@ def as_text(results: Sequence[Result]) -> str:
 
 
 def verdict(results: Sequence[Result]) -> str:
-    """The conclusion in one sentence."""
+    """Return one sentence that says whether the host is ready, with the numbers of errors and warnings."""
     errors, warnings = (
         sum(result.finding.level is level for result in results) for level in (Level.ERROR, Level.WARNING)
     )
@@ -45,12 +45,12 @@ def verdict(results: Sequence[Result]) -> str:
 
 
 def is_ready(results: Sequence[Result]) -> bool:
-    """Whether nothing prevents a cluster."""
+    """Return whether no check has reported an error."""
     return all(result.finding.level < Level.ERROR for result in results)
 
 
 def warnings(results: Sequence[Result]) -> str:
-    """The warnings and errors with their remedies; empty if there are none."""
+    """Format only the warnings and errors, each with its suggested fix."""
     problems = [result.finding for result in results if result.finding.level >= Level.WARNING]
     return "".join(
         f"warning: {finding.text}\n{f'  {finding.remedy}{chr(10)}' if finding.remedy else ''}" for finding in problems

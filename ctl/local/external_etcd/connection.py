@@ -15,7 +15,7 @@ from knarr.raftstore.client import Client
 from knarr.rpc.tls import TLS
 
 OLDEST = (3, 4)
-"""The first version with progress notifications for watches, which the API server needs."""
+"""The oldest supported etcd version. The API server needs its watch progress notifications."""
 TIMEOUT_S = 5.0
 """How long a member may take to respond, in seconds."""
 
@@ -25,14 +25,16 @@ class EtcdUnavailable(LocalClusterError):
 
 
 def client(cluster: LocalCluster, timeout_s: float = TIMEOUT_S) -> Client:
-    """A client that sees the keys of this cluster."""
+    """Return an etcd client that uses this cluster's key prefix."""
     urls, tls = store_of(cluster.layout, cluster.settings)
     return Client(urls, tls, timeout_s, cluster.settings.store_prefix.encode())
 
 
 async def member_statuses(cluster: LocalCluster) -> dict[str, pb.StatusResponse | LocalClusterError]:
-    """The status of each member of etcd, or its error. Raises LocalClusterError if none can be used, or one never
-    will."""
+    """Query all etcd members, and return each member's status or error by URL.
+
+    Raises LocalClusterError if all members fail, or if any member is misconfigured or too old.
+    """
     urls, tls = store_of(cluster.layout, cluster.settings)
     statuses = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
     failed = [status for status in statuses.values() if isinstance(status, LocalClusterError)]
@@ -49,7 +51,7 @@ async def member_statuses(cluster: LocalCluster) -> dict[str, pb.StatusResponse 
 
 
 async def health(cluster: LocalCluster) -> tuple[bool, str]:
-    """Whether etcd can be used, and its version or the error."""
+    """Return whether etcd is usable, and a message with its version or the error."""
     try:
         statuses = await member_statuses(cluster)
         async with client(cluster) as etcd:
@@ -67,7 +69,10 @@ async def health(cluster: LocalCluster) -> tuple[bool, str]:
 
 
 async def reports_watch_progress(cluster: LocalCluster) -> bool:
-    """Whether kube-apiserver trusts these versions of etcd with progress requests. Raises LocalClusterError."""
+    """Return whether all responding etcd members are new enough for kube-apiserver's watch progress requests.
+
+    Raises LocalClusterError.
+    """
     statuses = [status for status in (await member_statuses(cluster)).values() if isinstance(status, pb.StatusResponse)]
     versions = [tuple(map(int, re.findall(r"\d+", status.version)[:3])) for status in statuses]
     return all(version >= (3, 5, 13) or (3, 4, 31) <= version < (3, 5) for version in versions)
@@ -111,7 +116,7 @@ async def _status(url: str, tls: TLS | None) -> pb.StatusResponse | LocalCluster
 
 
 def to_user_error(settings: Settings, err: errors.EtcdError) -> LocalClusterError:
-    """The error for an etcd that is reachable, but fails a request."""
+    """Convert a failed etcd request into an error for the user."""
     if isinstance(err, errors.Unavailable):
         return EtcdUnavailable(
             f"the etcd cluster at {settings.store} has no leader: more than half of its members must run and reach "

@@ -18,12 +18,12 @@ from knarr.raftstore.client import Client, prefix_end
 from knarr.raftstore.peerclient import Report
 
 MEMBERS_PREFIX = INTERNAL_PREFIX + b"control-planes/"
-"""One key per control plane, by name; the value is its URL in ``Settings.members``."""
+"""The etcd key prefix under which each control plane registers its name and peer URL."""
 TIMEOUT_S = 3.0
 
 
 class ControlPlanes:
-    """The registered control planes. An async context manager; methods raise EtcdError."""
+    """An async context manager for the list of control planes stored in etcd. Its methods raise EtcdError."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._etcd = client(cluster)
@@ -50,7 +50,7 @@ class ControlPlanes:
         ]
 
     async def reports(self) -> Sequence[Report]:
-        """All control planes, with the URLs of those whose API servers respond."""
+        """Return a report for each control plane that says whether its API server responds."""
         return await asyncio.gather(*map(self._report, await self.list()))
 
     async def _report(self, plane: Member) -> Report:
@@ -70,8 +70,10 @@ class ControlPlanes:
 
 
 async def register(cluster: LocalCluster) -> None:
-    """Claim the objects in etcd for this cluster, and register this host as a control plane, if there are several.
-    Raises LocalClusterError."""
+    """Mark the etcd data as owned by this cluster, and register this host in the list of control planes, if any.
+
+    Raises LocalClusterError.
+    """
     await claim(cluster)
     if cluster.settings.members:
         async with ControlPlanes(cluster) as planes:
@@ -82,5 +84,5 @@ async def register(cluster: LocalCluster) -> None:
 
 
 def id_of(name: str) -> int:
-    """The member ID for a name, the same on all hosts. Pure."""
+    """Derive a stable member ID from a node name."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])

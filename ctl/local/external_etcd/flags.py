@@ -16,7 +16,7 @@ from knarr.storage.user_files import read_file
 
 @dataclass(frozen=True)
 class Files:
-    """The PEM files that the user named."""
+    """The TLS files for an external etcd, as given on the command line."""
 
     ca: Path | None = None
     certificate: Path | None = None
@@ -36,11 +36,11 @@ options = cli.options(
     cli.option("--store-key", type=cli.PATH, metavar="FILE", help="Key of --store-certificate."),
     flag("store_prefix"),
 )
-"""The flags that name an etcd cluster and its files."""
+"""The command-line options that configure an external etcd."""
 
 
 def pop_tls_files(flags: dict[str, Any]) -> Files:
-    """Remove the TLS files from the flag values, which leaves only settings, and return them."""
+    """Remove the etcd TLS file options from ``flags``, and return them."""
     return Files(flags.pop("store_ca"), flags.pop("store_certificate"), flags.pop("store_key"))
 
 

@@ -25,20 +25,23 @@ from knarr.raftstore.client import Client, op_delete, op_put, op_range, prefix_e
 ROOT = b"/registry/"
 """The prefix of all objects, as in Kubernetes. It follows the prefix that the user chose."""
 INTERNAL_PREFIX = ROOT + b"."
-"""The prefix of the API servers' internal keys. They are of no use in another store."""
+"""The prefix of the API servers' bookkeeping keys, which are not copied to other stores."""
 OWNER_KEY = INTERNAL_PREFIX + b"cluster"
-"""The key with the hash of the CA, and the name of the first node."""
+"""The etcd key that records which cluster owns the data. Its value is the CA's hash and the first node's name."""
 RESTORER_KEY = INTERNAL_PREFIX + b"restorer"
-"""The key with the host and state directory of a restored cluster, until its first start. No cluster has used such
-objects, so a restore to the same place, which repeats one that was killed, may replace them."""
+"""The etcd key that records which host and state directory restored the data.
+
+The key is deleted when the cluster first starts. Until then, repeating the same restore may overwrite the data.
+"""
 WAIT_S, RETRY_S = 300.0, 1.0
 """How long a cluster that starts at boot waits for etcd, in seconds."""
 
 
 def check(cluster: LocalCluster, files: Files = NO_FILES, is_new: bool = False) -> None:
-    """Raise LocalClusterError if etcd cannot be used with these settings and files, or has objects that are not this
-    cluster's.
-    Changes nothing. ``is_new``: there must be no objects at all, not even this cluster's."""
+    """Check that etcd is usable and holds no other cluster's data. Raises LocalClusterError.
+
+    If ``is_new`` is true, etcd must not hold this cluster's data either.
+    """
     with tempfile.TemporaryDirectory() as scratch:
         trial = Layout(Path(scratch))
         trial.pki.mkdir(mode=0o700)
@@ -64,7 +67,7 @@ async def _check(trial: Layout, settings: Settings, own: str, was_up: bool) -> N
 
 
 def _identity(layout: Layout) -> str:
-    """The hash of the cluster's CA; empty before it has one."""
+    """Return the hash of the cluster's CA certificate, or an empty string if there is no CA yet."""
     try:
         return hash_of_ca((layout.pki / "ca.crt").read_bytes())
     except FileNotFoundError:
@@ -72,10 +75,10 @@ def _identity(layout: Layout) -> str:
 
 
 def ownership_conflict(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> str:
-    """Why this cluster cannot use the existing keys; empty if it can. Pure.
+    """Return the reason why this cluster must not use the data in etcd, or an empty string if it may.
 
-    ``mark``: the owner key's value, or empty. ``count``: of keys. ``own``: the hash of the cluster's CA. ``was_up``:
-    whether the cluster had objects before.
+    ``mark`` is the owner recorded in etcd, and ``count`` is the number of keys there. ``own`` is the hash of this
+    cluster's CA. ``was_up`` is true if this cluster has run before.
     """
     prefix = f"{settings.store_prefix}{ROOT.decode()}"
     owner, _, node = mark.partition(" ")
@@ -109,8 +112,7 @@ def removal_command(settings: Settings) -> str:
 
 
 async def discard_restore(cluster: LocalCluster, restorer: str) -> None:
-    """Remove the objects that ``restorer`` has written, unless a cluster was started on them. Raises
-    LocalClusterError."""
+    """Delete the data of an earlier restore by ``restorer``, if no cluster has used it. Raises LocalClusterError."""
     await member_statuses(cluster)
     is_own = pb.Compare(key=RESTORER_KEY, target=pb.Compare.VALUE, value=os.fsencode(restorer))
     async with client(cluster) as etcd:
@@ -121,9 +123,10 @@ async def discard_restore(cluster: LocalCluster, restorer: str) -> None:
 
 
 async def claim(cluster: LocalCluster, restorer: str = "") -> None:
-    """Claim the keys for this cluster, if there are none yet. Waits for etcd. Raises LocalClusterError.
+    """Record this cluster as the owner of an empty etcd, or verify that it is the owner already.
 
-    ``restorer``: see ``RESTORER_KEY``; empty if the cluster is about to start.
+    Waits for etcd to become available. During a restore, ``restorer`` identifies the host and state directory. Raises
+    LocalClusterError.
     """
     own = _identity(cluster.layout)
     was_up = cluster.layout.config.exists()

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 PAGE = 500
 OPS_MAX, BYTES_MAX = 100, 1 << 20
-"""The size of a transaction: etcd accepts 128 operations, and 1.5 MiB."""
+"""The size limits for one transaction. They stay below etcd's limits of 128 operations and 1.5 MiB."""
 
 
 def is_copied(pair: KeyValue) -> bool:
@@ -45,7 +45,7 @@ async def read_objects(cluster: LocalCluster) -> list[tuple[bytes, bytes]]:
 
 
 async def write_objects(cluster: LocalCluster, objects: Sequence[tuple[bytes, bytes]], restorer: str = "") -> None:
-    """Write objects to an etcd that has none; if that fails, remove them again. Raises LocalClusterError."""
+    """Write objects to an empty etcd, and delete them again if that fails partway. Raises LocalClusterError."""
     await claim(cluster, restorer)
     async with client(cluster) as etcd:
         try:

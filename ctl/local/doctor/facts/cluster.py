@@ -17,7 +17,7 @@ from knarr.ctl.local.upstream.binaries import check_directory
 
 
 class Certificate(NamedTuple):
-    """The validity of one of the cluster's certificates, in seconds since 1970."""
+    """A certificate's name and validity period, in Unix time."""
 
     name: str
     not_before_s: float
@@ -25,11 +25,11 @@ class Certificate(NamedTuple):
 
 
 class ClusterFacts(Program):
-    """The cluster's components and files."""
+    """Information about the cluster's components, certificates and store."""
 
     @cached_property
     def components(self) -> dict[str, str]:
-        """The state of each component, as in ``ctl status``; empty if there never was a cluster."""
+        """Each component's status: Healthy, Unhealthy or Stopped. The dict is empty if no cluster exists."""
         if not self.layout.settings.exists():
             return {}
         all_components = components(self.cluster)
@@ -39,7 +39,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def etcd(self) -> tuple[bool, str] | None:
-        """Whether the external etcd cluster is usable, and its version or the error; None without one."""
+        """The external etcd's health, as a flag and a message, or None if no external etcd is configured."""
         if not self.layout.settings.exists() or not self.settings.store:
             return None
         from knarr.ctl.local.external_etcd.connection import health
@@ -48,7 +48,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def foreign_runtime(self) -> tuple[bool, str] | None:
-        """The same for an external container runtime."""
+        """The external container runtime's health, as a flag and a message, or None if none is configured."""
         if not self.layout.settings.exists() or not self.settings.runtime:
             return None
         from knarr.ctl.local.host.external_runtime import health
@@ -57,7 +57,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def kubernetes(self) -> tuple[bool, str] | None:
-        """The same for the programs of ``--kubernetes``."""
+        """Whether the ``--kubernetes`` binaries are usable, with a message, or None if the cluster uses none."""
         if not self.layout.settings.exists() or not self.settings.control_plane.is_upstream_here:
             return None
         try:
@@ -99,7 +99,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def served_certificates(self) -> dict[str, str]:
-        """What is wrong with the certificates that running components present, by component."""
+        """An error message for each running component that serves an expiring or outdated certificate."""
         from knarr.ctl.local.host.certificates import served_problem
 
         running = [name for name, state in self.components.items() if state != "Stopped"]
@@ -109,7 +109,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def renewal_failure(self) -> str:
-        """Why the supervisor cannot renew certificates; empty if it can."""
+        """The error from the supervisor's last certificate renewal, or an empty string."""
         from knarr.ctl.local.host.supervisor_client import renewal_failure
 
         return renewal_failure(self.layout)
@@ -123,7 +123,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def outdated_local_ca(self) -> str | None:
-        """Why the local CA must be replaced; empty if it is current, and None if there is none."""
+        """The reason to replace the local CA, an empty string if the CA is current, or None if there is no CA."""
         directory = ca_directory(self.layout)
         if not directory.exists():
             return None

@@ -1,7 +1,7 @@
-"""Performs the steps of a container start in temporary namespaces. It is run with ``python -m``.
+"""Tests whether containers can start, by trying each step in temporary namespaces. Run it with ``python -m``.
 
-It prints the first step that the kernel refuses, and the reason on a second line. A real test is needed because no file
-shows everything that can deny a step: capabilities, seccomp filters, AppArmor, masked paths.
+It prints the first step that fails, and the reason. Reading the configuration would not be enough, because
+capabilities, seccomp filters, AppArmor and masked paths can all deny a step.
 """
 
 import os
@@ -25,7 +25,7 @@ OVERLAY = "mount overlayfs"
 
 
 def steps() -> Iterator[str]:
-    """Yield the name of each step before it is done. Raises OSError."""
+    """Perform the steps of a container start, yielding each step's name beforehand. Raises OSError."""
     if user := os.geteuid():
         yield USER
         group = os.getegid()
@@ -58,7 +58,7 @@ def steps() -> Iterator[str]:
 
 
 def main() -> None:
-    """Run the steps."""
+    """Try the steps of a container start, and print the first failure."""
     started = []
     try:
         for step in steps():

@@ -28,7 +28,7 @@ class DiskAndClock(Kernel):
 
     @cached_property
     def disk(self) -> Disk:
-        """The disk on which the state directory is or will be."""
+        """The file system that contains the state directory."""
         path = self.layout.state_dir.absolute()
         while not path.exists():
             path = path.parent

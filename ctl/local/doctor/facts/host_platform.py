@@ -30,7 +30,7 @@ USERNS_SYSCTLS = {
     "kernel.unprivileged_userns_clone": 0,
     "user.max_user_namespaces": 0,
 }
-"""The sysctls that can disable unprivileged user namespaces, each with the value that does."""
+"""Maps each sysctl that can block unprivileged user namespaces to its blocking value."""
 
 
 class Platform(Kernel):
@@ -38,7 +38,7 @@ class Platform(Kernel):
 
     @cached_property
     def places(self) -> list[str]:
-        """The special environments that this process runs in, the innermost first."""
+        """The special environments that this process runs in, such as a chroot, a container or WSL, innermost first."""
         is_in = {
             USER_NAMESPACE: PRIVILEGES.is_confined and not rootless_user(),
             CHROOT: self._is_chroot(),
@@ -57,7 +57,7 @@ class Platform(Kernel):
         return by_systemd or any(mount.target == "/etc/hosts" for mount in self.mounts)
 
     def _is_chroot(self) -> bool:
-        """Whether / is not a mount point, or is a mount that PID 1 sees elsewhere."""
+        """Return whether this process runs in a chroot, by comparing its root mount with the mounts of PID 1."""
         own, first = (
             {mount.id: mount.target for mount in procfs.parse_mounts(_text(PROC / pid / "mountinfo"))}
             for pid in ("self", "1")
@@ -66,7 +66,7 @@ class Platform(Kernel):
 
     @cached_property
     def refusal(self) -> tuple[str, str] | None:
-        """The first step of a container's start that the kernel refuses, and why; see ``container_check.py``."""
+        """The failed step and its error from a trial container start, or None if the trial succeeds."""
         if os.geteuid() and not self.user:
             raise PermissionError(errno.EPERM, "the cluster belongs to root")
         argv = [*launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
@@ -79,7 +79,7 @@ class Platform(Kernel):
 
     @cached_property
     def blocking_sysctls(self) -> list[str]:
-        """Those of ``USERNS_SYSCTLS`` that deny user namespaces."""
+        """The names of the sysctls that currently block unprivileged user namespaces."""
         closed = []
         for name, value in USERNS_SYSCTLS.items():
             with suppress(OSError):
@@ -88,8 +88,7 @@ class Platform(Kernel):
 
     @cached_property
     def has_subordinate_ids(self) -> bool:
-        """Whether a rootless cluster has, or would get, subordinate IDs. Raises LocalClusterError if newuidmap
-        fails."""
+        """Whether a rootless cluster can use subordinate IDs. Raises LocalClusterError if newuidmap fails."""
         if self.is_held:
             return bool(self._record.ranges)
         if ranges := id_mapping.subordinate_ranges():
@@ -113,7 +112,7 @@ class Platform(Kernel):
 
     @cached_property
     def delegated(self) -> frozenset[str]:
-        """The controllers that the user's systemd has."""
+        """The cgroup controllers that are delegated to the user's systemd instance."""
         service = f"user.slice/user-{self.user}.slice/user@{self.user}.service" if os.geteuid() else ""
         return frozenset((cgroup.TOP / service / "cgroup.controllers").read_text().split())
 
@@ -145,7 +144,7 @@ class Platform(Kernel):
 
     @cached_property
     def interpreter_paths(self) -> tuple[Path, Path]:
-        """The Python that systemd's units run: its path, which may be a link, and its file."""
+        """The path of the Python interpreter, before and after resolving symlinks."""
         return Path(sys.executable), Path(sys.executable).resolve()
 
     @cached_property
@@ -155,7 +154,7 @@ class Platform(Kernel):
 
     @cached_property
     def forwarded(self) -> dict[str, Any] | None:
-        """The forwarder's report; None if the forwarder does not run."""
+        """The port forwarder's status report, or None if the forwarder is not running."""
         if not outside.is_running(self._record.pid):
             return None
         return dict(json.loads((self.layout.logs / outside.REPORT).read_text()))

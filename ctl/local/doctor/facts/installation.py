@@ -20,7 +20,7 @@ from knarr.linux import compat
 
 
 class Program:
-    """The facts that all others may need."""
+    """Basic information about the knarr installation, the user and the cluster's settings."""
 
     def __init__(self, layout: Layout, settings: Settings | None = None) -> None:
         self.layout = layout
@@ -29,7 +29,7 @@ class Program:
 
     @cached_property
     def user(self) -> int:
-        """The id of the user whose cluster this is or will be; 0 for root."""
+        """The UID of the cluster's owner."""
         is_roots = os.access(self.layout.settings, os.F_OK) and not os.access(self.layout.rootless, os.F_OK)
         return 0 if is_roots else rootless_user()
 
@@ -40,7 +40,7 @@ class Program:
 
     @cached_property
     def ctl(self) -> str:
-        """The command line of ``ctl`` for this cluster."""
+        """The ``ctl`` command to show in suggestions, including ``--state-dir`` if that is needed."""
         return as_typed(self._state_dir_args)
 
     @property
@@ -49,7 +49,7 @@ class Program:
 
     @cached_property
     def settings(self) -> Settings:
-        """The cluster's stored settings, or those that it would choose now. Raises LocalClusterError."""
+        """The cluster's stored settings, or the defaults for a new cluster. Raises LocalClusterError."""
         is_isolated = (
             self.user and self.layout.settings.exists() and self.layout.run.exists()
         )  # it has its own addresses
@@ -82,7 +82,7 @@ class Program:
 
     @cached_property
     def system_call_failure(self) -> str:
-        """The error from testing the system calls that a build of Python may lack; empty if they work."""
+        """The error from trying the system calls that knarr needs, or an empty string if they all work."""
         try:
             os.close(compat.memfd_create("doctor"))
             with os.fdopen(compat.pidfd_open(os.getpid())) as pidfd:
@@ -94,7 +94,7 @@ class Program:
 
     @cached_property
     def requirements(self) -> dict[str, str]:
-        """The package's unconditional requirements, and their installed versions; empty for those that are missing."""
+        """Maps each of knarr's requirements to the installed version, or to an empty string if it is missing."""
         from importlib import metadata
 
         try:

@@ -17,12 +17,15 @@ from knarr.ctl.local.host.stop_unit import can_leave_session
 PROC = Path("/proc")
 SYS = Path("/proc/sys")
 LOGIND = (Path("/etc/systemd/logind.conf"), Path("/usr/lib/systemd/logind.conf.d"), Path("/etc/systemd/logind.conf.d"))
-"""Later files take precedence."""
+"""The locations of systemd-logind's configuration. Later entries take precedence."""
 
 
 class Cgroups(NamedTuple):
-    """Control groups. ``kind`` is "v1", "v2" or "v1 and v2", or empty if there are none. ``is_root``: whether they are
-    the root of the host's hierarchy."""
+    """The host's cgroup setup.
+
+    ``kind`` is "v1", "v2", "v1 and v2", or empty if no cgroups are mounted. ``is_root`` is false if only a subtree of
+    the hierarchy is visible.
+    """
 
     kind: str
     controllers: frozenset[str] = frozenset()
@@ -77,7 +80,7 @@ class Kernel(Program):
 
     @cached_property
     def kernel_config(self) -> dict[str, str]:
-        """The kernel's configuration, see :func:`parse_config`."""
+        """The kernel's build options, keyed by name without the ``CONFIG_`` prefix."""
         import gzip
 
         with suppress(FileNotFoundError):
@@ -104,7 +107,7 @@ class Kernel(Program):
 
     @cached_property
     def mounts(self) -> list[Mount]:
-        """The mounts of this process, see :func:`parse_mounts`."""
+        """The mounts that are visible to this process."""
         return parse_mounts((PROC / "self/mountinfo").read_text(errors="surrogateescape"))
 
     @cached_property
@@ -123,7 +126,7 @@ class Kernel(Program):
 
     @cached_property
     def ends_with_session(self) -> bool:
-        """Whether the cluster stays in this session, and systemd kills that at logout. Root's sessions are exempt."""
+        """Whether systemd will kill the cluster when the user logs out, because of ``KillUserProcesses``."""
         groups = (PROC / "self/cgroup").read_text()  # a rootless cluster's cgroup namespace hides the session
         is_in_session = re.search(r"/user-[1-9]\d*\.slice/.*\.scope$", groups, re.MULTILINE)
         if not (is_in_session or (self.user and "XDG_SESSION_ID" in os.environ)) or can_leave_session():
@@ -134,5 +137,5 @@ class Kernel(Program):
 
 
 def _is_read_only(cgroups: Mount) -> bool:
-    """Whether root cannot write to a hierarchy. In a user namespace it may belong to the host's root user."""
+    """Return whether a cgroup mount is read-only, or is not writable by the root user of this user namespace."""
     return "ro" in cgroups.options or (os.geteuid() == 0 and not os.access(cgroups.target, os.W_OK))

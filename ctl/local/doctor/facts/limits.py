@@ -27,7 +27,7 @@ class Limits(Program):
 
     @cached_property
     def inotify_instances_used(self) -> int:
-        """The number of inotify instances of the cluster's user. Raises PermissionError for any other caller."""
+        """The number of inotify instances that the cluster's owner uses. Raises PermissionError for other users."""
         if os.geteuid() != self.user:
             raise PermissionError(errno.EPERM, "root's files", "/proc/PID/fd")
         used = 0

@@ -36,7 +36,7 @@ class Network(Program):
 
     @cached_property
     def service_conflicts(self) -> "list[Conflict] | None":
-        """The ports of Services that the proxy cannot open; None if it is not running, or does not respond."""
+        """The Service ports that the proxy cannot open, or None if the proxy is stopped or unresponsive."""
         from knarr.ctl.local.host import processes
         from knarr.ctl.local.host.port_conflicts import service_conflicts
 
@@ -51,7 +51,7 @@ class Network(Program):
         return dead_redirects(self.cluster) if self.layout.settings.exists() else []
 
     def forwarding_conflict(self, port: dict[str, str]) -> "Conflict":
-        """What keeps the port forwarder from opening a port of its report."""
+        """Explain why the port forwarder cannot open ``port``, an entry from its status report."""
         from knarr.ctl.local.host.port_conflicts import forwarding_conflict
 
         return forwarding_conflict(port)
@@ -68,8 +68,7 @@ class Network(Program):
 
     @cached_property
     def obstacles(self) -> "list[Obstacle]":
-        """The packet filters that drop packets of pods and services, or will when the cluster is up. Raises
-        PermissionError."""
+        """The firewall rules that would drop pod or Service traffic. Raises PermissionError without root."""
         from knarr.ctl.local.host import firewall
 
         if os.geteuid() != 0:

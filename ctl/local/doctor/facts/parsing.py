@@ -17,7 +17,7 @@ class Mount(NamedTuple):
 
 
 def parse_mounts(mountinfo: str) -> list[Mount]:
-    """All mounts. A mount that covers another one comes later. Source: proc(5), mountinfo."""
+    """Parse the text of /proc/PID/mountinfo, as described in proc(5), keeping the order of the mounts."""
     return [Mount(mount.target, mount.filesystem, frozenset(mount.options)) for mount in procfs.parse_mounts(mountinfo)]
 
 
@@ -31,5 +31,5 @@ def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
 
 
 def parse_config(text: str) -> dict[str, str]:
-    """The options of a kernel configuration, without ``CONFIG_``. Values are y, m, or others."""
+    """Parse a kernel config file into a dict, such as ``{"VETH": "m"}`` for the line ``CONFIG_VETH=m``."""
     return dict(re.findall(r"^CONFIG_(\w+)=(.*)$", text, re.MULTILINE))
