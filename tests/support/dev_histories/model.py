@@ -272,7 +272,7 @@ class History:
             assert self.owners[volume] in (owner_of(project), USER), "it uses the data of another project"
             self.seen["deployed"] += 1
         elif "error: " not in output:
-            assert "would also affect" in output, "the project does not run, and nothing says why"
+            assert not self.state.can_run(project), "the project does not run, although it lacks nothing"
             self.seen["not supplied"] += 1
 
     def _check(

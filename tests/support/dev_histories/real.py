@@ -37,12 +37,14 @@ class Loop:
         self.process = subprocess.Popen([*argv, *arguments], stdin=slave, stdout=slave, stderr=slave)
         os.close(slave)
         self.output = ""
+        self.lacks_objects = False
 
     def read(self) -> str:
         with suppress(OSError):
             while chunk := os.read(self._master, 65536).decode(errors="replace"):
                 print(chunk, end="")
                 self.output += chunk
+                self.lacks_objects |= "needs it" in self.output
                 if self.output.endswith("(Enter generates one): "):
                     os.write(self._master, b"\n")
         return self.output
@@ -106,6 +108,8 @@ class RealDriver(ExitStack):
                 return False
             if "missing" in project.dockerfile:
                 return True
+            if " is ready" not in output and not loop.lacks_objects:
+                return False  # this avoids reading the state too early
             state = self.observe()
             if state.can_run(project):
                 return bool(state.volume_of(project)) and " is ready" in output
