@@ -1,4 +1,4 @@
-"""Checks the certificates that components serve, and those in their files, for ``ctl status`` and ``ctl doctor``."""
+"""Checks the components' certificates, both on disk and as served, for ``ctl status`` and ``ctl doctor``."""
 
 import asyncio
 import socket
@@ -18,7 +18,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 
 OVERDUE_S = pki.RENEW_BEFORE.total_seconds() - 86400
-"""A certificate that expires within this time has missed a day of renewals."""
+"""The remaining lifetime below which a certificate's renewal is at least a day overdue."""
 
 
 def files_in_use(cluster: LocalCluster) -> list[Path]:
@@ -38,7 +38,7 @@ def files_in_use(cluster: LocalCluster) -> list[Path]:
 
 
 def describe_validity(certificate: x509.Certificate, now: float) -> str:
-    """What is wrong with the validity of a certificate, as a predicate; empty if nothing is. Pure."""
+    """Return a phrase such as "expired on DATE" if the certificate needs attention, or else an empty string."""
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     if now < begin.timestamp():
         return f"is not valid before {begin:%Y-%m-%d %H:%M} UTC"
@@ -57,7 +57,7 @@ def overdue_files(cluster: LocalCluster) -> dict[Path, str]:
 
 
 def renewal_problem(cluster: LocalCluster) -> str:
-    """Why the certificates of a running cluster are not up to date; empty if they are."""
+    """Describe a failed or overdue certificate renewal. Returns an empty string if there is none."""
     if failure := supervisor_client.renewal_failure(cluster.layout):
         return f"cannot renew certificates: {failure}"
     if not cluster.layout.config.exists():
@@ -73,7 +73,7 @@ def renewal_problem(cluster: LocalCluster) -> str:
 
 
 async def served_problem(component: Component, layout: Layout) -> str:
-    """What is wrong with the certificate that a running component presents on one of its ports; empty if nothing is."""
+    """Describe a problem with the certificate that a component serves. Returns an empty string if there is none."""
     file, addresses = _tls_ports(component, layout)
     for address in addresses:
         with suppress(OSError, ValueError):  # the health check reports a port that does not respond
@@ -86,7 +86,7 @@ async def served_problem(component: Component, layout: Layout) -> str:
 
 
 def _tls_ports(component: Component, layout: Layout) -> tuple[Path, list[str]]:
-    """The file of a component's serving certificate, and the addresses with TLS. Pure."""
+    """Return the path of a component's serving certificate, and the addresses at which it serves TLS."""
     flags = dict(word.split("=", 1) for word in component.argv if "=" in word)
     if file := flags.get("--tls-cert-file") or flags.get("--cert-file"):
         return Path(file), list(dict.fromkeys((component.address, *component.listens)))

@@ -1,8 +1,8 @@
-"""Finds what a cluster leaves in the kernel, and removes what no running process would remove.
+"""Finds and removes the routes, cgroups and mounts that a stopped cluster leaves behind.
 
-The runtime removes its own resources (``python -m knarr.cri_runtime --teardown``). The proxy leaves the routes to other
-hosts, and if it was killed also those of services. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
-because the kubelet stops before the pods do. This module removes all of these.
+The runtime cleans up after itself (``python -m knarr.cri_runtime --teardown``). The proxy leaves its routes to other
+hosts, and also its Service routes if it was killed. The kubelet leaves cgroups and subPath mounts, because it stops
+before the pods do.
 """
 
 import os
@@ -65,7 +65,7 @@ def _service_routes(ip: "IPRoute", settings: Settings) -> list[tuple[str, Any]]:
 
 
 def remove_pod_cgroups(layout: Layout) -> None:
-    """Remove pods' cgroups that are not in use. The kernel refuses to remove one with a process or a child in it."""
+    """Remove the pod cgroups that no longer contain any processes."""
     for top in _pod_cgroups(layout):
         for path, _, _ in os.walk(top, topdown=False):
             with suppress(OSError):
@@ -83,8 +83,7 @@ def _pod_cgroups(layout: Layout) -> list[Path]:
 
 
 def unmount_volumes(layout: Layout) -> None:
-    """Unmount the sub-paths that the kubelet has bind-mounted, the file systems of the engine's volumes, and any tmpfs
-    that a killed engine has left in a container's directory."""
+    """Unmount everything below the directories of the kubelet, the Docker volumes and the Docker containers."""
     with suppress(OSError):  # leftovers() reports the rest, which may be below the mount that has failed
         for point in unmounting.mounts_below(layout.kubelet, layout.volumes, layout.containers):
             unmounting.unmount(point)
@@ -109,7 +108,7 @@ def _hierarchies() -> list[Path]:
 
 
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
-    """Everything that is left of this cluster, one line each."""
+    """Yield a description of each mount, cgroup, route and bridge that the cluster has left behind."""
     from pyroute2 import IPRoute, NetlinkError
 
     yield from (f"mount {point}" for point in leftover_mounts(cluster))
@@ -127,7 +126,7 @@ def leftovers(cluster: LocalCluster) -> Iterator[str]:
 
 
 def leftover_mounts(cluster: LocalCluster) -> list[Path]:
-    """The mounts that a stopped cluster must not have. One on a directory such as ``volumes`` is the user's disk."""
+    """Return the mounts left in the cluster's directories. Top-level mounts are assumed to be the user's disks."""
     tops = {node.files(cluster.layout).state_dir.resolve() for node in nodes(cluster.settings)}
     return [point for point in mounts_below(cluster.layout) if point.parent not in tops]
 

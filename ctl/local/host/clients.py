@@ -1,4 +1,4 @@
-"""How commands reach the API servers and the store. The kubelet keeps a file with all API servers up to date."""
+"""Creates clients for the local cluster, and finds the addresses of its API servers and its store."""
 
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -38,7 +38,7 @@ def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
 
 
 def store_tls(layout: Layout) -> "TLS":
-    """The credentials for this host's store. Until ``ctl upgrade``, a store of an older version expects the admin's."""
+    """Return the client credentials for the local store. A store from an older release needs the admin certificate."""
     from knarr.ctl.local.host import processes  # imported late, because it loads asyncio
 
     admin = layout.admin_tls()
@@ -48,7 +48,7 @@ def store_tls(layout: Layout) -> "TLS":
 
 
 def api_servers(cluster: LocalCluster) -> list[str]:
-    """The addresses of all known API servers, at which every host of the cluster reaches them."""
+    """Return the addresses of all known API servers. The kubelet keeps this list up to date in a file."""
     settings = cluster.settings
     with suppress(OSError):
         if known := cluster.layout.servers.read_text().split():
@@ -77,13 +77,13 @@ def kubelet_of(node: "Node") -> str:
 
 
 def api_server_of(url: str) -> str:
-    """The address of the API server next to the member with this peer URL. Pure."""
+    """Convert a store member's peer URL to the address of the API server on the same host."""
     parts = urlsplit(url)
     host, port = parts.hostname or "", (parts.port or 0) - PORTS["store-peer"] + PORTS["apiserver"]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def peer_of(server: str) -> str:
-    """The peer URL of the member next to the API server with this address. Pure."""
+    """Convert an API server's address to the peer URL of the store member on the same host."""
     host, _, port = server.rpartition(":")
     return f"https://{host}:{int(port) - PORTS['apiserver'] + PORTS['store-peer']}"

@@ -19,7 +19,7 @@ DROP = nft.verdict(nft.DROP)
 
 @contextmanager
 def hold_connections(settings: Settings) -> Iterator[None]:
-    """Hold new connections to the cluster's services during the block. Older kernels refuse them."""
+    """Delay new connections to Services until the block ends. This has no effect on older kernels."""
     with Netlink(NETLINK_NETFILTER) as kernel:
         with suppress(OSError):  # the kernel does not support temporary tables, or we may not filter packets
             kernel.request(*table(settings))
@@ -29,9 +29,10 @@ def hold_connections(settings: Settings) -> Iterator[None]:
 
 
 def _forget_held_connections(kernel: Netlink, settings: Settings) -> None:
-    """The kernel translates a connection only at its first packet, so it must see the retransmission as a new one.
+    """Delete the conntrack entries of the delayed connections, so that they reach the new proxy.
 
-    Otherwise a connection that began under a proxy without redirects would miss the port of the new proxy.
+    The kernel applies NAT rules only to a connection's first packet, so each retransmission must look like a new
+    connection.
     """
     networks = _service_networks(settings)
     held = [
@@ -48,7 +49,7 @@ def _service_networks(settings: Settings) -> list[IPv4Network]:
 
 
 def table(settings: Settings) -> list[Request]:
-    """The transaction that starts holding connections. Pure."""
+    """Return the nftables transaction that drops new connections to Services and node ports."""
     name = f"{settings.bridge}_hold"
     chain = "new"
     drops = [_match_destination(network) for network in _service_networks(settings)]

@@ -24,15 +24,15 @@ from knarr.installation.aliases import full_name
 from knarr.storage.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
-"""The timeout for a component that hangs; one that exits is reported at once. Waits for CPU or disk do not count."""
+"""How long a component may take to become healthy, not counting time spent waiting for CPU or disk."""
 STOP_GRACE_S = 5.0
 SOCKET_PATH_MAX = 107
-"""Bytes of a unix socket's path: the size of ``sun_path`` without its terminating zero."""
+"""The maximum length of a Unix socket's path in bytes, excluding the terminating NUL."""
 
 Reporter = Callable[[str], None]
 Launch = Callable[[Component, Layout], processes.Running]
 ReadyCheck = Callable[[Sequence[str]], Awaitable[None]]
-"""An additional condition to wait for. It gets the names of the components that were started."""
+"""A callback that waits for an extra readiness condition. It receives the names of the newly started components."""
 
 
 def prepare(cluster: LocalCluster) -> None:
@@ -83,10 +83,10 @@ def _prepare_node(layout: Layout) -> None:
 
 
 def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
-    """The components of ``desired`` that are not running.
+    """Return the components in ``desired`` that are not running.
 
-    Raises LocalClusterError if one is running with different flags. If only the version of knarr differs, the running
-    component is accepted.
+    Raises LocalClusterError if a component is running with different settings. Flags that differ only because of the
+    knarr version are accepted.
     """
     absent = []
     before = stored_command_lines(layout)
@@ -104,7 +104,7 @@ def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
 
 
 def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
-    """The command line, without the interpreter, by which this version runs each component with the stored settings."""
+    """Return each component's arguments, as this version of knarr builds them from the stored settings."""
     try:
         return {component.name: component.argv[1:] for component in components(LocalCluster.load(layout))}
     except (LocalClusterError, OSError):  # no cluster was up, or its settings cannot be read
@@ -112,10 +112,10 @@ def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
 
 
 def changed_flags(component: Component, process: processes.Process) -> list[str]:
-    """The flags in which a running component differs from the desired one. The interpreter, the flag ``-P`` for its
-    import path, and the name by which it finds the module may differ."""
+    """Return the component's expected flags that the running process lacks."""
     if not (running := processes.command_line(process.pid)):
         return []
+    # Older releases ran without -P, and used shorter module names.
     present = {*running, *map(full_name, running), "-P"}
     return [flag for flag in component.argv[1:] if flag not in present]
 
@@ -127,17 +127,16 @@ async def converge(
     then: ReadyCheck | None = None,
     launch: Launch = supervisor_client.launch,
 ) -> list[str]:
-    """Start the components of ``desired`` that are not running, each after its dependencies. Wait until all are
-    healthy, and for ``then``.
+    """Start the stopped components in dependency order, wait until all are healthy, and finally await ``then``.
 
-    Returns the names of the started ones. If one fails, or ``then`` does, stop all that this call started. Raises
-    AddressTaken or NetworkTaken before it starts anything, later ComponentFailed (in a group) and what ``then`` raises.
+    Returns the names of the started components. On failure, these components are stopped again. Raises AddressTaken or
+    NetworkTaken before starting anything, and ComponentFailed in an exception group afterwards.
     """
     absent = missing(layout, desired)
     check_available(absent)
     ready = {component.name: asyncio.Event() for component in desired}
     started: list[processes.Running] = []
-    fork_server = asyncio.Lock()  # it either imports or forks
+    fork_server = asyncio.Lock()  # the fork server cannot import and fork at the same time
 
     async def start(component: Component) -> processes.Running:
         async with fork_server:

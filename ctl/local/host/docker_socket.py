@@ -49,8 +49,11 @@ TasksMax=infinity
 
 
 def prepare(cluster: LocalCluster) -> None:
-    """Link Docker's socket path to the default cluster's engine if this host has no Docker, and issue the certificates
-    for TCP if it is enabled. Raises OSError."""
+    """Set up access for Docker clients. Raises OSError.
+
+    If Docker is not installed, /run/docker.sock is linked to the engine of root's default cluster. If TCP access is
+    enabled, its certificates are issued.
+    """
     if cluster.layout.is_default and not rootless_user() and not shutil.which("dockerd"):
         with suppress(FileExistsError):
             DEFAULT_SOCKET.symlink_to(cluster.layout.engine_socket)
@@ -61,7 +64,7 @@ def prepare(cluster: LocalCluster) -> None:
 
 
 def unlink(layout: Layout) -> None:
-    """Remove the link that :func:`prepare` created."""
+    """Remove /run/docker.sock if it is a symlink to this cluster's engine."""
     with suppress(OSError):  # there is none, or it is Docker's socket
         if DEFAULT_SOCKET.readlink() == layout.engine_socket:
             DEFAULT_SOCKET.unlink()
@@ -96,7 +99,7 @@ def service(context: Any, is_removed: bool = cli.option("--remove", help="Remove
 
 
 def units(layout: Layout) -> dict[str, str]:
-    """The texts of the socket unit and of its service, by suffix."""
+    """Return the contents of the systemd unit files, under the keys "socket" and "service"."""
     has_group = not systemd.IS_USER_UNIT and any(group.gr_name == "docker" for group in grp.getgrall())
     return {
         "socket": SOCKET_UNIT.format(group="SocketGroup=docker\n" if has_group else ""),
@@ -105,7 +108,7 @@ def units(layout: Layout) -> dict[str, str]:
 
 
 def remove(layout: Layout) -> bool:
-    """Remove the units if they are this state directory's. Returns whether they were. Raises LocalClusterError."""
+    """Remove this cluster's Docker socket units, and return whether they were installed. Raises LocalClusterError."""
     file = systemd.UNITS / f"{UNIT}.service"
     if (
         not file.exists()
@@ -121,7 +124,7 @@ def remove(layout: Layout) -> bool:
 
 
 async def serve_socket(layout: Layout) -> None:
-    """The service: proxy the connections of systemd's socket to the engine, and exit when idle."""
+    """Proxy connections from the systemd socket to the engine, starting the runtime on demand. Returns when idle."""
     from knarr.streams.pump import join_unix
 
     starting = asyncio.Lock()

@@ -24,7 +24,7 @@ PLUGINS = ("ptp", "host-local", "loopback")
 
 
 def endpoint_of(text: str, layout: Layout) -> str:
-    """A socket as a URL; empty for that of the built-in runtime. Raises LocalClusterError."""
+    """Return a socket path as a ``unix://`` URL, or "" for the built-in runtime's socket. Raises LocalClusterError."""
     path = text.removeprefix("unix://")
     if not path.startswith("/"):
         raise LocalClusterError(
@@ -34,8 +34,10 @@ def endpoint_of(text: str, layout: Layout) -> str:
 
 
 def choose_runtime(layout: Layout, flag: str | None) -> str | None:
-    """The runtime that the flag of ``ctl up`` names, as the setting; None without the flag. Raises LocalClusterError if
-    a node would change its runtime: its pods and their addresses depend on it."""
+    """Convert ``--runtime-endpoint`` to the ``runtime`` setting, or return None if the flag was not given.
+
+    Raises LocalClusterError if an existing node would switch runtimes, because its pods depend on the old runtime.
+    """
     if not flag:
         return None
     requested = endpoint_of(flag, layout)
@@ -49,7 +51,7 @@ def choose_runtime(layout: Layout, flag: str | None) -> str | None:
 
 
 def check(endpoint: str) -> str:
-    """The runtime's name and version. Raises LocalClusterError if it cannot run pods."""
+    """Check that the runtime can run pods, and return its name and version. Raises LocalClusterError."""
     return asyncio.run(_check(endpoint))
 
 
@@ -85,13 +87,13 @@ def _describe_error(endpoint: str, err: grpc.aio.AioRpcError) -> str:
 
 
 def _cause(err: grpc.aio.AioRpcError) -> str:
-    """The system's reason, which comes last."""
+    """Extract the underlying OS error from the end of a gRPC error message."""
     reason: str = (err.details() or err.code().name).rpartition("error: ")[2]
     return reason
 
 
 def health(endpoint: str) -> tuple[bool, str]:
-    """Whether it can run pods, and its version or why not."""
+    """Return whether the runtime can run pods, and a message with its version or the error."""
     try:
         return True, check(endpoint)
     except LocalClusterError as err:

@@ -1,7 +1,7 @@
-"""Checks whether packet filters of other programs (Docker, ufw, firewalld) drop the cluster's packets.
+"""Checks whether the firewall rules of other programs (Docker, ufw, firewalld) drop the cluster's packets.
 
-The runtime and the proxy add rules of their own against that. This module warns of filters that still drop packets, and
-removes the rules that a killed proxy left.
+The runtime and the proxy add their own rules to allow this traffic. This module warns if packets are dropped anyway,
+and removes the rules that a killed proxy has left behind.
 """
 
 import errno
@@ -24,9 +24,9 @@ MISSING = frozenset({errno.ENOENT})
 
 
 def obstacles(settings: Settings) -> list[Obstacle]:
-    """The filters that drop packets of the cluster now. Empty if it has no network, and if the user is not root.
+    """Return the firewall rules that currently drop the cluster's packets. Without root, the list is empty.
 
-    Filters that only concern services count once the proxy has run: it adds the rules against them.
+    Service traffic is checked only after the proxy has added its own rules.
     """
     with suppress(OSError):
         active = [node for node in nodes(settings) if (kernel.DEVICES / node.bridge).exists()]
@@ -50,7 +50,7 @@ def _suffix(settings: Settings) -> str:
 
 
 def predict_obstacles(settings: Settings) -> list[Obstacle]:
-    """The filters that will drop packets of the cluster although it adds its own rules."""
+    """Return the firewall rules that would still drop the cluster's packets after knarr has added its own rules."""
     with suppress(OSError), Netlink(NETLINK_NETFILTER) as socket:
         return remaining_obstacles(kernel.read(socket), list(_packets(settings, nodes(settings))))
     return []
@@ -58,7 +58,7 @@ def predict_obstacles(settings: Settings) -> list[Obstacle]:
 
 @contextmanager
 def firewall_warnings(layout: Layout) -> Iterator[None]:
-    """Warn of such filters at the end of the block, even if it failed, because they may be the reason."""
+    """After the block, even if it fails, warn about firewall rules that drop the cluster's packets."""
     try:
         yield
     finally:
@@ -86,7 +86,7 @@ def borrowed_ports(settings: Settings) -> dict[redirects.Endpoint, int]:
 
 
 def remove(settings: Settings) -> None:
-    """Remove the proxy's tables and its rules in other programs' tables. End forwarding for an external runtime."""
+    """Remove the proxy's firewall rules, and release the IP forwarding that was enabled for an external runtime."""
     with Netlink(NETLINK_NETFILTER) as socket:
         with suppress(OSError):
             kernel.Firewall(f"services of {settings.service_cidr}", socket).close()

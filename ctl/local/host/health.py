@@ -54,7 +54,7 @@ async def _wait_while_refused(address: str) -> None:
 
 
 async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
-    """Watch a component's health until it is serving. Returns False if the stream breaks; then try again."""
+    """Watch a component's health until it is serving. Returns False if the stream breaks first."""
     with suppress(grpc.RpcError):
         async for response in stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True):
             if response.status == SERVING:
@@ -77,7 +77,7 @@ async def is_healthy(component: Component, layout: Layout, timeout_s: float = CH
 
 
 async def disk_trouble(store: Component, layout: Layout) -> str:
-    """The message of this host's store while it waits for disk space; otherwise empty."""
+    """Return the "disk full" error that the local store reports, or an empty string if there is none."""
     from knarr.raftstore.client import Client
 
     async with Client([f"https://{store.address}"], store_tls(layout)) as client:

@@ -1,4 +1,4 @@
-"""Decides whether a cluster serves Kubernetes' HTTP API, which kubectl needs: a new cluster does by default."""
+"""Decides whether a cluster serves the Kubernetes HTTP API, which kubectl needs. New clusters serve it by default."""
 
 from dataclasses import replace
 
@@ -11,9 +11,9 @@ from knarr.ctl.local.state.settings import Settings
 
 
 def decide(cluster: LocalCluster, requested: bool | None) -> tuple[Settings, str]:
-    """The settings to start with, and a reason if the HTTP API stays off because another process has its port.
+    """Enable the HTTP API for a new cluster, unless the user has made a choice. Returns the settings and a warning.
 
-    Each later start of the API server tries again. Any other cluster that was up before keeps its setting.
+    If the port is in use, the API stays off, the warning says why, and the next start tries again.
     """
     settings = cluster.settings
     if requested is not None:

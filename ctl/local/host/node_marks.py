@@ -1,7 +1,7 @@
-"""Gives nodes the labels and taints of ``--node-spec``.
+"""Applies the labels and taints from ``--node-spec`` to the nodes.
 
-An administrator has to do this: a kubelet may not change its taints, nor set labels such as its role. An annotation
-records what was applied. So a later value replaces the earlier one, and what users have changed since then stays.
+This needs admin credentials, because a kubelet may not change its own taints or role labels. An annotation records what
+was last applied, so that a new spec can replace the old values and keep the user's other changes.
 """
 
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ def update_marks(node: core.Node, spec: NodeSpec) -> bool:
 
 
 async def mark_nodes(client: Client, names: Sequence[str], texts: Sequence[str]) -> None:
-    """Apply the values ``texts`` to the nodes ``names``, which are in order. Raises LocalClusterError."""
+    """Apply the labels and taints in the ``--node-spec`` values ``texts`` to the nodes. Raises LocalClusterError."""
     for number, name in enumerate(names, 1):
         try:
             await _mark(client, name, spec_of(texts, number))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from knarr.protos.k8s import core_v1_pb2 as core
 
 RUNTIME_NOT_READY = "RuntimeReady=false"
-"""How a kubelet quotes the runtime's condition in that of the node, whose reason is the same for every cause."""
+"""The text that appears in a Node condition's message when the container runtime is not ready."""
 
 
 async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
@@ -66,7 +66,7 @@ def _is_ready(node: "core.Node", since_s: int) -> bool:
 
 
 def _check_route(node: "core.Node", bridge: str) -> None:
-    """Raise LocalClusterError if the node reports a route conflict that still exists. Its status may be outdated."""
+    """Raise LocalClusterError if the node's status reports a route conflict, and the conflict still exists."""
     for condition in node.status.conditions:
         if node.spec.podCIDR and node.spec.podCIDR in condition.message:
             from knarr.cri_runtime.network.node import route_conflict

@@ -1,6 +1,6 @@
-"""Stops a node's pods gracefully through CRI, by the stop plans of their containers (``stop_plan.py``).
+"""Stops a node's pods gracefully through CRI, honoring their preStop hooks and grace periods.
 
-It needs neither the kubelet nor the API server. The kubelet must not be running, or it would restart the containers.
+This works without the API server. The kubelet must be stopped first, or it would restart the containers.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ FIRST_REPORT_S = 1.0
 REPORT_INTERVAL_S = 10.0
 POLL_S = 0.5
 NAMES_MAX = 8
-"""How many pods a line of progress names."""
+"""The maximum number of pods listed in a progress message."""
 KILLED = 128 + signal.SIGKILL
 
 
@@ -41,13 +41,13 @@ Stop = Callable[[], Coroutine[Any, Any, None]]
 
 @dataclass(frozen=True)
 class NodeRuntime:
-    """A node's runtime. ``host_netns``: the node's host network, unless that is the network of this process."""
+    """A connection to a node's runtime. ``host_netns`` is set if the node has its own network namespace."""
 
     stub: RuntimeServiceStub
     host_netns: Path | None
 
     async def running_pods(self, report: Reporter) -> list["RunningPod"]:
-        """The pods that have running containers; none if the runtime fails, which is reported."""
+        """Return the pods that have running containers. If the runtime fails, report that and return an empty list."""
         running = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
         try:
             sandboxes = await self.stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=CALL_TIMEOUT_S)
@@ -81,7 +81,7 @@ class RunningPod:
         await asyncio.gather(*(self._stop(container, timeout_s, report) for container in self._containers))
 
     async def wait(self, stopping: "asyncio.Future[Any]") -> None:
-        """Return when the containers have exited, or when ``stopping``, which stops them, has finished."""
+        """Wait until the pod's containers have exited, or the future ``stopping`` is done."""
         with suppress(grpc.aio.AioRpcError):  # it was removed when it exited
             for container in self._containers:
                 while not stopping.done() and (await self._status(container)).status.state == cri.CONTAINER_RUNNING:
@@ -101,7 +101,7 @@ class RunningPod:
     async def _execute(
         self, container: cri.Container, plan: "stop_plan.StopPlan", timeout_s: float, warn: Reporter
     ) -> str:
-        """Stop a container. Returns why it had to be killed; empty if it exited in time."""
+        """Stop a container. Returns the reason why it had to be killed, or an empty string."""
         grace_s = min(plan["grace_s"], timeout_s)
         started_at = time.monotonic()
         if not grace_s:
@@ -125,7 +125,7 @@ class RunningPod:
         return f"it did not exit within {grace_s:g} s{remedy}"
 
     async def _run_hook(self, container: cri.Container, hook: "stop_plan.PreStop", grace_s: float) -> str:
-        """Run a preStop hook. Returns why it failed; empty if it did not."""
+        """Run a preStop hook. Returns an error message, or an empty string on success."""
         try:
             if "command" in hook:
                 result = await self._runtime.stub.ExecSync(
@@ -166,14 +166,17 @@ def _stop_signal(response: cri.ContainerStatusResponse) -> signal.Signals | None
 
 
 def _pid(response: cri.ContainerStatusResponse) -> int:
-    """The container's first process; 0 if the runtime does not report it."""
+    """Return the pid of the container's main process, or 0 if the runtime does not report it."""
     with suppress(ValueError, KeyError, TypeError):
         return int(json.loads(response.info.get("info", ""))["pid"])
     return 0
 
 
 def in_daemon_thread(work: Callable[[], object]) -> "asyncio.Future[object]":
-    """Run ``work`` in a thread for which nothing waits after a cancellation, unlike that of ``asyncio.to_thread``."""
+    """Run ``work`` in a daemon thread.
+
+    Unlike with ``asyncio.to_thread``, the program can exit while the thread runs.
+    """
     future: Future[object] = Future()
 
     def run() -> None:
@@ -188,9 +191,10 @@ def in_daemon_thread(work: Callable[[], object]) -> "asyncio.Future[object]":
 
 
 async def run_stops(stops: Mapping[str, Stop], timeout_s: float, report: Reporter) -> bool:
-    """Run ``stops``, whose keys name what they stop, and report the ones that take long.
+    """Run the named stop operations concurrently, and periodically report which are still pending.
 
-    The first Ctrl-C only prints a warning. The second one cancels them, and the result is False.
+    The first Ctrl-C only prints a warning. A second Ctrl-C cancels the operations, and makes this function return
+    False.
     """
     loop = asyncio.get_running_loop()
     interrupted = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Finds the ports of Services that the proxy or the port forwarder of this host cannot open, and what holds them."""
+"""Finds the Service ports that cannot be opened on this host, and the programs that are using them."""
 
 import asyncio
 import socket
@@ -16,11 +16,11 @@ from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
 from knarr.rpc.serving import open_channel
 
 CANNOT_LISTEN = "cannot listen"
-"""How the error of a listener begins if its port is the problem, and not its backends."""
+"""The prefix of the proxy's error message for a port that it cannot open."""
 
 
 class Conflict(NamedTuple):
-    """What does not work and why, and how to fix it."""
+    """A description of a port conflict, and how to fix it."""
 
     message: str
     remedy: str
@@ -63,13 +63,13 @@ def dead_redirects(cluster: LocalCluster) -> list[Conflict]:
 
 
 def forwarding_conflict(port: dict[str, str]) -> Conflict:
-    """Explain an entry of the forwarder's report that has a problem. Call this outside of the cluster's namespaces."""
+    """Explain why the port forwarder cannot publish a port. Call this outside the cluster's namespaces."""
     message = f"the cluster's {port['cluster']} is not published on {port['machine']}: {port['problem']}"
     return explain(message, port["machine"].removesuffix("/udp"), port["machine"].endswith("/udp"))
 
 
 def explain(message: str, address: str, is_udp: bool) -> Conflict:
-    """Add the holder of ``HOST:PORT`` to a message."""
+    """Build a Conflict from ``message``, naming the program that is using ``address`` if it can be found."""
     host, _, port = address.rpartition(":")
     holder = find_holder(socket.IPPROTO_UDP if is_udp else socket.IPPROTO_TCP, host.strip("[]"), int(port))
     if holder is None:

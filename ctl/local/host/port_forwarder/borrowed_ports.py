@@ -1,15 +1,13 @@
-"""Lets a port that one rootless cluster has only borrowed, such as its registry's 5000, pass to another of that user.
+"""Lets one rootless cluster give up an optional port when another cluster of the same user needs that port.
 
-With root, a borrowed port has no socket, so anyone can bind it. Here a forwarder must hold one on the host. So the
-forwarders of a user signal to each other:
+Such a port, like the registry's 5000, is called *borrowed*. With root it is only a NAT rule, so any program can still
+bind the port. Without root, a port forwarder must listen on it, so the forwarders coordinate with two signals:
 
-| signal | raised by the forwarder whose cluster | the other forwarders |
-| --- | --- | --- |
-| ``BORROWED`` | has borrowed the port | mirror it by a redirect, which leaves it free in their clusters |
-| ``REQUESTED`` | listens on such a port, which the host refuses | close it on the host, if they have borrowed it |
+- ``BORROWED`` means that the sender has borrowed the port. Other forwarders mirror it with a redirect, so that the port
+  stays free inside their clusters.
+- ``REQUESTED`` means that the sender needs the port. The forwarder that has borrowed it closes it on the host.
 
-A signal is a listening abstract socket in the host's network namespace, so it ends with its process. Any user can bind
-any such name, so a signal counts only if its owner is this user.
+A signal is a listening abstract socket, so it disappears when its process exits. Sockets of other users are ignored.
 """
 
 import asyncio
@@ -34,14 +32,14 @@ USER = rootless_user()
 
 
 class Signals:
-    """The signals of one kind, for TCP ports by their numbers."""
+    """Per-port flags that a user's port forwarders show to each other, implemented as abstract Unix sockets."""
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self._raised: dict[int, socket.socket] = {}
 
     def replace(self, numbers: Collection[int]) -> None:
-        """Raise the signal for exactly these ports, except where another process has raised it."""
+        """Set the flag for exactly these port numbers, skipping ports that another process has already flagged."""
         loop = asyncio.get_running_loop()
         for number in self._raised.keys() - numbers:
             with self._raised.pop(number) as listener:
@@ -56,7 +54,7 @@ class Signals:
                 on_error.pop_all()
 
     def from_others(self, numbers: Collection[int]) -> set[int]:
-        """Return those of these ports for which another process of this user has raised the signal."""
+        """Return the ports in ``numbers`` that another process of the same user has flagged."""
         return {number for number in numbers if number not in self._raised and self._is_raised(number)}
 
     def _is_raised(self, number: int) -> bool:
@@ -80,14 +78,17 @@ def _discard_connection(listener: socket.socket) -> None:
 
 
 class MirrorRedirects:
-    """The redirects in a cluster from the ports that other clusters have borrowed to the relays that mirror them."""
+    """NAT rules that make a host port reachable inside the cluster without occupying that port number there."""
 
     def __init__(self) -> None:
         """Use the packet filter of the calling thread's namespace. Raises OSError."""
         self._kernel = Netlink(NETLINK_NETFILTER)
 
     def replace(self, outward: Mapping[Port, Port]) -> None:
-        """Redirect each port of an outward plan whose relay has another number. Raises OSError."""
+        """Redirect each host port to its relay if their numbers differ.
+
+        ``outward`` is keyed by relay. Raises OSError.
+        """
         targets = {redirects.Endpoint(*port): relay.number for relay, port in outward.items() if relay != port}
         desired = redirects.Content(host=targets)
         if desired != (redirects.read(self._kernel, TABLE) or redirects.Content()):

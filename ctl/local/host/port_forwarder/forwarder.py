@@ -1,4 +1,4 @@
-"""The port forwarder: lists the ports of the host and of the cluster, and keeps a relay for each on the other side."""
+"""Watches the listening ports of the host and of a rootless cluster, and relays each port to the other network."""
 
 import asyncio
 import json
@@ -45,16 +45,19 @@ log = logging.getLogger(__name__)
 POLL_INTERVAL_S = 0.2
 """How often to check for changes. The kernel does not report that a socket begins to listen."""
 STARTUP_S = 3.0
-"""How long requests to a new port wait for its server. A relay cannot refuse a connection that it has accepted, so a
-client that retries only after a refusal, as Testcontainers for Python does with Ryuk, would lose its request."""
+"""How long a connection to a newly published port waits for the server to start.
+
+A relay has already accepted the connection, so clients that retry only on "connection refused" would otherwise fail.
+Testcontainers for Python is such a client.
+"""
 DEFAULT_ROUTE_PROBE = "192.0.2.1"
-"""An address in TEST-NET-1, to which only a default route leads."""
+"""A reserved address (TEST-NET-1) that is used to look up the default route."""
 DUMMY_ADDRESS = "192.0.0.8"
 """The cluster's address if the host has no default route: the dummy address of RFC 7600."""
 
 
 async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Callable[[], None]) -> None:
-    """Connect the network ``namespace`` until the process of ``keeper_pidfd`` exits. Raises OSError."""
+    """Forward ports for the network ``namespace`` until the process ``keeper_pidfd`` exits. Raises OSError."""
     asyncio.get_running_loop().add_reader(keeper_pidfd, os._exit, 0)  # the kernel frees everything this process created
     async with asyncio.TaskGroup() as tasks:
         forwarder = Forwarder(namespace, report, tasks)
@@ -79,7 +82,10 @@ def _version_of(path: str) -> object:
 
 
 class Relays:
-    """The relays on one side. ``plan`` has the target port of each, ``refused`` the reasons why some are not open."""
+    """The port relays that listen in one network namespace.
+
+    ``plan`` maps each desired port to its target. ``refused`` maps each port that could not be opened to the error.
+    """
 
     def __init__(self, side: NetworkNamespace, choose: Callable[[Port, Endpoint, Endpoint], Hop]) -> None:
         self._side = side
@@ -90,22 +96,22 @@ class Relays:
         self.refused: dict[Port, str] = {}
 
     def is_outdated(self, now: float) -> bool:
-        """Whether the ports on this side have changed, or a refused one is worth another attempt. Raises OSError."""
+        """Return whether the listening ports have changed, or a failed relay should be retried. Raises OSError."""
         return self._listeners.may_have_changed(now) and (self._listeners.refresh(now) or bool(self.refused))
 
     def others(self) -> set[Port]:
-        """Return the ports on which other programs listen on this side. Raises OSError."""
+        """Return the ports on which other programs listen in this network namespace. Raises OSError."""
         self._listeners.refresh(time.monotonic())
         own = {relay.inode for relay in self._open.values()}
         return {port for inode, port in self._listeners.ports.items() if inode not in own}
 
     def socket_for(self, port: Port) -> Port:
-        """Return the relay that accepts a port's clients: the one on all IPv4 addresses, if the plan has that."""
+        """Return the address to listen on for ``port``. A planned wildcard listener covers all IPv4 addresses."""
         wildcard = port._replace(address=ANY)
         return wildcard if wildcard in self.plan and port.address != LOCALHOST6 else port
 
     def reconcile(self) -> None:
-        """Close the relays that ``plan`` does not have, and try to open those that are missing."""
+        """Open and close relays so that they match ``plan``."""
         self.refused = {}
         desired = dict.fromkeys(map(self.socket_for, self.plan))
         for port in self._open.keys() - desired.keys():
@@ -121,7 +127,7 @@ class Relays:
 
 
 class Forwarder:
-    """The three network namespaces, and the relays between them."""
+    """Relays traffic between the network namespaces of the host, the cluster and the cluster's gateway."""
 
     def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
         """Give the cluster the host's addresses and a default route. Raises OSError."""
@@ -150,11 +156,11 @@ class Forwarder:
         self._files = str(resolver.NODE), str(report.parent / DIRECTORY)
         self._lowest_port = os.open(LOWEST_PORT, os.O_RDONLY)
         self._reconciled: object = None
-        """The inputs of the last pass, besides the ports; None if it has left work to do."""
+        """The inputs of the last complete reconciliation, or None if another pass is needed."""
         start_task(tasks, self._gateway.serve_uplink(), name="uplink")
 
     def poll(self) -> None:
-        """Reconcile if anything has changed. This is all that an idle forwarder runs. Raises OSError."""
+        """Update the relays if any ports or settings have changed. Raises OSError."""
         now = time.monotonic()
         gateway_state = (self._gateway.program, self._gateway.uplink)
         requested = self._requested_signals.from_others(self._borrowed)
@@ -214,7 +220,7 @@ class Forwarder:
         return report == self._reported and not self._outgoing.refused
 
     def _cluster_ports(self, host_ports: set[Port]) -> set[Port]:
-        """Return the cluster's ports, without the borrowed ones that are needed otherwise. Raises OSError."""
+        """Return the cluster's ports to publish, omitting optional ports that other programs need. Raises OSError."""
         listeners = self._outward.others()
         ports = self._translated.resolve(listeners)
         borrowed = self._translated.borrowed(listeners)
@@ -225,8 +231,11 @@ class Forwarder:
         return ports | self._published_borrowed
 
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
-        """The cluster sees a client on another host with its own address, and another local user as
-        ``OTHER_USER_ADDRESS``."""
+        """Choose the destination and the source address for a connection into the cluster.
+
+        Remote clients keep their own address. Other local users who connect to a TCP port on localhost get a special
+        source address, so that servers can tell them apart from the cluster's owner.
+        """
         if (target := self._inward.plan.get(port._replace(address=local[0])) or self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
         if target.address == LOCALHOST6:
@@ -246,9 +255,10 @@ class Forwarder:
         return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_other_user else "")
 
     def _route_to_host(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
-        """Servers that trust 127.0.0.1 must not trust containers, so these connect to the host's current address."""
+        """Choose the destination and the source address for a connection from the cluster to the host."""
         if local[0] not in (FORWARDED_HOST, DUMMY_ADDRESS):
             return Hop(self._host, (local[0], self._outward.plan.get(port, port).number))
+        # Some servers trust 127.0.0.1, so a container's connection must not come from that address.
         if address := source_address(DEFAULT_ROUTE_PROBE):
             return Hop(self._host, (address, port.number))
         return Hop(self._host, (LOCALHOST, port.number), OTHER_USER_ADDRESS)
