@@ -57,7 +57,10 @@ LEGACY_FILTER_NAMES = {
     "InterPodAffinity": "neighbours",
     "PodTopologySpread": "neighbours",
 }
-"""The values of ``NodeVerdict.refused_by``. Programs compare with them, so they must keep their exact spelling."""
+"""Maps scheduler filter names to the older names in ``NodeVerdict.refused_by``.
+
+Clients depend on the exact spelling.
+"""
 LEGACY_SCORE_NAMES = {
     "NodeResourcesFit": "least-allocated",
     "NodeResourcesBalancedAllocation": "balanced",
@@ -66,7 +69,7 @@ LEGACY_SCORE_NAMES = {
     "InterPodAffinity": "preferred-neighbours",
     "TaintToleration": "preferred-taints",
 }
-"""The same for ``Score.name``."""
+"""Maps scheduler score plugin names to the older names in ``Score.name``. Clients depend on the exact spelling."""
 CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
 """The prefix of the taints that are derived from node conditions. If a user removes one, it is added again."""
 
@@ -138,7 +141,7 @@ class Placement:
     # -- as data -------------------------------------------------------------------------------------------------
 
     def verdicts(self, chosen: str) -> list[pb.NodeVerdict]:
-        """The result for each node. ``chosen`` is the pod's node."""
+        """Return the scheduler's filter and score results for each node. ``chosen`` is the name of the pod's node."""
         return [
             pb.NodeVerdict(
                 node=verdict.node,
@@ -172,7 +175,7 @@ class Placement:
         ]
 
     def _describe_rejection(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> str:
-        """The reasons of a filter, with the numbers behind them."""
+        """Describe why a scheduler filter rejected a node, with details such as the free resources."""
         if filter_ == "NodeResourcesFit":
             return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
         if filter_ == "NodeUnschedulable":
@@ -203,8 +206,10 @@ class Placement:
         )
 
     def obstacle(self) -> tuple[str, list[Step], Any | None]:
-        """What keeps the pod off the closest matching node: a sentence, the next steps, and the object that is
-        the cause."""
+        """Explain why the best-matching node cannot run the pod.
+
+        Return a sentence, the suggested commands, and the object that is responsible, if any.
+        """
         order = list(FILTERS.values())
 
         def similarity(verdict: Verdict) -> tuple[bool, int]:
@@ -283,7 +288,7 @@ class Placement:
         yield remedies.manifest(pod, cluster, "show its requirements")
 
     def _reduce_requests(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
-        """The step that lowers the largest container's requests to a quarter of what is free."""
+        """Suggest lowering the largest container's requests to a quarter of the node's free resources."""
         free = {name: info.allocatable.get(name, 0) - info.requested.get(name, 0) for name in ("cpu", "memory")}
         reduced = {
             name: (free[name] // 4 >> bits) << bits
@@ -300,7 +305,7 @@ class Placement:
             yield remedies.change(self.pod, self.cluster, "set resources", arguments, "request less, if it needs less")
 
     def preemption(self) -> str:
-        """Describe which pods this pod could preempt; "" if preemption does not help."""
+        """Describe which pods this pod could preempt, or return "" if preemption would not help."""
         if self.pod.spec.preemptionPolicy == "Never" or not self.pod.spec.priority:
             return ""
         plan = plan_preemption(self.pod, self.record, self.infos.values())
@@ -310,7 +315,7 @@ class Placement:
         return f"Its priority is higher than that of {victims} on node {plan.node}, which it can preempt."
 
     def choice(self, node: str) -> list[pb.Reason]:
-        """Why the pod was scheduled to ``node``: the score of each feasible node."""
+        """Explain why the pod was scheduled to ``node``, by comparing the scores of the feasible nodes."""
         fitting = [verdict for verdict in self.decision.verdicts if verdict.fits]
         fitting.sort(key=lambda verdict: (verdict.node != node, -verdict.total))  # that node first, then by score
         has_rejected = len(fitting) < len(self.decision.verdicts)
@@ -347,7 +352,7 @@ class Placement:
 
     @staticmethod
     def _describe_score(verdict: Verdict, fitting: Sequence[Verdict]) -> pb.Reason:
-        """A node's total, with the scores in which the feasible nodes differ."""
+        """Describe a node's total score, and the individual scores that differ between the feasible nodes."""
         parts = []
         for name, points in verdict.scores.items():
             weight = SCORES[name][1]
@@ -361,5 +366,5 @@ class Placement:
 
 
 def _taint(reason: str) -> str:
-    """The taint in a reason of the scheduler, as ``key=value``."""
+    """Extract the taint from a scheduler message, as ``key=value``."""
     return reason.partition("{")[2].rstrip("}").replace(": ", "=").rstrip("=")

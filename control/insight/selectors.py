@@ -1,4 +1,7 @@
-"""Selectors that match too much or nothing: those of Services, network policies and disruption budgets. Pure."""
+"""Finds Services, network policies and disruption budgets whose selectors match too many pods or no pods.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Sequence
@@ -70,14 +73,14 @@ def _release(obj: ApiObject) -> str:
 
 
 def _belongs_to(service: core.Service, pod: core.Pod, cluster: ClusterView) -> bool:
-    """Whether a Service is named or labeled for the workload of a pod."""
+    """Return whether a Service's name or release label matches a pod's workload."""
     name = re.sub(r"-(svc|service|headless)$", "", service.metadata.name)
     owner = re.sub(r"-(deploy|deployment)$", "", remedies.top_owner(pod, cluster).metadata.name)
     return name == owner or (_release(service) == _release(pod) != "")
 
 
 def _narrow(service: core.Service, own: core.Pod, other: core.Pod) -> list[Step]:
-    """The step that adds a label to the selector, which only the Service's own pods have."""
+    """Suggest adding a label to a Service's selector, so that it matches the pod ``own`` but not the pod ``other``."""
     labels = own.metadata.labels
     keys = [key for key in labels if labels[key] != other.metadata.labels.get(key) and key not in GENERATED_LABELS]
     keys = sorted((key for key in keys if "pod-" not in key), key=lambda key: (key not in RELEASE_LABELS, key))

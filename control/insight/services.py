@@ -48,13 +48,14 @@ CLIENTS_MAX = 10
 REFUSALS_S = 600
 """How long a refused connection is reported, in seconds."""
 SIMILARITY = 0.85
-"""How similar, from 0 to 1, the labels of other pods must be to be suggested as a correction of a selector."""
+"""The minimum similarity (0 to 1) at which a pod's labels are suggested as a correction for a selector."""
 
 
 def why_service(service: core.Service, cluster: ClusterView, port: core.ServicePort | None = None) -> pb.WhyResponse:
-    """Follow the path of a connection to a Service: listener, endpoints, the pods' sockets, and network policies.
+    """Explain whether a Service works, by checking its listener, endpoints, target ports and network policies.
 
-    With ``port``, follow only the path that the HTTP proxy takes to that port. It connects to the pods directly.
+    If ``port`` is given, check only that port as an Ingress or route backend. The HTTP proxy connects to the pods
+    directly.
     """
     checks = Checklist(checked=["endpoints"])
     if service.spec.type == "ExternalName":
@@ -109,7 +110,10 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
 
 
 def _explain_wait(service: core.Service, pods: Sequence[core.Pod], cluster: ClusterView) -> pb.WhyResponse | None:
-    """The explanation of a Service without endpoints, if its pods are starting or being replaced; otherwise None."""
+    """Explain that a Service has no endpoints because its pods are starting or being replaced.
+
+    Otherwise return None.
+    """
     cause = ""
     if alive := [pod for pod in pods if not meta.is_deleting(pod)]:
         cause = why_starting(alive, cluster)
@@ -133,9 +137,9 @@ def check_backend(
     cluster: ClusterView,
     send: bool,
 ) -> bool:
-    """Follow a request of the HTTP proxy to a port of a Service. Returns False if the Service itself has a problem.
+    """Check a Service that is the backend of an Ingress or route. Return False if the Service has a problem.
 
-    With ``send``, the request is also sent to the examined pods.
+    If ``send`` is true, also send the test request to a sample of the Service's pods.
     """
     result = why_service(service, cluster, port)
     checks.include(result)
@@ -154,7 +158,7 @@ def check_backend(
 
 
 def examined_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]:
-    """The ready pods that represent all that a Service selects: first one of each owner."""
+    """Return a small sample of a Service's ready pods, preferring pods with different owners."""
     pods = [pod for pod in selected_pods(service, cluster) if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     by_owner = {getattr(meta.controller_of(pod), "uid", pod.metadata.uid): pod for pod in pods}
     return [*{pod.metadata.name: pod for pod in (*by_owner.values(), *pods)}.values()][:EXAMINED_MAX]
@@ -324,7 +328,7 @@ def _explain_no_pods(service: core.Service, cluster: ClusterView) -> pb.WhyRespo
 
 
 def _values_of_keys(selector: Mapping[str, str], pods: Iterable[core.Pod]) -> list[str]:
-    """The labels that pods have for the keys of ``selector``, written as selectors: sorted, and each once."""
+    """Return the distinct label combinations that the pods have for the selector's keys, formatted as selectors."""
     found = set()
     for pod in pods:
         labels = {key: pod.metadata.labels[key] for key in selector if key in pod.metadata.labels}
@@ -378,7 +382,7 @@ def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyR
 
 
 def suggest_services(obj: ApiObject, pointer: str, missing: str, existing: Iterable[str]) -> list[Step]:
-    """The steps for a reference to a Service that does not exist. ``missing`` is its key, ``existing`` are names."""
+    """Suggest fixes for a reference to a missing Service. ``missing`` is the Service's ``namespace/name``."""
     namespace, name = meta.split_key(missing)
     similar = similar_names(name, existing)
     steps = [set_field(obj, pointer, other, "use the service with a similar name") for other in similar]
@@ -386,7 +390,10 @@ def suggest_services(obj: ApiObject, pointer: str, missing: str, existing: Itera
 
 
 def intended_port(service: core.Service, requested: int | str) -> int | None:
-    """The port that a reference to a Service probably means; None if the Service has the requested one."""
+    """Guess which Service port was meant by an invalid port reference.
+
+    Return None if the reference needs no correction.
+    """
     ports = service.spec.ports
     if service.spec.type == "ExternalName" or not ports or any(requested in (port.name, port.port) for port in ports):
         return None

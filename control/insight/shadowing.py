@@ -1,6 +1,7 @@
-"""Finds paths of Ingresses and rules of routes that get no requests, because another one takes precedence. Pure.
+"""Finds Ingress paths and route rules that get no requests because another rule takes precedence.
 
-The order is that of the proxies. Regular expressions come from users and may take very long, so they are never run.
+The precedence is the same as in the proxy. User-supplied regular expressions are never run, because they could take
+very long. This module is pure (it does no I/O).
 """
 
 import re
@@ -22,13 +23,15 @@ from knarr.protos.k8s.networking_v1_pb2 import Ingress
 CHECK = "route precedence"
 ONLY_ROOT = {"type": "Exact", "value": "/"}
 MATCHES_ALL = re.compile(r"\^?(/\??)?(\.\*|\(\.\*\))\$?")
-"""The usual regular expressions for all paths."""
+"""Recognizes common regular expressions that match every path, such as ``/.*``."""
 
 Match = Mapping[str, Any]
 
 
 def covers(first: Match, second: Match) -> bool | None:
-    """Whether ``first`` matches all requests that ``second`` matches; None if that depends on a regular expression."""
+    """Return whether ``first`` matches every request that ``second`` matches, or None if a regular expression leaves
+    that open.
+    """
     if first.get("method") not in (None, second.get("method")):
         return False
     if any(item not in second.get(field, ()) for field in ("headers", "queryParams") for item in first.get(field, ())):
@@ -78,7 +81,7 @@ def _record(checks: Checklist, plural: str, results: Iterable[bool | None], clus
 
 
 def visible_ingresses(cluster: ClusterView, namespace: str) -> list[Ingress]:
-    """The Ingresses of knarr's classes that the caller may list, the oldest first."""
+    """Return the Ingresses that knarr serves and the user may list, oldest first."""
     classes = {item.metadata.name: item for item in cluster.visible("ingressclasses") or ()}
     return served_ingresses(cluster.nearby("ingresses", namespace), classes)
 
@@ -91,7 +94,7 @@ def _paths_by_hostname(cluster: ClusterView, namespace: str) -> dict[str, list[I
 
 
 def check_ingress(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
-    """Check that each path of an Ingress of knarr's classes gets some requests."""
+    """Check that no path of an Ingress is completely hidden by a path with higher precedence."""
     namespace = ingress.metadata.namespace
     key = meta.key(ingress)
     results = set[bool | None]()
@@ -125,7 +128,7 @@ def check_ingress(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> 
 
 
 class _VisibleCluster:
-    """The objects that the caller may list, as a ``references.Cluster``."""
+    """Adapts a ClusterView to the interface that the Gateway API resolution code expects."""
 
     def __init__(self, cluster: ClusterView, namespace: str) -> None:
         self._cluster = cluster
@@ -179,7 +182,7 @@ def _earlier_match(entry: RouteMatch, earlier: Sequence[RouteMatch], results: se
 
 
 def _other_listener(entry: RouteMatch, listener: Any, parent: Parent) -> Issue | None:
-    """A request goes only to the listener of its port with the most specific hostname."""
+    """Return an issue if a listener with a more specific hostname receives a route's requests instead."""
     listeners = {host_pattern(item.hostname): item for item in parent.gateway.listeners if item.port == listener.port}
     chosen = most_specific(listeners, entry.hostname) if entry.hostname and "*" not in entry.hostname else listener
     if chosen is None or chosen is listener or entry.route.is_attached_to(chosen):

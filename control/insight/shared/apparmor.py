@@ -15,7 +15,9 @@ DENIED = r"permission denied|EACCES|errno:? 13\b|operation not permitted"
 
 
 def denied_by_profile(subject: Subject, log: Sequence[str]) -> Finding | None:
-    """The profile that confines one of its programs, if the log reports a denial."""
+    """Attribute a "permission denied" error in the log to a host AppArmor profile that confines the container's
+    program.
+    """
     facts = subject.facts() if matching(log, DENIED) else None
     if facts is None:
         return None
@@ -25,7 +27,7 @@ def denied_by_profile(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def confined_programs(subject: Subject) -> Iterator[Finding]:
-    """The profiles that confine the programs which it runs. Not every program logs a denial as such."""
+    """Report host AppArmor profiles that confine the container's programs, even if no denial was logged."""
     facts = subject.facts()
     for program in facts.confined_programs if facts is not None else ():
         if program.is_certain:

@@ -1,4 +1,7 @@
-"""Runs the shared checks. Pure. The text of each finding is a complete clause."""
+"""Runs the diagnostic checks that apply to both pods and Docker containers.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 
@@ -8,11 +11,11 @@ from knarr.control.insight.shared.subject import Subject
 
 
 def in_log(subject: Subject, log: Sequence[str]) -> list[Finding]:
-    """The causes that the last lines of a log point to, and that the container's settings or files confirm."""
+    """Return the causes of errors in a log, as far as the container's settings or files confirm them."""
     checks = (apparmor.denied_by_profile, *programs.CHECKS, *files.CHECKS, *settings.CHECKS) if log else ()
     return [finding for check in checks if (finding := check(subject, log))]
 
 
 def in_settings(subject: Subject) -> list[Finding]:
-    """The settings that rarely do what their author meant, whatever the log says."""
+    """Return likely mistakes in a container's settings, regardless of its log."""
     return [*programs.doubtful_command(subject), *files.doubtful_mounts(subject), *apparmor.confined_programs(subject)]

@@ -1,7 +1,8 @@
-"""Data that a database has kept from an earlier start, and that no longer fits its image or its variables. Pure.
+"""Detects database volumes whose data no longer matches the container's image or credentials.
 
-The official images create the user, the password and the database only in an empty data directory. A rejected login
-has other causes too, so it counts only if the client has the very password that the server's variables have now.
+The official database images create the user and password only if the data directory is empty. A failed login can have
+other causes, so it is reported only if the client uses the server's currently configured password. This module is pure
+(it does no I/O).
 """
 
 import re
@@ -14,7 +15,7 @@ from knarr.control.insight.shared.subject import Subject
 
 VERSION = r"\d+(?:\.\d+)*"
 NAME = r"[\w.$-]{1,64}"
-"""Logs are untrusted, so only safe characters are copied from them."""
+"""The pattern for a database user name. It allows only safe characters, because logs are untrusted."""
 INCOMPATIBLE_DATA = (
     ("PostgreSQL", rf"initialized by PostgreSQL version (?P<data>{VERSION}), .* this version (?P<server>{VERSION})"),
     ("MySQL", r"Cannot (?:up|down)grade from (?P<data>\d{5,6}) to (?P<server>\d{5,6})"),
@@ -27,16 +28,16 @@ INCOMPATIBLE_DATA = (
     ("another version of MongoDB", r'"msg":"Shutting down","attr":\{"exitCode":62\}|shutting down with code:62'),
     ("a newer version of Redis", r"Can't handle RDB format version \d+"),
 )
-"""Who wrote the data, and the message with which a server refuses it."""
+"""Pairs of a database product and a log pattern that shows that the server cannot read that product's data files."""
 OLD_LAYOUT = "there appears to be PostgreSQL data in"
-"""The message of the official images of PostgreSQL 18 and newer, which keep their data in another directory."""
+"""The message that PostgreSQL 18+ images log when they find data in the old directory layout."""
 KEEP_DATA = "go back to the image that wrote the data, which you can then dump for an upgrade"
 CREDENTIAL = re.compile(r"://[^/@\s:]*:([^@\s]+)@|(?:password|pwd)=([^;&\s]+)", re.IGNORECASE)
 """A password in a URL or in a connection string."""
 
 
 class Account(NamedTuple):
-    """The variables with which an image creates a user, and the message that rejects a login with it."""
+    """The environment variables that configure a database user, and the log pattern for a failed login."""
 
     rejection: str
     user_variable: str
@@ -59,7 +60,7 @@ DATA_DIRECTORY = re.compile(r"/(var/lib|bitnami)/(postgres|pgsql|mysql|mariadb|m
 
 
 def find(subject: Subject, log: Sequence[str]) -> list[Finding]:
-    """The causes in the log of a database server, or of its client."""
+    """Find signs of incompatible data or changed credentials in the log of a database server or client."""
     finding = _incompatible_data(subject, log) or _old_layout(subject, log) or _changed_login(subject, log)
     return [finding] if finding else []
 
@@ -78,7 +79,7 @@ def _incompatible_data(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def _format_version(text: str) -> str:
-    """MySQL writes 8.0.33 as 80033."""
+    """Convert a MySQL version number such as 80033 to 8.0.33. Other formats are returned unchanged."""
     if not re.fullmatch(r"\d{5,6}", text):
         return text
     return f"{int(text[:-4])}.{int(text[-4:-2])}.{int(text[-2:])}"
@@ -108,7 +109,7 @@ def _changed_login(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def _connections(subject: Subject) -> Iterator[tuple[Subject, Subject]]:
-    """The pairs of a possible server and a possible client, of which ``subject`` is one."""
+    """Yield the possible (database server, client) pairs that include the given container."""
     for peer in subject.peers():
         if _keeps_data(subject):
             yield subject, peer

@@ -1,4 +1,7 @@
-"""Explains errors about files with a container's mounts, and with what the runtime has found out about them. Pure."""
+"""Explains file errors in a container's log by examining its mounts and file permissions.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -20,9 +23,9 @@ DEPENDENCY_ERRORS = {
     "vendor": "no module named|autoload|could not find.* gem",
     **dict.fromkeys((".venv", "venv", "site-packages"), "no module named"),
 }
-"""The directories of installed packages, each with the errors that its absence causes without naming it."""
+"""Maps package directories, such as node_modules, to the errors that occur when the directory is missing."""
 FILE_NAME = re.compile(r"(\.(ya?ml|json|toml|ini|co?nf|cfg|env|xml|properties|sql|sh|py|pem|crt|key|txt)|[a-z]file)$")
-"""The names that are hardly ever those of a directory."""
+"""Matches names that almost always belong to files and not directories, such as ``config.yaml``."""
 ROOTLESS_OWNER = "on a rootless node without --keep-id, your files belong to the container's root"
 KEEP_ID_STEP = ("ctl down && ctl up --keep-id", "map that user to you, in containers with bind mounts")
 
@@ -33,7 +36,7 @@ def matching(log: Sequence[str], *patterns: str) -> list[str]:
 
 
 def check_mounts(checks: Checklist, subject: Subject) -> None:
-    """Add a reason for each mount that hides files of the image. That may be intended."""
+    """Add a note for each mount that hides files from the image. This is not an error, because it may be intended."""
     labels = {mount.path: mount.label for mount in subject.mounts()}
     facts = subject.facts() if labels else None
     if facts is None or not facts.has_files:
@@ -46,7 +49,7 @@ def check_mounts(checks: Checklist, subject: Subject) -> None:
 
 
 def hidden_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
-    """The mount that hides a file of the image, if one of the error messages names that file."""
+    """Report a mount that hides an image file that is mentioned in an error message."""
     if not errors:
         return None
     facts = subject.facts()
@@ -67,7 +70,7 @@ def hidden_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
 
 
 def _mention_of(directory: str, name: str) -> str:
-    """The pattern of an error about an entry of a directory. A module is named without its extension, in quotes."""
+    """Return a regular expression that matches mentions of a file, by path, by name or as a quoted module name."""
     path = re.escape(f"{directory}/{name}")
     module = re.escape(name.partition(".")[0] or name)
     file = rf"{path}|(?<![\w./-])(\./)?{re.escape(name)}" if "." in name else rf"{path}|\./{re.escape(name)}"
@@ -75,13 +78,13 @@ def _mention_of(directory: str, name: str) -> str:
 
 
 def doubtful_mounts(subject: Subject) -> Iterator[Finding]:
-    """The empty directories of the host that are mounted where a file seems to be meant."""
+    """Report empty host directories that are mounted at paths that look like file names."""
     named_as_files = [mount for mount in subject.mounts() if mount.host_path and FILE_NAME.search(mount.path)]
     return (_not_a_file(subject, mount) for mount in named_as_files if _is_empty_directory(subject, mount))
 
 
 def unwritable_workspace(subject: Subject) -> Iterator[Finding]:
-    """The bind mounts of a dev container that needs keep-id. Its user works by exec, so no error is in the log."""
+    """Report bind mounts that a dev container's user does not own, because the node runs without ``--keep-id``."""
     paths = [mount.path for mount in subject.mounts() if mount.host_path and not mount.is_read_only]
     facts = subject.facts() if paths else None
     if facts is not None and facts.bind_user and not facts.keeps_id:
@@ -102,7 +105,7 @@ def _not_a_file(subject: Subject, mount: Mount) -> Finding:
 
 
 def directory_for_file(subject: Subject, errors: Sequence[str]) -> Finding | None:
-    """The empty directory that is mounted in place of the file that one of the error messages is about."""
+    """Report an empty directory that is mounted where, according to an error message, a file is expected."""
     for mount in subject.mounts() if errors else ():
         is_named = matching(errors, rf"(?<![\w.-]){re.escape(basename(mount.path))}(?![\w./-])")
         # An error of read(2) has no path.
@@ -167,7 +170,7 @@ def _empty_host_directory(subject: Subject, missing: Sequence[str]) -> Finding |
 
 
 def _single_id(subject: Subject, log: Sequence[str]) -> Finding | None:
-    """The limit of a rootless node, if the log reports that a change of a user or an owner has failed."""
+    """Explain a failed chown or setuid on a rootless node that has only one user ID."""
     facts = subject.facts() if single_id.has_id_failure(log) else None
     if facts is None or facts.user_ids != 1:
         return None
@@ -196,7 +199,7 @@ def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def _read_only_root(subject: Subject) -> str:
-    """The clause for a read-only root filesystem; "" if it is writable."""
+    """Return a phrase that says that the root file system is read-only, or "" if it is writable."""
     clause = subject.term("it sets readOnlyRootFilesystem", "its root filesystem is read-only")
     return clause if subject.spec.securityContext.readOnlyRootFilesystem else ""
 

@@ -21,14 +21,14 @@ COMPLAINT = "not found|no such|can.?t |cannot|illegal|invalid|unknown|unexpected
 
 
 def shell_script(spec: core.Container) -> list[str]:
-    """The words after ``sh -c`` in a container's command; none if it does not begin with a shell."""
+    """Return the arguments after ``sh -c`` in a container's command, or an empty list for other commands."""
     words = [*spec.command, *spec.args]
     start = next((index + 1 for index, word in enumerate(words) if SHELL_FLAG.fullmatch(word)), 0)
     return words[start:] if start and basename(words[0]) in SHELLS else []
 
 
 def doubtful_command(subject: Subject) -> Iterator[Finding]:
-    """The words of a command that were meant for a shell, and that no shell interprets."""
+    """Report misuses of the shell in a command, such as ``&&`` without a shell or extra arguments after ``sh -c``."""
     spec = subject.spec
     words = [*spec.command, *spec.args]
     script = shell_script(spec)
@@ -43,7 +43,7 @@ def doubtful_command(subject: Subject) -> Iterator[Finding]:
 
 
 def why_not_started(subject: Subject, error: str) -> Finding | None:
-    """The cause of the runtime's error for a container that it could not start, if that is the program or a mount."""
+    """Explain a container start error that is caused by the executable or a mount. Return None for other errors."""
     for pattern, explain in (
         ("exec format error", _unknown_format),
         ("no such program|executable file not found|cannot exec: no such file", _missing_executable),
@@ -55,13 +55,13 @@ def why_not_started(subject: Subject, error: str) -> Finding | None:
 
 
 def _program(subject: Subject) -> "Program | None":
-    """The file that the container executes; None if not known."""
+    """Return details of the container's executable, or None if they are unavailable."""
     facts = subject.facts()
     return facts.program if facts is not None and facts.has_files else None
 
 
 def _change_file(subject: Subject, path: str, change: str) -> Step:
-    """A new image does not change a file that is mounted."""
+    """Suggest changing a file, either in the volume that provides the file or by rebuilding the image."""
     mount = subject.mount_of(path)
     return subject.edit(f"{change} (the file is in {mount.label})") if mount else subject.build(change)
 
@@ -78,7 +78,7 @@ def _unknown_format(subject: Subject) -> Finding:
 
 
 def _missing_executable(subject: Subject) -> Finding:
-    """The kernel reports the same error for a missing program and for a missing interpreter."""
+    """Explain a "not found" error at container start, which can mean a missing program or a missing interpreter."""
     program = _program(subject)
     command = list(subject.spec.command)
     name = program.name if program is not None else next(iter(command), "its ENTRYPOINT or CMD")
