@@ -14,7 +14,10 @@ def open_ports(pod: core.Pod, protocol: str, cluster: ClusterView) -> list[int]:
 
 
 def port_problem(pod: core.Pod, port: int, protocol: str, cluster: ClusterView) -> str:
-    """Why a pod refuses connections to a port, as the end of a sentence; "" if it listens there, or if unknown."""
+    """Describe why a pod refuses connections to a port.
+
+    Return "" if the port is open or the pod's sockets are unknown.
+    """
     ports = open_ports(pod, protocol, cluster)
     if cluster.sockets(pod) is None or port in ports:
         return ""

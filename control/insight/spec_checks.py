@@ -1,6 +1,6 @@
-"""Settings of a container that rarely do what their author meant, whatever its log says. Pure.
+"""Finds likely mistakes in a container's spec, without looking at its log.
 
-Each finding is a fact about the spec. It may be intended, so it is reported as a warning, not as a problem.
+The settings may be intended, so they are reported only as warnings. This module is pure (it does no I/O).
 """
 
 import re
@@ -16,11 +16,11 @@ from knarr.protos.k8s import core_v1_pb2 as core
 SHELL_REFERENCE = re.compile(r"\$\{?([A-Z_][A-Z0-9_]*)")
 REFERENCE = re.compile(r"(?<!\$)\$\(([A-Z_][A-Z0-9_]*)\)")
 SERVICE_VARIABLE = re.compile(r"_(SERVICE_HOST|PORT)")
-"""Part of the names of the variables that the kubelet sets for Services."""
+"""Matches the names of the environment variables that the kubelet sets for Services."""
 
 
 def find(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:
-    """The doubtful settings of one container. Each text is a complete clause."""
+    """Yield likely mistakes in a container's environment variables, mounts and proxy settings."""
     for check in (_references, _values, _mounts, _proxy):
         yield from check(pod, spec, cluster)
 

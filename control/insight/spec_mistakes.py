@@ -1,6 +1,7 @@
-"""Mistakes that explain an error in a log, and that only a pod can have. Pure.
+"""Traces errors in a container's log to Kubernetes-specific mistakes in the pod's spec.
 
-Each check needs both: the error in the log, and the setting in the spec. Neither alone is reported.
+A mistake is reported only if both the log error and the matching setting are found. This module is pure (it does no
+I/O).
 """
 
 import re
@@ -25,14 +26,14 @@ NOT_FOUND = re.compile(
 
 
 def find(pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView) -> Iterator[Finding]:
-    """The mistakes of one container. Each text is a complete clause."""
+    """Yield the mistakes in a container's spec that explain errors in its log."""
     for check in (_service_link, _trailing_newline, _port_conflict, _unset_variable, _missing_token, _missing_object):
         if finding := check(pod, spec, log, cluster):
             yield finding
 
 
 def _service_link(pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView) -> Finding | None:
-    """A Service named ``redis`` sets ``REDIS_PORT`` to a URL, and many programs expect a number there."""
+    """Detect a service link variable, such as ``REDIS_PORT=tcp://...``, that a program expected to be a port number."""
     addresses = {match[1] for line in log if REJECTED_VALUE.search(line) for match in SERVICE_LINK.finditer(line)}
     if not addresses:
         return None
@@ -74,7 +75,7 @@ def _port_conflict(pod: core.Pod, spec: core.Container, log: Sequence[str], clus
 
 
 def _unset_variable(pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView) -> Finding | None:
-    """A variable that the log asks for, if a ConfigMap or a Secret has that key."""
+    """Report a variable that is missing according to the log, but exists as a key in a ConfigMap or Secret."""
     names = requested_variables(log)
     defined = {*variables(pod, spec, cluster), *(variable.name for variable in spec.env)} if names else set()
     for name in (name for name in names if name not in defined):

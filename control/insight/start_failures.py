@@ -27,7 +27,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
 KINDS = {"configmap": ("ConfigMap", "configmap"), "secret": ("Secret", "secret generic")}
-"""The kind and the arguments of ``ctl create``, by the name that the kubelet's message uses."""
+"""Maps the words in kubelet messages to the object kind and the matching ``ctl create`` subcommand."""
 LIST_IMAGES_STEP = "ctl image ls", "list the images on this host"
 
 
@@ -51,7 +51,7 @@ def _find_cause(stuck: PodSubject, error: str) -> Finding | None:
 
 
 def _registry(stuck: PodSubject) -> str:
-    """The registry in the image name; "" for Docker Hub."""
+    """Return the registry host in the image name, or "" if the name has no host."""
     return stuck.spec.image.partition("/")[0] if has_host(stuck.spec.image) else ""
 
 
@@ -158,7 +158,7 @@ def _check_again(stuck: PodSubject) -> Step:
 
 
 def _similar_config(stuck: PodSubject, kind: str, name: str) -> str:
-    """A hint at the object that the pod may mean, in parentheses."""
+    """Return a hint about a ConfigMap or Secret with a similar name or in another namespace, or ""."""
     namespace = stuck.pod.metadata.namespace
     others = [obj.metadata for obj in stuck.cluster.nearby(f"{kind.lower()}s", namespace)]
     for other in similar_names(name, [item.name for item in others if item.namespace == namespace], 0.8):
@@ -183,7 +183,7 @@ def _missing_key(stuck: PodSubject, key: str, word: str, name: str) -> Finding:
 
 
 def _missing_volume_key(stuck: PodSubject, volume_name: str, word: str, key: str) -> Finding:
-    """The kubelet's message names the volume, but not its ConfigMap or Secret."""
+    """Explain that a volume refers to a key that is missing from its ConfigMap or Secret."""
     word = "secret" if word.lower() == "secret" else "configmap"
     for volume in stuck.pod.spec.volumes:
         if volume.name == volume_name and (name := _source_of_key(volume.volumeSource, word, key)):
@@ -241,4 +241,4 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (r"hostPath (.*) cannot be created on the host", _denied_host_path),
     (rf"persistent volume {NAME}: (.*) is not on this node", _missing_volume_data),
 )
-"""Patterns for ``reason: message``. The first match applies, and its groups are passed as additional arguments."""
+"""Patterns for kubelet errors, each with the function that explains the error. The first match applies."""

@@ -46,7 +46,7 @@ def timeline(
 
 
 def _write_spans(version: pb.Version) -> Iterator[pb.Span]:
-    """The request and the commit of one write."""
+    """Yield the trace spans for one API write, covering the request and the storage commit."""
     if not version.time:
         return
     end = seconds(version.time)
@@ -65,7 +65,7 @@ def _write_spans(version: pb.Version) -> Iterator[pb.Span]:
 
 
 def _component_spans(versions: Sequence[pb.Version], calls: Sequence[pb.Span]) -> Iterator[pb.Span]:
-    """The components' spans between the writes of the pod."""
+    """Yield trace spans for the scheduler's and kubelet's work, inferred from the gaps between writes to the pod."""
     created = next((v for v in versions if v.verb == "create"), None)
     bound = next((v for v in versions if any(text.startswith("spec.nodeName: ") for text in v.changes)), None)
     ready = next((v for v in versions if STARTED in v.changes), None)

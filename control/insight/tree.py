@@ -31,11 +31,14 @@ REFERENCED = {
 """The resources in which the references of Gateway API objects are looked up, by ``Kind.group``."""
 
 Owned = dict[str, list[ApiObject]]
-"""The objects by the uid of each owner."""
+"""A mapping from an owner's UID to the objects that it owns."""
 
 
 def tree(obj: Any, cluster: ClusterView, kinds: Iterable[str]) -> pb.Branch:
-    """The tree below an object, with its owners above. ``kinds`` are the plurals to search for owned objects."""
+    """Build the tree of an object's owners and dependents, or of the request path for networking objects.
+
+    ``kinds`` lists the resources to search for owned objects.
+    """
     kind = builtin_kind(obj)
     if kind == "Ingress":
         return _branch(obj, "", cluster, _routes(obj, cluster))
@@ -138,7 +141,7 @@ def _backends(route: ApiObject, cluster: ClusterView) -> Iterator[pb.Branch]:
 def _reference_branch(
     source: ApiObject, target: Reference, plural: str, relation: str, cluster: ClusterView
 ) -> pb.Branch:
-    """The branch of a reference. It is looked up in ``plural``, unless it names another kind."""
+    """Build the tree node for a referenced object. A reference to an unexpected kind is marked as "not checked"."""
     version = f"{target.group}/v1".removeprefix("/")
     ref = pb.ObjectRef(api_version=version, kind=target.kind, namespace=target.namespace, name=target.name)
     branch = pb.Branch(object=ref, relation=relation, state="not checked")
@@ -152,7 +155,7 @@ def _reference_branch(
 
 
 def _with_namespace(branch: pb.Branch, above: str) -> pb.Branch:
-    """Name the namespace of a branch if it differs from the one above."""
+    """Add the namespace to a tree node's text if it differs from the parent node's namespace."""
     if branch.object.namespace not in ("", above):
         branch.state = f"{branch.state} (namespace {branch.object.namespace})".lstrip()
     return branch

@@ -16,11 +16,11 @@ from knarr.protos.k8s.resource_pb2 import Quantity
 SIZES = ("memory", "ephemeral-storage")
 TOO_SMALL_BYTES = 64 << 10
 GIBIBYTES_MAX = 32
-"""A number without a unit up to this one is taken to mean Gi. The API server also stores 2000m as 2."""
+"""The largest unitless number for which Gi is suggested instead of Mi."""
 
 
 def mistyped(pod: core.Pod, cluster: ClusterView, part: str) -> Iterator[Finding]:
-    """The mistyped ``limits`` or ``requests`` of a pod and its containers. Each text is a complete clause."""
+    """Report memory or storage amounts with a mistyped unit, such as 128m. ``part`` is "limits" or "requests"."""
     holders = [(spec.name, spec.resources) for spec in (*pod.spec.initContainers, *pod.spec.containers)]
     for name, requirements in (*holders, ("", pod.spec.resources)):
         fixes = {key: _corrections(getattr(requirements, key)) for key in ("limits", "requests")}

@@ -62,7 +62,10 @@ def why(
 def explain_with_causes(
     obj: ApiObject, cluster: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
 ) -> pb.WhyResponse:
-    """The explanation of an object, continued by those of its causes. The steps of the last cause come first."""
+    """Explain an object, and follow the chain of causes through other objects.
+
+    Fixes for the root cause are listed first.
+    """
     chain = [_explain_object(obj, cluster, then, namespaced)]
     while chain[-1].HasField("cause") and all(link.object != chain[-1].cause for link in chain):
         chain.append(_explain_object(cluster.resolve(chain[-1].cause), cluster, None, ()))
@@ -103,7 +106,10 @@ def _explain_object(
 
 
 def _placement(pod: core.Pod, cluster: ClusterView, then: ClusterView | None) -> Placement | None:
-    """The scheduler's decision; None if it does not matter, or the caller may not see the nodes."""
+    """Recompute the scheduler's decision for a pod.
+
+    Return None if the decision is irrelevant or the data is unavailable.
+    """
     state = then if pod.spec.nodeName else cluster
     if state is None or meta.is_deleting(pod) or meta.pod_is_finished(pod):
         return None

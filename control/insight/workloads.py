@@ -141,7 +141,7 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
 
 
 def _examine_ready_pods(checks: Checklist, pods: Sequence[core.Pod], cluster: ClusterView) -> core.Pod | None:
-    """Add the checks of the first of ``pods``. Stops at a pod that has a problem, and returns it."""
+    """Check the first few pods in the list, and return the first pod that has a problem, if any."""
     if len(pods) > EXAMINED_MAX:
         checks.skip(count(len(pods) - EXAMINED_MAX, "more pod"), f"only {EXAMINED_MAX} are examined")
     for pod in pods[:EXAMINED_MAX]:
@@ -155,7 +155,7 @@ def _examine_ready_pods(checks: Checklist, pods: Sequence[core.Pod], cluster: Cl
 
 
 def why_starting(pods: Sequence[core.Pod], cluster: ClusterView) -> str:
-    """The state of one of these unready pods, if they are all starting normally; otherwise ""."""
+    """Return a summary of one pod's state if the unready pods appear to be starting normally, or else ""."""
     oldest = sorted(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)[:EXAMINED_MAX]
     examined = [_least_healthy_pod(pods), *oldest] if pods else []
     if examined and all(why_pod(pod, cluster, None).is_progressing for pod in examined):
@@ -164,7 +164,7 @@ def why_starting(pods: Sequence[core.Pod], cluster: ClusterView) -> str:
 
 
 def _outdated_pods(owner: Any, pods: Iterable[core.Pod]) -> list[core.Pod]:
-    """Those of a StatefulSet's pods that do not have its current template."""
+    """Return the StatefulSet pods that were created from an older template."""
     revision = owner.status.updateRevision if kind_name(owner) == "StatefulSet" else ""
     return [
         pod for pod in pods if revision and pod.metadata.labels.get("controller-revision-hash", revision) != revision
@@ -184,7 +184,7 @@ def _check_update_strategy(checks: Checklist, owner: apps.StatefulSet, pods: Seq
 
 
 def _check_service_name(checks: Checklist, owner: apps.StatefulSet, cluster: ClusterView) -> None:
-    """The pods of a StatefulSet have DNS names only if its serviceName is an existing Service."""
+    """Warn if a StatefulSet's serviceName does not exist, because its pods then have no DNS names."""
     name, namespace = owner.spec.serviceName, owner.metadata.namespace
     if not name or cluster.visible("services", namespace) is None:
         return
@@ -196,7 +196,7 @@ def _check_service_name(checks: Checklist, owner: apps.StatefulSet, cluster: Clu
 
 
 def _check_unused_claims(checks: Checklist, owner: ApiObject, cluster: ClusterView) -> None:
-    """Warn about a claim that is named for a workload without claims, if no pod uses it."""
+    """Warn if a workload uses no claims, although an unused claim is named after the workload."""
     name, namespace = owner.metadata.name, owner.metadata.namespace
     if any(any(claims.used_by(pod)) for pod in pods_of(owner, cluster)):
         return
@@ -224,7 +224,7 @@ def _least_healthy_pod(pods: Iterable[core.Pod]) -> core.Pod:
 
 
 def _creation_error(owner: ApiObject, cluster: ClusterView) -> str:
-    """The error with which the API server rejects the controller's pods; "" if there is none."""
+    """Return the error with which the API server rejects a workload's pods, or "" if there is no error."""
     controllers: Sequence[Any] = cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]
     for controller in controllers:
         event = cluster.last_event(controller, "FailedCreate", "SuccessfulCreate")
@@ -261,7 +261,7 @@ def _rollout(deployment: apps.Deployment, cluster: ClusterView) -> Iterator[pb.R
 
 
 def _unready_reasons(pods: Sequence[core.Pod]) -> Iterator[pb.Reason]:
-    """The pods that are not ready, by their state."""
+    """Summarize unready pods, grouped by their state."""
     by_state: dict[str, list[core.Pod]] = {}
     for pod in pods:
         by_state.setdefault(status_of(pod), []).append(pod)
@@ -271,7 +271,7 @@ def _unready_reasons(pods: Sequence[core.Pod]) -> Iterator[pb.Reason]:
 
 
 def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
-    """Explain a Job. Reading its logs is suggested only while it has pods."""
+    """Explain the state of a Job."""
     name = f"Job {job.metadata.name}"
     pods = cluster.of(job, "pods")
     logs = [(f"ctl logs {object_arg(job)}{namespace_flag(job)}", "show the logs of its pods")] if pods else []
@@ -311,7 +311,7 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
 
 
 def why_cronjob(cronjob: batch.CronJob, cluster: ClusterView) -> pb.WhyResponse:
-    """Explain a CronJob by its newest job."""
+    """Explain the state of a CronJob, based on its most recent Jobs."""
     name = f"CronJob {cronjob.metadata.name}"
     job = max(cluster.of(cronjob, "jobs"), key=lambda job: job.metadata.creationTimestamp.seconds, default=None)
     if cronjob.spec.suspend:

@@ -1,6 +1,7 @@
-"""Mistakes in a container's arguments, variables and privileges that explain an error in its log. Pure.
+"""Traces errors in a container's log to mistakes in its arguments, environment or privileges.
 
-Each check needs both: the error in the log, and the setting. Neither alone is reported.
+A mistake is reported only if both the log error and the matching setting are found. This module is pure (it does no
+I/O).
 """
 
 import re
@@ -29,9 +30,9 @@ CAPABILITIES = {
     "NET_ADMIN": r"iptables|RTNETLINK|SIOC|TUNSETIFF",
     "SYS_ADMIN": r"\bmount|sethostname",
 }
-"""What the log of a program mentions if it lacks each capability."""
+"""For each Linux capability, a pattern for the operations that fail without the capability."""
 OPTIONAL_CAPABILITIES = ("NET_ADMIN", "SYS_ADMIN")
-"""Those that a container does not have by default."""
+"""The checked capabilities that containers do not get by default."""
 
 
 def requested_variables(log: Sequence[str]) -> list[str]:
@@ -106,7 +107,7 @@ def _missing_capability(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def _capability_names(names: Sequence[str]) -> set[str]:
-    """The names in one spelling: a spec may have any case, and the prefix CAP_."""
+    """Normalize capability names to uppercase without the CAP_ prefix."""
     return {name.upper().removeprefix("CAP_") for name in names}
 
 
@@ -128,7 +129,7 @@ def _quoted_value(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def _foreign_address(subject: Subject, log: Sequence[str]) -> Finding | None:
-    """An address that the program is told to listen on, and that the kernel rejects."""
+    """Report that a program is configured to listen on an IP address that the container does not have."""
     errors = " ".join(matching(log, "assign requested address|address not available|EADDRNOTAVAIL"))
     spec = subject.spec
     # connect(2) fails with the same error if it finds no local address or port to use.

@@ -1,4 +1,7 @@
-"""What the shared checks know about a container, and how they suggest changes to it. Pure."""
+"""The common interface through which diagnostic checks examine pod containers and Docker containers.
+
+This module is pure (it does no I/O).
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
@@ -14,12 +17,12 @@ if TYPE_CHECKING:
 DEFAULT_SHM_BYTES = 64 << 20
 """The size of /dev/shm that Docker and CRI runtimes give a container by default."""
 DEV_PROJECT = "knarr.dev/project"
-"""The label of the pods and containers of ``ctl dev``."""
+"""The label that marks the pods and containers created by ``ctl dev``."""
 RESET = "or, if you do not need its data, delete it"
 
 
 class Mount(NamedTuple):
-    """``label`` names it in a sentence: ``volume data``. ``host_path`` is set for a bind mount or a hostPath volume."""
+    """A mount in a container. ``label`` is a description for messages, such as "volume data"."""
 
     path: str
     label: str
@@ -28,26 +31,32 @@ class Mount(NamedTuple):
 
 
 class Subject(ABC):
-    """``spec`` has the image, command, variables and security context. Docker's settings are converted."""
+    """A container that is being diagnosed, either in a pod or in Docker.
+
+    ``spec`` holds its settings in Kubernetes form.
+    """
 
     spec: core.Container
 
     @property
     @abstractmethod
     def name(self) -> str:
-        """The name of its service or workload."""
+        """The name of the container's workload or Compose service."""
 
     @abstractmethod
     def facts(self) -> "InspectResponse | None":
-        """What the runtime has found out about its files; None if not known. It may cost a request to the node."""
+        """Return the runtime's report on the container's files, or None if unavailable.
+
+        This may require a request to the node.
+        """
 
     @abstractmethod
     def mounts(self) -> Sequence[Mount]:
-        """Its mounts."""
+        """Return the container's mounts."""
 
     @abstractmethod
     def variables(self) -> Mapping[str, str | None]:
-        """Its variables. A value that the caller may not read is None."""
+        """Return the container's environment variables. Values that the user may not read are None."""
 
     @abstractmethod
     def shm_bytes(self) -> int:
@@ -55,51 +64,54 @@ class Subject(ABC):
 
     @abstractmethod
     def volume_sharing(self) -> Finding | None:
-        """Another running pod or container that uses one of its volumes."""
+        """Report another running pod or container that shares a volume with this container, if any."""
 
     @abstractmethod
     def peers(self) -> Sequence["Subject"]:
-        """The other containers in its namespace, or in its networks."""
+        """Return the other containers in the same Kubernetes namespace or Docker networks."""
 
     @abstractmethod
     def reset_data(self) -> Step:
-        """The step that starts it again with empty volumes."""
+        """Suggest a command for discarding the data in the container's volumes."""
 
     @abstractmethod
     def wrong_architecture(self) -> Finding:
-        """The finding for an executable that was built for another CPU."""
+        """Explain that the container's executable was built for a different CPU architecture."""
 
     @abstractmethod
     def term(self, pod: str, docker: str) -> str:
-        """The one of two wordings that applies to it."""
+        """Return the text ``pod`` for a pod's container, or the text ``docker`` for a Docker container."""
 
     @abstractmethod
     def edit(self, change: str) -> Step:
-        """The step for a change of its settings, which ``change`` describes as an imperative."""
+        """Suggest changing the container's settings. ``change`` is an instruction such as "raise its memory limit"."""
 
     @abstractmethod
     def patch(self, fields: dict[str, object], change: str) -> Step:
-        """Like ``edit``. For a pod, the step merges ``fields`` into the container."""
+        """Suggest changing the container's settings.
+
+        For a pod, the suggested command patches ``fields`` into the container.
+        """
 
     @abstractmethod
     def add_scratch_space(self, path: str) -> Step:
-        """The step that provides temporary storage at /tmp or /dev/shm."""
+        """Suggest how to provide temporary storage at /tmp or /dev/shm."""
 
     @abstractmethod
     def grant(self, file: "DeniedFile", mount: Mount) -> Step:
-        """The step that gives its user access to a file in a mount."""
+        """Suggest how to give the container's user access to a mounted file."""
 
     def configuration_files(self) -> Collection[str]:
         """The paths of the files that ConfigMaps and Secrets provide."""
         return ()
 
     def user(self) -> int:
-        """Its user ID; 0 if that is not known."""
+        """Return the container's user ID, or 0 if it is unknown."""
         facts = self.facts()
         return facts.user if facts is not None else 0
 
     def build(self, change: str, flags: str = "") -> Step:
-        """The step that builds its image."""
+        """Suggest a command that builds the container's image."""
         return f"ctl image build{flags} -t {quote(self.spec.image)} DIRECTORY", change
 
     def mount_of(self, path: str) -> Mount | None:

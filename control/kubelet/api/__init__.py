@@ -1,1 +1,1 @@
-"""The kubelet's APIs: gRPC for knarr's API server, and HTTP for that of Kubernetes, metrics-server and Prometheus."""
+"""The kubelet's APIs. knarr's API server uses gRPC, while Kubernetes, metrics-server and Prometheus use HTTP."""

@@ -19,11 +19,11 @@ MASTERS = "system:masters"
 AUTHENTICATED = "system:authenticated"
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 COARSE = {"stats": "stats", "metrics": "metrics", "logs": "log", "checkpoint": "checkpoint"}
-"""The subresource for each first part of a path; all others need ``proxy``."""
+"""Maps the first segment of a URL path to the node subresource that authorizes it. Other paths need ``nodes/proxy``."""
 FINE_GRAINED = {"pods": "pods", "runningpods": "pods", "healthz": "healthz", "configz": "configz"}
 """Fine-grained subresources that are accepted in place of ``proxy``."""
 TOKEN_S, ALLOWED_S, DENIED_S = 120.0, 300.0, 30.0
-"""How long responses of the API server are cached, seconds. Kubernetes' defaults."""
+"""How many seconds to cache token reviews, allowed requests and denied requests. These are Kubernetes' defaults."""
 CACHE_MAX = 4096
 
 
@@ -36,13 +36,13 @@ class Caller:
 
 
 def subresources(path: str) -> list[str]:
-    """The subresources of ``nodes`` of which a client needs one. Pure."""
+    """Return the ``nodes`` subresources that grant access to a URL path. Any one is sufficient."""
     first = path.strip("/").partition("/")[0]
     return [*([FINE_GRAINED[first]] if first in FINE_GRAINED else []), COARSE.get(first, "proxy")]
 
 
 def caller_of(certificate: Mapping[str, Any]) -> Caller:
-    """The user of a client certificate, as ``ssl`` describes it. Pure."""
+    """Return the user and groups in a client certificate, given in the format of ``getpeercert()``."""
     names = [pair for part in certificate.get("subject", ()) for pair in part]
     users = [value for key, value in names if key == "commonName"]
     groups = [value for key, value in names if key == "organizationName"]
@@ -58,7 +58,7 @@ class Access:
         self._decisions: dict[tuple[Any, ...], tuple[float, Any]] = {}
 
     async def admit(self, certificate: Mapping[str, Any] | None, authorization: str, method: str, path: str) -> None:
-        """Check a request over TLS. Raises Unauthorized, Forbidden, or the error of the apiserver."""
+        """Authenticate and authorize a request. Raises Unauthorized, Forbidden or another ApiError."""
         caller = caller_of(certificate) if certificate else await self._caller_of_token(authorization)
         if MASTERS in caller.groups:
             return

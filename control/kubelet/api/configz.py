@@ -7,7 +7,7 @@ from knarr.control.kubelet.config.settings import API_VERSION, KIND, effective_c
 
 
 def configuration(args: argparse.Namespace) -> dict[str, Any]:
-    """The settings of flags and file, under Kubernetes' names, defaults included."""
+    """Return the kubelet's effective settings as a KubeletConfiguration, including defaults."""
     address, _, port = args.listen.rpartition(":")
     return {
         "kind": KIND,
