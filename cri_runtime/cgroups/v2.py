@@ -22,12 +22,14 @@ from knarr.linux.privileges import PRIVILEGES
 
 CONTROLLERS = ("cpu", "memory", "pids", "cpuset", "hugetlb", "io")
 TOP_LEAF = "init"
-"""Where the processes of ``top`` move when it is not the root cgroup, as inside a container. Only the root may both
-hold processes and enable controllers for its children."""
+"""The child cgroup into which existing processes are moved when knarr runs inside a container.
+
+A non-root cgroup cannot both contain processes and enable controllers for its children.
+"""
 
 
 class V2:
-    """See :class:`knarr.cri_runtime.cgroups.base.Cgroups`; ``top`` is where cgroup2 is mounted."""
+    """The cgroup v2 implementation. ``top`` is the mount point of the cgroup2 file system."""
 
     version = "v2"
 
@@ -35,11 +37,9 @@ class V2:
         self._top = top
 
     def missing_ancestors(self, path: str) -> list[str]:
-        """See the protocol."""
         return [above for above in ancestors(path) if not self._dir(above).exists()]
 
     def create(self, path: str, limits: Limits) -> Join:
-        """See the protocol."""
         try:
             self._dir(path).mkdir(parents=True, exist_ok=True)
             self.delegate(path)
@@ -50,7 +50,6 @@ class V2:
         return self.join(path)
 
     def apply(self, path: str, limits: Limits) -> None:
-        """See the protocol."""
         directory = self._dir(path)
         if limits.memory_bytes > 0:
             _refuse_less_than_used(directory, limits.memory_bytes)
@@ -62,41 +61,32 @@ class V2:
             restrict(directory, limits.devices)
 
     def join(self, path: str) -> Join:
-        """See the protocol."""
         directory = self._dir(path)
         return Join((), str(directory), str(directory / "memory.events"))
 
     def kill(self, path: str) -> None:
-        """See the protocol."""
         if (self._dir(path) / "cgroup.kill").exists():
             write(self._dir(path) / "cgroup.kill", "1")
 
     def freeze(self, path: str, frozen: bool) -> None:
-        """See the protocol."""
         write(self._dir(path) / "cgroup.freeze", str(int(frozen)))
 
     def is_frozen(self, path: str) -> bool:
-        """See the protocol."""
         return read(self._dir(path) / "cgroup.freeze") == "1"
 
     def pids(self, path: str) -> list[int]:
-        """See the protocol."""
         return pids_of(self._dir(path))
 
     def remove(self, path: str) -> bool:
-        """See the protocol."""
         return remove_tree(self._dir(path))
 
     def children(self, path: str) -> list[str]:
-        """See the protocol."""
         return subdirectory_names(self._dir(path))
 
     def mounts(self, in_all_hierarchies: bool = False) -> list[tuple[str, str, str]]:
-        """See the protocol."""
         return [("cgroup2", "", "")]
 
     def usage(self, path: str) -> Usage | None:
-        """See the protocol."""
         directory = self._dir(path)
         if not directory.exists():
             return None
@@ -115,7 +105,6 @@ class V2:
         )
 
     def counters(self, path: str) -> dict[str, int]:
-        """See the protocol."""
         directory = self._dir(path)
         cpu, memory, events = (read_table(directory / name) for name in ("cpu.stat", "memory.stat", "memory.events"))
         counters = {
@@ -139,8 +128,7 @@ class V2:
         return self._top / path.strip("/")
 
     def delegate(self, path: str) -> None:
-        """Enable the controllers of every ancestor for its children. Skip a controller that an ancestor lacks. Raises
-        CgroupError."""
+        """Enable the available controllers in every ancestor of a cgroup. Raises CgroupError."""
         directory = self._top
         for name in path.strip("/").split("/"):
             available = set(read(directory / "cgroup.controllers").split()) & set(CONTROLLERS)
@@ -161,8 +149,11 @@ class V2:
 
 
 def _should_write(file: Path, value: str) -> bool:
-    """Whether to write a limit. If the controller is disabled or not delegated, a share or "no limit" is skipped,
-    and any other limit raises CgroupError."""
+    """Return whether a value should be written to a cgroup file.
+
+    If the file's controller is unavailable, CPU weights and "unlimited" values are skipped, and real limits raise
+    CgroupError.
+    """
     if file.name == "memory.oom.group":  # the kubelet sets it for every container, also where memory has no controller
         return file.exists()
     controller = file.name.partition(".")[0]
@@ -179,7 +170,7 @@ def _should_write(file: Path, value: str) -> bool:
 
 
 def _move_processes(source: Path, target: Path) -> None:
-    """Move all processes, also those that are forked meanwhile. Raises CgroupError."""
+    """Move all processes to another cgroup, including processes that are forked during the move. Raises CgroupError."""
     target.mkdir(exist_ok=True)
     while pids := read(source / "cgroup.procs").split():
         for pid in pids:
@@ -191,8 +182,7 @@ def _move_processes(source: Path, target: Path) -> None:
 
 
 def _refuse_less_than_used(directory: Path, memory_bytes: int) -> None:
-    """Refuse a limit below the memory that cannot be reclaimed. The kernel does so in v1, but in v2 it would kill
-    processes instead. Raises CgroupError."""
+    """Raise CgroupError if a memory limit is below the unreclaimable usage, because cgroup v2 would kill processes."""
     stat = read_table(directory / "memory.stat")
     used = (read_int(directory / "memory.current") or 0) - stat.get("file", 0) + stat.get("shmem", 0)
     if memory_bytes < used:

@@ -1,1 +1,4 @@
-"""The runtime's wrappers of system calls: the kernel's names, and no policy. Kernel interfaces use ctypes here only."""
+"""Thin wrappers around the Linux system calls that the runtime needs.
+
+The runtime's ctypes calls into the kernel belong here.
+"""

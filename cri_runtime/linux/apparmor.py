@@ -13,7 +13,10 @@ _ENABLED = "/sys/module/apparmor/parameters/enabled"
 _PROFILES = "/sys/kernel/security/apparmor/profiles"
 _REVISION = "/sys/kernel/security/apparmor/revision"
 _ATTRIBUTES = ("/proc/self/attr/apparmor/exec", "/proc/self/attr/exec")
-"""The second belongs to the first security module that was loaded. Before Linux 5.8 it is the only one."""
+"""The files that set the AppArmor profile for the next exec, in order of preference.
+
+The first path requires Linux 5.8.
+"""
 
 
 def is_enabled() -> bool:
@@ -26,7 +29,7 @@ def is_enabled() -> bool:
 
 
 def loaded_profiles() -> "frozenset[str] | None":
-    """The names of the loaded profiles; None if unknown because securityfs is not mounted."""
+    """Return the names of the loaded AppArmor profiles, or None if they cannot be read from securityfs."""
     try:
         with open(_PROFILES) as file:
             return frozenset(line.rpartition(" (")[0] for line in file)
@@ -35,8 +38,10 @@ def loaded_profiles() -> "frozenset[str] | None":
 
 
 def revision() -> str:
-    """A value that changes whenever a profile is loaded, replaced or unloaded. If the kernel does not report that, it
-    changes on every call."""
+    """Return a value that changes whenever the loaded AppArmor profiles change.
+
+    If the kernel provides no revision number, every call returns a new value.
+    """
     try:
         with Held(os.open(_REVISION, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) as fd:
             return os.read(fd, 32).decode()  # read once: the next read waits for a change
@@ -45,10 +50,10 @@ def revision() -> str:
 
 
 def exec_attribute() -> str:
-    """The file into which a process writes ``exec PROFILE``. What it executes next runs under that profile, and so do
-    its children that execute. Raises OSError when there is none.
+    """Return the /proc file that sets the AppArmor profile for the next exec. Raises OSError if there is no such file.
 
-    The setting survives a change of user. So write it while /proc is the host's: a container may have replaced its own.
+    Write ``exec PROFILE`` to the file before entering the container, whose /proc cannot be trusted. The setting
+    survives a change of user.
     """
     for path in _ATTRIBUTES:
         if os.path.exists(path):

@@ -29,7 +29,7 @@ def architectures() -> list[str]:
 
 
 def can_run(architecture: str) -> bool:
-    """Whether a container can run programs of an architecture, by its name in images."""
+    """Return whether containers can run programs for an architecture such as "arm64", natively or by emulation."""
     machine = platform.machine()
     if architecture == _NATIVE_ARCHITECTURES.get(machine, machine) or (architecture, machine) == ("386", "x86_64"):
         return True
@@ -41,9 +41,9 @@ def can_run(architecture: str) -> bool:
 
 
 def has_interpreter(architecture: str, rules: Iterable[str]) -> bool:
-    """Pure: whether one of the registered ``rules`` runs programs of the architecture, in every container.
+    """Return whether a binfmt_misc rule can run an architecture's programs inside containers.
 
-    That needs the flag F: the interpreter was opened when it was registered, and is not looked up in the image.
+    The rule needs the F flag, without which the kernel looks for the interpreter in the container's image.
     """
     if architecture not in _ELF:
         return False

@@ -31,7 +31,7 @@ ENOSYS = 38
 
 AUDIT_ARCH = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7, "x86": 0x40000003, "arm": 0x40000028}
 COMPAT_ABIS = {"x86_64": ("x86", "x32"), "aarch64": ("arm",)}
-"""The 32-bit ABIs of each machine."""
+"""The 32-bit ABIs that each 64-bit architecture also supports."""
 WORD = 0xFFFFFFFF
 X32_BIT = 0x40000000
 
@@ -42,7 +42,7 @@ _NR, _ARCH, _ARGS = 0, 4, 16
 
 
 class Op(Enum):
-    """How an argument is compared; names as in the OCI runtime specification."""
+    """A comparison operator for system call arguments, named as in the OCI runtime specification."""
 
     NE = "SCMP_CMP_NE"
     LT = "SCMP_CMP_LT"
@@ -55,7 +55,7 @@ class Op(Enum):
 
 @dataclass(frozen=True)
 class Arg:
-    """A test of argument ``index`` against ``value``; MASKED_EQ: ``arg & value == value_two``."""
+    """A condition on one system call argument. MASKED_EQ tests whether ``arg & value == value_two``."""
 
     index: int
     op: Op
@@ -65,7 +65,7 @@ class Arg:
 
 @dataclass(frozen=True)
 class Rule:
-    """The calls ``names`` get ``action`` when all ``args`` hold."""
+    """A seccomp rule, which applies an action to the named system calls if all argument conditions hold."""
 
     names: tuple[str, ...]
     action: int = ALLOW
@@ -74,7 +74,7 @@ class Rule:
 
 @dataclass(frozen=True)
 class Profile:
-    """Rules, and the action for every call to which none applies."""
+    """A seccomp profile, consisting of rules and a default action."""
 
     default_action: int
     rules: tuple[Rule, ...] = ()
@@ -83,14 +83,14 @@ class Profile:
 
 
 Instruction = tuple[int, int, int, int]
-"""(code, jump if true, jump if false, k): a jump is the number of instructions to skip, and k is the operand."""
+"""A classic BPF instruction, as (opcode, jump offset if true, jump offset if false, operand)."""
 
 
 def assemble(profile: Profile, machine: str) -> bytes:
-    """The program for ``machine`` (``x86_64``, ``aarch64``) as an array of ``struct sock_filter``.
+    """Compile a seccomp profile to an array of ``struct sock_filter``, for "x86_64" or "aarch64".
 
-    Names that the machine does not have are skipped. Among rules for one call those with arguments are tried first,
-    in their order. Raises ValueError when the program would exceed the kernel's 4096 instructions.
+    Unknown system call names are skipped. Rules with argument conditions are tried first, in order. Raises ValueError
+    if the program exceeds the kernel's limit of 4096 instructions.
     """
     program = _sections(profile, machine)
     if len(program) > 4096:
@@ -99,10 +99,11 @@ def assemble(profile: Profile, machine: str) -> bytes:
 
 
 def _sections(profile: Profile, machine: str) -> list[Instruction]:
-    """Choose the section for the ABI of the call. x32 has the architecture of x86_64, and a flag in its numbers."""
+    """Return the complete BPF program, with one section for each ABI."""
     kill: _Body = ((_RET, 0, 0, KILL_PROCESS),)
     abis = [machine, *(abi for abi in COMPAT_ABIS[machine] if abi in profile.abis)]
     ranges = {abi: _ranges(profile, abi) for abi in abis}
+    # x32 calls have the architecture value of x86_64, and are marked by a bit in the call number.
     if machine == "x86_64":
         x32 = [(X32_BIT + first, body) for first, body in ranges.pop("x32", [(0, kill)])]
         # A tracer skips a call by setting its number to -1, which is not a call of x32.
@@ -118,11 +119,10 @@ _Body = tuple[Instruction, ...]
 
 
 def _ranges(profile: Profile, abi: str) -> list[tuple[int, _Body]]:
-    """Ranges of calls, ``(first number, instructions)``, in ascending order from 0. Each range extends to the next, and
-    neighbors differ.
+    """Group consecutive system call numbers that are handled alike, as ``(first number, instructions)``.
 
-    If the profile refuses calls by default, those that are unknown or newer than all that it names get ENOSYS, as with
-    runc: a C library then falls back to an older call.
+    If the profile denies by default, calls that are unknown or newer than the profile fail with ENOSYS, as in runc.
+    This makes C libraries fall back to older calls.
     """
     numbers = numbers_of(abi)
     rules = _rules_by_name(profile, abi)
@@ -142,7 +142,7 @@ def _ranges(profile: Profile, abi: str) -> list[tuple[int, _Body]]:
 
 
 def _rules_by_name(profile: Profile, abi: str) -> dict[str, list[Rule]]:
-    """The rules for each call of an ABI that has any."""
+    """Group a profile's rules by system call name, for the calls that exist in an ABI."""
     rules: dict[str, list[Rule]] = {}
     for rule in profile.rules:
         for name in rule.names:
@@ -157,10 +157,10 @@ def _rules_by_name(profile: Profile, abi: str) -> dict[str, list[Rule]]:
 def _multiplexer_rules(
     rules: dict[str, list[Rule]], multiplexer: str, operations: dict[str, int], mask: int
 ) -> list[Rule]:
-    """The rules for socketcall or ipc that follow from the rules for their operations.
+    """Derive rules for socketcall(2) or ipc(2) from the rules for the calls that they multiplex.
 
-    A filter cannot see the arguments of an operation. So a rule that tests them refuses the whole operation, or does
-    not allow it, unless the profile has a rule for the multiplexer itself.
+    A filter cannot see the arguments of a multiplexed call. Conditional denials therefore become unconditional, and
+    conditional permissions are dropped, unless the profile has a rule for the multiplexer itself.
     """
     own = rules.get(multiplexer, [])
     derived = []
@@ -182,7 +182,7 @@ def _body(rules: list[Rule], default_action: int, is_64_bit: bool) -> _Body:
 
 
 def _conjunction(rule: Rule, is_64_bit: bool) -> list[Instruction]:
-    """The instructions of a rule with arguments: its tests, then the result. A failed test jumps past the result."""
+    """Compile a rule with argument conditions. If any condition fails, execution continues after the rule."""
     tail: list[Instruction] = [(_RET, 0, 0, rule.action)]
     for arg in reversed(rule.args):
         high, low = _test(arg)
@@ -196,8 +196,10 @@ _FAIL = -2
 
 
 def _test(arg: Arg) -> tuple[list[Instruction], list[Instruction]]:
-    """Compare the upper and the lower half of an argument. Jumps to _PASS and _FAIL are symbolic until
-    :func:`_resolve`."""
+    """Return the instructions that test the upper and the lower 32 bits of an argument.
+
+    Jump targets are left symbolic.
+    """
     low, high = arg.value & WORD, arg.value >> 32
     load_high, load_low = (_LD, 0, 0, _ARGS + 8 * arg.index + 4), (_LD, 0, 0, _ARGS + 8 * arg.index)
     if arg.op is Op.MASKED_EQ:
@@ -213,7 +215,7 @@ def _test(arg: Arg) -> tuple[list[Instruction], list[Instruction]]:
 
 
 def _resolve(test: list[tuple[int, int, int, int]], trailing: int) -> list[Instruction]:
-    """Turn symbolic jumps into distances: _PASS leaves the test, and _FAIL skips ``trailing`` more instructions."""
+    """Replace symbolic jump targets with offsets. A failed test also skips the next ``trailing`` instructions."""
     resolved: list[Instruction] = []
     for index, (code, yes, no, k) in enumerate(test):
         left = len(test) - index - 1
@@ -223,7 +225,7 @@ def _resolve(test: list[tuple[int, int, int, int]], trailing: int) -> list[Instr
 
 
 def _bisect(ranges: list[tuple[int, _Body]]) -> list[Instruction]:
-    """Find the range of the loaded number by binary search: 8 comparisons per system call instead of up to 150."""
+    """Generate a binary search over system call numbers, which takes about 8 comparisons instead of up to 150."""
     if len(ranges) == 1:
         return list(ranges[0][1])
     middle = len(ranges) // 2

@@ -1,9 +1,8 @@
-"""Generates executables that make a fixed list of system calls, for the helper processes that stay in a container.
+"""Generates tiny executables that make a fixed list of system calls, for helper processes inside containers.
 
-As interpreters, process 1 of a pod and the init of a container would each take over a megabyte, and expose the node's
-files. :func:`program` writes a row of nine numbers per :class:`Call`, followed by the data that the rows point to.
-The machine code ``calls.*.S`` makes the calls in order.
-Source: syscall(2) for registers and errors.
+A Python process would take over a megabyte and expose the node's files to the container. Each executable instead
+contains a small loop in machine code (``calls.*.S``), a table with one row per call, and the data that the rows point
+to. See syscall(2) for the calling conventions.
 """
 
 import struct
@@ -12,11 +11,13 @@ from knarr.cri_runtime.linux.elf import BASE, START, elf
 from knarr.linux.syscalls import number_of
 
 ANY = (1 << 64) - 2
-"""The mask of all errnos that can be tolerated."""
+"""An errno bit mask that ignores all errors from 1 to 63."""
 REPORT_FD = 3
-"""Where a process reports that a call failed. It then exits with the errno as its exit code."""
+"""The file descriptor to which a generated program reports a failed system call before it exits."""
 ROW = struct.Struct("<9Q")
-"""A row: the call's number, five arguments, the mask of tolerated errnos, address and length of the report."""
+"""The binary layout of one system call: its number, five arguments, the ignored errnos, and the error message's address
+and length.
+"""
 PADDING = [0] * 5
 WORD = (1 << 64) - 1
 
@@ -52,12 +53,12 @@ class Call:
 
 
 def errnos(*codes: int) -> int:
-    """The mask of these errnos, each below 64."""
+    """Return a bit mask of the given errno values, which must be below 64."""
     return sum(1 << code for code in codes)
 
 
 class _Data:
-    """The data that the rows point at; each value is stored once."""
+    """The data section of a generated executable. Identical values are stored only once."""
 
     def __init__(self, base: int) -> None:
         self.content = bytearray()
@@ -65,7 +66,10 @@ class _Data:
         self._known: dict[bytes, int] = {}
 
     def word(self, value) -> int:  # type: ignore[no-untyped-def]
-        """The value of an argument's register."""
+        """Return the register value for a system call argument.
+
+        Bytes and tuples are stored, and their address is returned.
+        """
         if isinstance(value, int):
             return value & WORD
         if isinstance(value, tuple):
@@ -80,8 +84,7 @@ class _Data:
 
 
 def encode(calls: list[Call], machine: str, base: int) -> tuple[bytes, bytes]:
-    """Pure: the rows of the calls, which are position-independent, and the data that they point to, which must be
-    loaded at ``base``."""
+    """Encode system calls as a table and a data section. The data section must be loaded at the address ``base``."""
     data = _Data(base)
     rows = []
     for call in calls:
@@ -92,6 +95,9 @@ def encode(calls: list[Call], machine: str, base: int) -> tuple[bytes, bytes]:
 
 
 def program(calls: list[Call], machine: str, first: bytes = b"") -> bytes:
-    """Pure: an executable that runs the code ``first`` and then makes the ``calls``. The last must not return."""
+    """Build an executable that runs the machine code ``first`` and then the system calls.
+
+    The last call must not return.
+    """
     code = first + CODE[machine]
     return elf(machine, code + b"".join(encode(calls, machine, BASE + START + len(code) + ROW.size * len(calls))))

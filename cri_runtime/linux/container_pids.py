@@ -1,7 +1,7 @@
-"""Finds the processes of containers without cgroups.
+"""Finds the processes of containers when cgroups are not available.
 
-Each container has a mount namespace of its own. The root of that is an overlay, whose upper directory has the
-container's id in its path.
+Each container has its own mount namespace. The root mount is an overlay whose upper directory contains the container's
+ID in its path.
 """
 
 import os
@@ -10,11 +10,11 @@ from knarr.linux import procfs
 
 
 def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, list[int]]:
-    """The pids of each container that has processes, by the container's id.
+    """Return the pids of each container, by container ID.
 
-    A caller that polls passes the same set as ``foreign`` each time. It caches the processes outside our user
-    namespace, by name and inode in /proc, since a reused pid gets another inode.
+    ``foreign`` is an optional cache of inaccessible processes. Pass the same set on every call to speed up polling.
     """
+    # The inode distinguishes processes that reuse a pid.
     processes = [(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()]
     foreign = set() if foreign is None else foreign
     foreign.intersection_update(processes)
@@ -41,7 +41,7 @@ def _container_of(pid: int) -> str:
 
 
 def _root_of(pid: int) -> procfs.Mount | None:
-    """None if the process has exited, or is in a chroot. It is polled, so the other mounts are not parsed."""
+    """Return a process's root mount, or None if the process has exited or is in a chroot."""
     try:
         with open(f"/proc/{pid}/mountinfo", "rb") as lines:
             root = next((line for line in lines if line.split(b" ", 5)[4] == b"/"), b"")
@@ -51,7 +51,7 @@ def _root_of(pid: int) -> procfs.Mount | None:
 
 
 def signal_all(container: str, number: int) -> None:
-    """Send a signal to all processes of a container, also to those that they fork meanwhile."""
+    """Send a signal to all processes of a container, including processes that are forked in the meantime."""
     signaled: set[int] = set()
     while pids := set(pids_by_container().get(container, ())) - signaled:
         signaled |= pids

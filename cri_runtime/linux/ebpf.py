@@ -31,7 +31,7 @@ class _Attach(ctypes.Structure):
 
 
 def load_device_program(program: bytes) -> int:
-    """BPF_PROG_LOAD of eBPF instructions; returns a descriptor. Raises OSError."""
+    """Load an eBPF device filter into the kernel, and return its file descriptor. Raises OSError."""
     code = ctypes.create_string_buffer(program, len(program))
     license_ = ctypes.create_string_buffer(b"Apache-2.0")
     attr = _Load(
@@ -44,7 +44,7 @@ def load_device_program(program: bytes) -> int:
 
 
 def attach_device_program(cgroup: str, program: int) -> None:
-    """BPF_PROG_ATTACH to the cgroup directory; the program lives as long as the cgroup. Raises OSError."""
+    """Attach an eBPF device filter to a cgroup, for the lifetime of the cgroup. Raises OSError."""
     directory = os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         attr = _Attach(directory, program, BPF_CGROUP_DEVICE, BPF_F_ALLOW_MULTI)

@@ -11,8 +11,7 @@ from knarr.linux import compat
 
 BASE = 0x400000
 START = 64 + 3 * 56
-"""The offset of the code in the file, after the ELF header and three program headers. The file is mapped at BASE in
-memory."""
+"""The offset of the code in the file, after the ELF header and three program headers."""
 SCRATCH = BASE + (1 << 24)
 """The address of 128 bytes that a program may write to."""
 SEALS = compat.F_SEAL_SEAL | compat.F_SEAL_SHRINK | compat.F_SEAL_GROW | compat.F_SEAL_WRITE
@@ -21,7 +20,7 @@ NUMBERS = {"x86_64": 62, "aarch64": 183}
 
 
 def elf(machine: str, code: bytes) -> bytes:
-    """Pure: an ELF file with read-only ``code``, and writable memory at SCRATCH. Its stack is not executable."""
+    """Wrap machine code in a minimal ELF executable with 128 bytes of writable memory and a non-executable stack."""
     size = START + len(code)
     header = struct.pack(
         "<16sHHIQQQIHHHHHH", b"\x7fELF\2\1\1", 2, NUMBERS[machine], 1, BASE + START, 64, 0, 0, 64, 56, 3, 0, 0, 0

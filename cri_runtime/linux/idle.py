@@ -1,4 +1,4 @@
-"""A program that only waits for a request to stop. It keeps a container running, and needs no file of its image."""
+"""Generates a tiny program that waits for a stop signal, to keep a container running without using its image."""
 
 import errno
 import os
@@ -13,7 +13,7 @@ SIGNALFD_INFO_BYTES = 128
 
 
 def idle_program(stop_signal: int = signal.SIGTERM) -> bytes:
-    """The executable. It exits after SIGTERM or ``stop_signal``, and ignores other signals."""
+    """Return an executable that waits for SIGTERM or ``stop_signal`` and then exits. Other signals are blocked."""
     mask = sum(1 << (number - 1) for number in {signal.SIGTERM, stop_signal})
     calls = [
         Call("rt_sigprocmask", SIG_SETMASK, b"\xff" * 8, 0, 8),

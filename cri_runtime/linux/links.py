@@ -1,7 +1,7 @@
-"""Netlink requests about devices, addresses and routes, for a :class:`~knarr.linux.netlink.Netlink`; and netlink
-sockets in other network namespaces.
+"""Builds and parses netlink messages for network devices, addresses and routes.
 
-Sources: rtnetlink(7), veth(4), Linux uapi headers linux/rtnetlink.h, linux/if_link.h.
+Most functions only return a request, which the caller sends with :class:`~knarr.linux.netlink.Netlink`. See
+rtnetlink(7), veth(4), linux/rtnetlink.h and linux/if_link.h.
 """
 
 import errno
@@ -61,7 +61,7 @@ def netlink_in(netns: int, family: int = NETLINK_ROUTE) -> Netlink:
 
 
 def _device(device: int | str, flags: int = 0) -> bytes:
-    """The start of a request about one device, by index or name, that sets ``flags``."""
+    """Encode the header of a link request, which selects a device by index or name and sets ``flags``."""
     if isinstance(device, int):
         return _ifinfomsg(device, flags, flags)
     return _ifinfomsg(0, flags, flags) + attr(IFLA_IFNAME, device)
@@ -72,10 +72,9 @@ def _ifinfomsg(index: int = 0, flags: int = 0, change: int = 0) -> bytes:
 
 
 def add_bridge(name: str, mtu: int, mac: bytes) -> Request:
-    """Create bridge ``name`` and bring it up. EEXIST when there is such a device.
+    """Return a request that creates a bridge and brings it up. The request fails with EEXIST if the name is taken.
 
-    Without its own ``mac`` a bridge takes the lowest address of its ports, so each new pod could change it while other
-    pods use it.
+    A fixed MAC address is required, because otherwise the bridge's address could change whenever a port is added.
     """
     body = _ifinfomsg(0, IFF_UP, IFF_UP) + attr(IFLA_IFNAME, name) + attr(IFLA_MTU, mtu) + attr(IFLA_ADDRESS, mac)
     body += nested(IFLA_LINKINFO, attr(IFLA_INFO_KIND, "bridge"))
@@ -85,11 +84,12 @@ def add_bridge(name: str, mtu: int, mac: bytes) -> Request:
 def add_veth(
     name: str, bridge_index: int, mtu: int, peer_name: str, peer_mac: bytes, peer_netns: int | None = None
 ) -> Request:
-    """Create a veth pair: ``name`` here, as a port of the bridge (0: of none), and its peer in the namespace of the
-    descriptor ``peer_netns``. Both are down. The kernel replaces ``%d`` in ``peer_name`` by the first free number.
+    """Return a request that creates a veth pair, with both ends down.
 
-    One queue for each direction: the default is one per possible CPU, and costs memory per pod.
+    The local end joins the bridge, unless ``bridge_index`` is 0. The peer is created in the namespace ``peer_netns``.
+    The kernel replaces ``%d`` in ``peer_name`` with the first free number.
     """
+    # The default of one queue per possible CPU would waste memory for every pod.
     queues = attr(IFLA_NUM_TX_QUEUES, 1) + attr(IFLA_NUM_RX_QUEUES, 1)
     peer = _ifinfomsg() + attr(IFLA_IFNAME, peer_name) + attr(IFLA_MTU, mtu)
     peer += attr(IFLA_ADDRESS, peer_mac) + queues
@@ -118,9 +118,9 @@ def set_mac(device: int | str, mac: bytes) -> Request:
 
 
 def without_link_local(name: int | str) -> Request:
-    """Prevent the kernel from generating an IPv6 address for a device that is still down. Others can still be added.
+    """Return a request that disables automatic IPv6 link-local addresses on a device that is still down.
 
-    For such an address the kernel sends half a dozen multicast packets, which a bridge forwards to all its ports.
+    This avoids several multicast packets, which the bridge would forward to every port.
     """
     mode = attr(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
     body = _device(name) + nested(IFLA_AF_SPEC, nested(socket.AF_INET6, mode))
@@ -156,25 +156,23 @@ def _set_port_flag(name: str, flag: int, what: str) -> Request:
 
 
 def retire_link(name: str, group: int, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Disconnect a device: take it down and out of its bridge, and put it into ``group``, which :func:`delete_group`
-    deletes.
+    """Return a request that disconnects a device and moves it to a device group for later deletion.
 
-    This takes microseconds. Deleting takes the kernel tens of milliseconds, as it waits for every CPU, but for many
-    devices no longer than for one.
+    Disconnecting takes microseconds. Deleting takes tens of milliseconds, whether for one device or for a whole group.
     """
     body = _ifinfomsg(0, 0, IFF_UP) + attr(IFLA_IFNAME, name) + attr(IFLA_MASTER, 0) + attr(IFLA_GROUP, group)
     return Request(RTM_SETLINK, 0, body, f"disconnect device {name}", tolerated)
 
 
 def delete_group(group: int, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Delete all devices of a group at once. ENODEV when there are none."""
+    """Return a request that deletes all devices in a group. The request fails with ENODEV if the group is empty."""
     return Request(
         RTM_DELLINK, 0, _ifinfomsg() + attr(IFLA_GROUP, group), f"delete devices of group {group}", tolerated
     )
 
 
 def get_link(name: int | str) -> Request:
-    """Query one device; the response is an RTM_NEWLINK for :func:`parse_link`."""
+    """Return a request that queries one device. Decode the response with :func:`parse_link`."""
     return Request(RTM_GETLINK, 0, _device(name), f"find device {name}")
 
 
@@ -185,8 +183,10 @@ def dump_ports(bridge_index: int) -> Request:
 
 
 def add_address(index: int, address: Interface, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Give a device an address, and with it the route to the address's network. An IPv6 address is usable at once:
-    duplicate address detection, which takes a second, is disabled."""
+    """Return a request that adds an IP address to a device.
+
+    IPv6 duplicate address detection is disabled, which saves a second.
+    """
     flags = IFA_F_NODAD if address.version == 6 else 0
     body = struct.pack("=BBBBi", FAMILIES[address.version], address.network.prefixlen, flags, RT_SCOPE_UNIVERSE, index)
     body += attr(IFA_LOCAL, address.packed) + attr(IFA_ADDRESS, address.packed)
@@ -198,8 +198,7 @@ def add_address(index: int, address: Interface, tolerated: frozenset[int] = froz
 def add_network_route(
     index: int, address: Interface, tolerated: frozenset[int] = frozenset(), network: Prefix | None = None
 ) -> Request:
-    """Add the route that the kernel creates with an IPv4 address of a device, or one to another ``network`` on its
-    link."""
+    """Return a request that adds a directly connected route to ``network``, which defaults to the address's subnet."""
     network = network or address.network
     body = _rtmsg(network, RTPROT_KERNEL, RT_SCOPE_LINK) + attr(RTA_OIF, index) + attr(RTA_PREFSRC, address.packed)
     return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route to {network}", tolerated)
@@ -212,15 +211,17 @@ def add_arp_proxy(index: int, address: IPv4Address) -> Request:
 
 
 def without_arp_proxy_delay(index: int) -> Request:
-    """Answer the ARP requests of :func:`add_arp_proxy` immediately. By default the kernel waits for up to 0.8 s."""
+    """Return a request that disables the kernel's delay of up to 0.8 seconds before proxy ARP replies."""
     parameters = nested(NDTA_PARMS, attr(NDTPA_IFINDEX, index), attr(NDTPA_PROXY_DELAY, bytes(8)))
     body = struct.pack("=Bxxx", socket.AF_INET) + attr(NDTA_NAME, "arp_cache") + parameters
     return Request(RTM_SETNEIGHTBL, 0, body, "turn off the delay of proxy ARP")
 
 
 def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None, replaces: bool = True) -> Request:
-    """Add the route to ``destination`` through ``gateway``; None is the default route. It takes packets up to ``mtu``
-    bytes; 0 is the device's MTU. Unless ``replaces`` is set, an existing route stays."""
+    """Return a request that adds a route through ``gateway``. Without a destination, this is the default route.
+
+    An ``mtu`` of 0 uses the device's MTU. An existing route is replaced only if ``replaces`` is true.
+    """
     destination = destination or ip_network((bytes(len(gateway.packed)), 0))
     body = _rtmsg(destination, RTPROT_STATIC, RT_SCOPE_UNIVERSE) + attr(RTA_GATEWAY, gateway.packed)
     body += nested(RTA_METRICS, attr(RTAX_MTU, mtu)) if mtu else b""
@@ -251,7 +252,7 @@ class Route:
 
 
 def parse_route(message: Message) -> Route | None:
-    """Decode an RTM_NEWROUTE; None for a default route, and for other protocols than IP."""
+    """Decode an RTM_NEWROUTE message. Return None for default routes and non-IP routes."""
     family, length, _, _, _, protocol = message.payload[:6]
     attrs = parse_attrs(message.payload[12:])
     if family not in FAMILIES.values() or RTA_DST not in attrs:

@@ -1,7 +1,7 @@
-"""Finds and stops the processes of a mount namespace.
+"""Finds and stops the processes in a mount namespace.
 
-A program of the host that takes a container's place has a mount namespace of its own. That identifies everything that
-it has started, even daemons, without a cgroup or a PID namespace.
+A host process that replaces a container (``ctl intercept``) gets its own mount namespace. The namespace identifies all
+of its descendants, even daemons, without a cgroup or a PID namespace.
 """
 
 import os
@@ -16,7 +16,10 @@ KILL_TIMEOUT_S = 30
 
 
 def members(namespace: int, network: str = "") -> list[int]:
-    """The processes in the mount namespace of this descriptor. ``network``: only those in this network namespace."""
+    """Return the pids in a mount namespace, given as a file descriptor.
+
+    ``network`` optionally filters by network namespace.
+    """
     identity = f"mnt:[{os.fstat(namespace).st_ino}]"
     found = []
     for pid in procfs.pids():
@@ -29,7 +32,7 @@ def members(namespace: int, network: str = "") -> list[int]:
 
 
 def stop_members(namespace: int, grace_s: float, network: str = "") -> None:
-    """Send SIGTERM to the :func:`members`, and SIGKILL after ``grace_s``. Blocks until they have exited."""
+    """Send SIGTERM to all processes in a mount namespace, send SIGKILL after ``grace_s``, and wait for them to exit."""
     kill_at = time.monotonic() + grace_s
     terminated: set[int] = set()
     while (pids := members(namespace, network)) and time.monotonic() < kill_at + KILL_TIMEOUT_S:

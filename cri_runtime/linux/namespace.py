@@ -1,4 +1,4 @@
-"""Namespaces and processes in them: unshare, setns, clone3."""
+"""Wrappers for the namespace system calls, such as unshare, setns and clone3."""
 
 import ctypes
 import fcntl
@@ -26,8 +26,7 @@ def unshare(flags: int) -> None:
 
 
 def setns(fd: int, nstype: int = 0) -> None:
-    """setns(2): ``fd`` is a namespace, or a pidfd of a process whose namespaces of type ``nstype`` are joined. Raises
-    OSError."""
+    """Join a namespace with setns(2). ``fd`` is a namespace file descriptor or a pidfd. Raises OSError."""
     libc("setns", fd, nstype, subject=fd)
 
 
@@ -51,7 +50,7 @@ def loopback_up() -> None:
 
 
 _syscall = ctypes.PyDLL(None, use_errno=True).syscall
-"""Keeps the GIL, which a forked child must hold."""
+"""The C library's syscall(), called without releasing the GIL, because a forked child must hold the GIL."""
 _syscall.restype = ctypes.c_long
 _syscall.argtypes = (ctypes.c_long, *[ctypes.c_void_p] * 5)
 _CLONE, _CLONE3 = (number_of(name, os.uname().machine) for name in ("clone", "clone3"))
@@ -77,11 +76,9 @@ class _CloneArgs(ctypes.Structure):
 
 
 def clone3(flags: int, cgroup: int = -1) -> tuple[int, int]:
-    """Fork with clone3(2), into new namespaces for each ``CLONE_NEW*`` in ``flags``, and into the v2 cgroup of the
-    directory ``cgroup`` unless that is -1.
+    """Fork with clone3(2), optionally into new namespaces and into the cgroup whose directory is open as ``cgroup``.
 
-    Only for a process with one thread. Returns (pid, pidfd) in the parent and (0, -1) in the child, as
-    :func:`os.fork` would. Raises OSError.
+    The caller must be single-threaded. Returns (pid, pidfd) in the parent and (0, -1) in the child. Raises OSError.
     """
     pidfd = ctypes.c_int(-1)
     args = _CloneArgs(flags=flags | CLONE_PIDFD, pidfd=ctypes.addressof(pidfd), exit_signal=SIGCHLD)
@@ -101,6 +98,9 @@ def clone3(flags: int, cgroup: int = -1) -> tuple[int, int]:
 
 
 def fork_sibling(wait: bool) -> int:
-    """Fork a sibling of this process; returns its pid, and 0 in the new process. With ``wait``, return only when the
-    sibling has called exec or exited. Uses clone(2), since seccomp filters refuse clone3. Raises OSError."""
+    """Fork a process that has the same parent as the caller. Return its pid, or 0 in the new process.
+
+    With ``wait``, block until the new process calls exec or exits. Raises OSError.
+    """
+    # clone(2) is used because seccomp filters reject clone3.
     return check(_syscall(_CLONE, CLONE_PARENT | (CLONE_VFORK if wait else 0), 0, 0, 0, 0), "clone")

@@ -20,14 +20,14 @@ from knarr.linux.libc import libc, syscall
 from knarr.linux.paths import Held
 
 CAPABILITY_VERSION = struct.pack("<Ii", 0x20080522, 0)
-"""The first argument of capset(2): the version for sets of 64 bits (_LINUX_CAPABILITY_VERSION_3), and 0 for this
-process."""
+"""The header argument of capset(2), which selects 64-bit capability sets and the calling process."""
 
 
 IGNORED = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, 32, 33)
-"""Signals that this process may ignore, which a program that it executes would inherit. The interpreter or a supervisor
-ignores the named ones. 32 and 33 belong to the C library, and only system calls reach them: the daemon's parent may
-have ignored them."""
+"""Signals that may be ignored in this process and must be reset before exec.
+
+Signals 32 and 33 are reserved by the C library, but the daemon's parent may have ignored them too.
+"""
 
 
 def prctl(option: int, arg2: int = 0, arg3: int = 0, arg4: int = 0, arg5: int = 0) -> int:
@@ -36,7 +36,7 @@ def prctl(option: int, arg2: int = 0, arg3: int = 0, arg4: int = 0, arg5: int = 
 
 
 def set_name(name: str) -> None:
-    """PR_SET_NAME: what ``ps`` shows as the command; at most 15 bytes count. Raises OSError."""
+    """Set the process name that ``ps`` shows, truncated to 15 bytes. Raises OSError."""
     syscall("prctl", 15, name.encode()[:15])
 
 
@@ -61,7 +61,7 @@ CAPABILITIES = range(last_capability() + 1)
 
 
 def keep_in_bounding_set(mask: int) -> None:
-    """Drop all other capabilities from the bounding set, the most that a later program can get. Raises OSError."""
+    """Drop all capabilities that are not in ``mask`` from the bounding set. Raises OSError."""
     for number in CAPABILITIES:  # also those that this process lacks: in a user namespace it has them all
         if not mask >> number & 1:
             prctl(PR_CAPBSET_DROP, number)
@@ -73,7 +73,7 @@ def set_capabilities(effective: int, permitted: int, inheritable: int) -> None:
 
 
 def pack_capabilities(effective: int, permitted: int, inheritable: int) -> bytes:
-    """The second argument of capset(2). Pure."""
+    """Encode three capability masks as the data argument of capset(2)."""
     sets = effective, permitted, inheritable
     low_words = [mask & 0xFFFFFFFF for mask in sets]
     high_words = [mask >> 32 for mask in sets]
@@ -81,7 +81,7 @@ def pack_capabilities(effective: int, permitted: int, inheritable: int) -> bytes
 
 
 def set_ambient(mask: int) -> None:
-    """Set the capabilities that the programs of a user other than root keep. Raises OSError."""
+    """Set the ambient capabilities, which a non-root process keeps across exec. Raises OSError."""
     prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL)
     for number in CAPABILITIES:
         if mask >> number & 1:
@@ -89,8 +89,10 @@ def set_ambient(mask: int) -> None:
 
 
 def install_filter(program: bytes, flags: int = 0) -> int:
-    """seccomp(2): filter all further system calls with a BPF program. Returns the listener that ``flags`` request, if
-    any. Raises OSError."""
+    """Install a seccomp BPF filter.
+
+    Return the notification file descriptor if ``flags`` requests one. Raises OSError.
+    """
     address = ctypes.cast(ctypes.c_char_p(program), ctypes.c_void_p).value
     return syscall("seccomp", SECCOMP_SET_MODE_FILTER, flags, struct.pack("<QQ", len(program) // 8, address))
 
@@ -101,7 +103,7 @@ def set_limit(which: int, soft: int, hard: int) -> None:
 
 
 def reset_signals() -> None:
-    """Give the signals that a supervisor ignores or handles their default actions. Raises OSError."""
+    """Restore the default action for the signals that this process may have ignored or handled. Raises OSError."""
     for number in (*IGNORED, signal.SIGCHLD):
         syscall("rt_sigaction", number, bytes(32), 0, 8)
 

@@ -18,7 +18,7 @@ GET_SYSCALL_INFO = 0x420E
 O_TRACESYSGOOD, O_TRACEEXEC = 0x1, 0x10
 EVENT_EXEC, EVENT_STOP = 4, 128
 O_CHILDREN, EVENTS_OF_CHILDREN = 0x2 | 0x4 | 0x8, (1, 2, 3)
-"""The options and the events for fork(2), vfork(2) and clone(2)."""
+"""The ptrace options and event numbers for tracing fork(2), vfork(2) and clone(2)."""
 SYSCALL_STOP = 0x85
 """The stop signal at the entry and the exit of a system call: SIGTRAP, with the bit of O_TRACESYSGOOD."""
 ENTRY = 1
@@ -26,15 +26,16 @@ NT_PRSTATUS = 1
 
 MACHINE = os.uname().machine
 ARCHITECTURE = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}.get(MACHINE)
-"""AUDIT_ARCH of the calls of 64-bit programs."""
+"""The AUDIT_ARCH value of native 64-bit system calls."""
 LAYOUTS = {"x86_64": (27, 10, (14, 13), 16, 2), "aarch64": (34, 8, (0, 1), 32, 4)}
-"""The number of registers; the indexes of those with a call's number, its first two arguments and the program counter;
-and the length of the instruction that makes a call."""
+"""The register layout of each architecture, as (register count, index of the system call number, indexes of the first
+two arguments, index of the program counter, length of the system call instruction).
+"""
 RESULT_REGISTERS = {"x86_64": 10, "aarch64": 0}
 
 
 def request(kind: int, tid: int, data: int = 0) -> None:
-    """A request whose only argument is a number, such as a signal or options. Raises OSError."""
+    """Make a ptrace request that takes a single integer, such as a signal number or options. Raises OSError."""
     syscall("ptrace", kind, tid, 0, data, subject=tid)
 
 
@@ -45,15 +46,21 @@ def _query(kind: int, tid: int, layout: str) -> tuple[int, ...]:
 
 
 def event_message(tid: int) -> int:
-    """At EVENT_EXEC: the thread's former ID. At EVENTS_OF_CHILDREN: that of the child. Raises OSError."""
+    """Return the ptrace event message, which is the former thread ID after an exec or the child's ID after a fork.
+
+    Raises OSError.
+    """
     return int(_query(GETEVENTMSG, tid, "<Q")[0])
 
 
 class SyscallStop:
-    """The call at which a thread has stopped: ``number`` and three ``args`` at its entry, ``result`` at its exit."""
+    """The system call at which a traced thread has stopped.
+
+    ``number`` and ``args`` are valid on entry, and ``result`` on exit.
+    """
 
     def __init__(self, tid: int) -> None:
-        """Raises OSError."""
+        """Read the system call information of a stopped thread. Raises OSError."""
         info = _query(GET_SYSCALL_INFO, tid, "<B3xIQQq3Q")
         kind, self.architecture, self.counter, self.stack, value, *self.args = info
         self.is_entry = kind == ENTRY
@@ -61,7 +68,7 @@ class SyscallStop:
 
 
 def name_of(number: int, names: "Sequence[str]") -> "str | None":
-    """The one of these calls that has this number, if any."""
+    """Return the name of a system call number if that name is in ``names``, or else None."""
     return next((name for name in names if number_of(name, MACHINE) == number), None)
 
 
@@ -73,16 +80,16 @@ def _transfer_registers(kind: int, tid: int, values: "Sequence[int]") -> list[in
 
 
 def set_result(tid: int, result: int) -> None:
-    """At the exit of a call, replace what it returns. Raises OSError."""
+    """Replace the return value of the system call that a traced thread is exiting. Raises OSError."""
     registers = _transfer_registers(GETREGSET, tid, ())
     registers[RESULT_REGISTERS[MACHINE]] = result
     _transfer_registers(SETREGSET, tid, registers)
 
 
 def set_up_call(tid: int, name: str, args: "Sequence[int]") -> tuple[list[int], int]:
-    """At the exit of a call, move a thread back to that call's instruction, with the registers for another call.
+    """Prepare a thread that is stopped at a system call exit to make an additional system call.
 
-    Its signals are blocked, so that no handler runs in between. Returns the state for :func:`restore`. Raises OSError.
+    Signals are blocked so that no handler runs in between. Return the saved state for :func:`restore`. Raises OSError.
     """
     _, number, arg_registers, counter, length = LAYOUTS[MACHINE]
     saved = _transfer_registers(GETREGSET, tid, ())
@@ -97,7 +104,7 @@ def set_up_call(tid: int, name: str, args: "Sequence[int]") -> tuple[list[int], 
 
 
 def restore(tid: int, state: tuple[list[int], int]) -> None:
-    """Set a stopped thread's (registers, mask of blocked signals). Raises OSError."""
+    """Set a stopped thread's registers and signal mask. Raises OSError."""
     registers, mask = state
     _transfer_registers(SETREGSET, tid, registers)
     syscall("ptrace", SETSIGMASK, tid, 8, struct.pack("<Q", mask), subject=tid)

@@ -12,17 +12,17 @@ RESPONSE = struct.Struct("<QqiI")
 
 
 class Notification:
-    """A system call that waits for a response. A signal cancels the wait, and the call is then usually restarted."""
+    """A system call that seccomp has intercepted and that waits for a response. A signal can interrupt the wait."""
 
     def __init__(self, listener: int) -> None:
-        """Receive the next call; blocks unless ``listener`` is readable. Raises OSError."""
+        """Receive the next intercepted system call, blocking if necessary. Raises OSError."""
         data = bytearray(NOTIFICATION.size)
         fcntl.ioctl(listener, RECV, data)
         self._listener = listener
         self._id, self.tid, self.number, self.architecture, *self.args = NOTIFICATION.unpack(data)
 
     def respond(self, error: int = 0) -> None:
-        """Let the call return 0, or fail with this errno, without any effect. Raises OSError."""
+        """Skip the system call, and make it return 0 or fail with the given errno. Raises OSError."""
         fcntl.ioctl(self._listener, SEND, RESPONSE.pack(self._id, 0, -error, 0))
 
     def execute(self) -> None:

@@ -1,8 +1,7 @@
-"""Pure: seccomp profiles. The runtime's default, which depends on capabilities, and those in the JSON of the OCI
-runtime specification or of Docker.
+"""Defines the default seccomp profile, and parses profiles in the OCI and Docker JSON formats.
 
-The default allows what containerd's and Docker's do, also to 32-bit programs. Other calls fail with EPERM, and calls
-that are newer than the profile with ENOSYS.
+The default profile allows the same calls as containerd and Docker, including for 32-bit programs. Other calls fail with
+EPERM, or with ENOSYS if they are newer than the profile. This module is pure (it does no I/O).
 """
 
 import json
@@ -45,7 +44,7 @@ ALWAYS = """
     timer_settime timerfd_create timerfd_gettime timerfd_settime times tkill truncate umask uname unlink unlinkat
     uretprobe utime utimensat utimes vfork vmsplice wait4 waitid write writev
 """
-"""Allowed to every container."""
+"""The system calls that the default profile allows for every container."""
 ALWAYS_32_BIT = """
     _llseek _newselect arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush chown32 clock_adjtime64
     clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64 fchown32 fcntl64 fstat64 fstatat64
@@ -56,7 +55,7 @@ ALWAYS_32_BIT = """
     setuid32 sigprocmask sigreturn socketcall stat64 statfs64 timer_gettime64 timer_settime64 timerfd_gettime64
     timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid
 """
-"""The same for calls that only 32-bit ABIs have."""
+"""The system calls specific to 32-bit ABIs that the default profile allows for every container."""
 
 BY_CAPABILITY = {
     "DAC_READ_SEARCH": "open_by_handle_at",
@@ -76,20 +75,23 @@ BY_CAPABILITY = {
     "BPF": "bpf",
     "PERFMON": "perf_event_open",
 }
-"""Allowed to a container whose bounding set has the capability."""
+"""The additional system calls that the default profile allows for each capability."""
 
 REFUSED_FAMILIES = (38, 40)
-"""Denied socket families: AF_ALG, whose kernel side has had vulnerabilities; AF_VSOCK, which reaches the host's
-hypervisor, past every network namespace. socketcall(2) of i386 hides the family from a filter, and glibc has no other
-way to create a socket there. It is allowed, as in Docker and containerd."""
+"""The denied socket families. AF_ALG has had kernel vulnerabilities, and AF_VSOCK bypasses network namespaces.
+
+As in Docker and containerd, i386 programs can bypass this rule through socketcall(2), which glibc requires.
+"""
 INT = 0xFFFFFFFF
 """The bits of an int argument that the kernel uses."""
 DENY = bpf.ERRNO | bpf.EPERM
 PERSONALITIES = (0x0, 0x8, 0x20000, 0x20008, 0xFFFFFFFF)
-"""Allowed arguments of personality(2): PER_LINUX and PER_LINUX32, each also with UNAME26; and to query the current
-one."""
+"""The allowed arguments of personality(2).
+
+These are PER_LINUX and PER_LINUX32, with or without UNAME26, and the query value.
+"""
 NEW_NAMESPACES = 0x7E020000
-"""CLONE_NEW{NS,CGROUP,UTS,IPC,USER,PID,NET}."""
+"""The mask of all clone(2) flags that create a namespace."""
 
 ACTIONS = {
     "SCMP_ACT_KILL": bpf.KILL_THREAD,
@@ -103,11 +105,11 @@ ACTIONS = {
 }
 ABIS = {"SCMP_ARCH_X86": "x86", "SCMP_ARCH_X32": "x32", "SCMP_ARCH_ARM": "arm"}
 DOCKER_ARCHES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""The name of each machine in the ``arches`` of a rule."""
+"""The architecture names that Docker's seccomp profiles use, by kernel machine name."""
 
 
 def default_profile(capabilities: Set[str]) -> Profile:
-    """RuntimeDefault for a container with these capabilities (without ``CAP_``)."""
+    """Return the RuntimeDefault seccomp profile for a set of capabilities, named without the ``CAP_`` prefix."""
     rules = [Rule((*ALWAYS.split(), *ALWAYS_32_BIT.split()))]
     rules += [Rule(("personality",), args=(Arg(0, Op.EQ, value),)) for value in PERSONALITIES]
     rules += [Rule(("socket",), DENY, (Arg(0, Op.MASKED_EQ, INT, family),)) for family in REFUSED_FAMILIES]
@@ -121,7 +123,7 @@ def default_profile(capabilities: Set[str]) -> Profile:
 
 
 def default_program(capabilities: frozenset[str], machine: str, extra: tuple[Rule, ...] = ()) -> bytes:
-    """:func:`default_profile` with ``extra`` rules, assembled."""
+    """Compile the default seccomp profile, plus any extra rules, to BPF."""
     profile = default_profile(capabilities & BY_CAPABILITY.keys())
     return bpf.assemble(replace(profile, rules=profile.rules + extra), machine)
 
@@ -133,8 +135,10 @@ class InvalidProfile(ValueError):
 def parse_profile(
     text: str, capabilities: Set[str] = frozenset(), machine: str = "x86_64", kernel: str = "5.10"
 ) -> Profile:
-    """Parse a JSON profile, without the rules whose ``includes`` and ``excludes`` rule out a container with these
-    capabilities (without ``CAP_``) on this machine and kernel release. Raises InvalidProfile."""
+    """Parse a JSON seccomp profile, keeping the rules that apply to the given capabilities, machine and kernel.
+
+    Capabilities are named without the ``CAP_`` prefix. Raises InvalidProfile.
+    """
     try:
         document = json.loads(text)
         default = _action(document["defaultAction"], document.get("defaultErrnoRet"))
@@ -177,7 +181,10 @@ def _version(release: str) -> tuple[int, int]:
 
 
 def _rules(row: dict[str, Any]) -> list[Rule]:
-    """The rules of one entry. As with runc, its tests are alternatives if two of them are on the same argument."""
+    """Parse one ``syscalls`` entry.
+
+    As in runc, the conditions are combined with OR if two of them test the same argument.
+    """
     if row.get("name") and row.get("names"):
         raise ValueError("a rule has both name and names: use only one")
     names = tuple(_strings(row, "names") if "names" in row and not row.get("name") else [str(row["name"])])

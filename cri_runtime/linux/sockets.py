@@ -1,5 +1,4 @@
-"""Unix sockets with long paths. ``sun_path`` has only 108 bytes, so the path goes through the directory's
-descriptor."""
+"""Supports Unix socket paths beyond the 108-byte limit, by addressing the directory through /proc/self/fd."""
 
 import os
 import socket

@@ -92,26 +92,26 @@ _X32 = """
     vmsplice move_pages preadv pwritev rt_tgsigqueueinfo recvmmsg sendmmsg process_vm_readv process_vm_writev setsockopt
     getsockopt io_setup io_submit execveat preadv2 pwritev2
 """
-"""The calls whose number differs from that on x86-64."""
+"""The x32 system calls whose numbers differ from x86-64."""
 _NOT_X32 = """
     _sysctl create_module epoll_ctl_old epoll_wait_old get_kernel_syms get_thread_area nfsservctl query_module
     set_thread_area uselib vserver
 """
 FIRST_COMMON = 424
-"""From this number on, a new call has the same number on all architectures."""
+"""The first system call number that is shared by all architectures."""
 FIRST_SPECIAL = 512
-"""Numbers from here on are old calls of one ABI. They do not show how recent a call is."""
+"""The start of the ABI-specific system call numbers, which are not assigned in chronological order."""
 
 SOCKETCALL = """
     socket=1 bind connect listen accept getsockname getpeername socketpair send recv sendto recvfrom shutdown setsockopt
     getsockopt sendmsg recvmsg accept4 recvmmsg sendmmsg
 """
 IPC = "semop=1 semget semctl semtimedop msgsnd=11 msgrcv msgget msgctl shmat=21 shmdt shmget shmctl"
-"""The operations of socketcall(2) and ipc(2), by their first argument. On i386 these are a second way to each call."""
+"""The operation numbers of ipc(2), through which i386 programs can make System V IPC calls."""
 
 
 def parse_numbers(text: str) -> dict[str, int]:
-    """The numbers in one of the lists, by name."""
+    """Parse a list such as ``read=3 write open`` into numbers by name, counting up as in a C enum."""
     numbers = {}
     number = 0
     for word in text.split():
