@@ -11,9 +11,10 @@ KINDS = ("net", "uts", "ipc")
 
 
 def create_user_namespace(maps: dict[str, str], flags: int = 0) -> int:
-    """Create a user namespace with the ``maps`` "uid" and "gid", and return its descriptor.
+    """Create a user namespace with the given "uid" and "gid" maps, and return its file descriptor.
 
-    It owns the new namespaces of ``flags``, which the caller joins. The caller must have one thread. Raises OSError.
+    ``flags`` selects additional namespaces, which the new user namespace owns and the caller joins. The caller must be
+    single-threaded. Raises OSError.
     """
     current = {kind: os.stat(f"/proc/self/ns/{kind}").st_ino for kind in KINDS}
     go, proceed = os.pipe2(os.O_CLOEXEC)

@@ -1,6 +1,6 @@
-"""Applies the container adjustments of plugins to CRI messages. Pure, except that it checks device files.
+"""Applies the container adjustments that NRI plugins request to CRI messages.
 
-What CRI cannot express, or this runtime does not support, is refused, not ignored.
+Unsupported adjustments cause an error instead of being ignored.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ NUMBERS = (
     ("cpu", "quota", "cpu_quota"),
     ("cpu", "period", "cpu_period"),
 )
-"""(group in NRI, field in NRI, field in CRI)"""
+"""The numeric resource limits, as (NRI group, NRI field, CRI field)."""
 
 
 class Adjuster:
-    """The adjustments of one container by all plugins. Only one plugin may change each field."""
+    """Applies the adjustments of several plugins to one container. Two plugins must not change the same field."""
 
     def __init__(self, config: cri.ContainerConfig) -> None:
         self.config = config

@@ -10,13 +10,15 @@ from knarr.protos.cri import ttrpc_pb2 as ttrpc
 READ_BYTES = 64 << 10
 UNIMPLEMENTED, INVALID_ARGUMENT = 12, 3
 CALLS_MAX = 16
-"""How many calls of the plugin are served at a time. More of them wait in the socket."""
+"""The maximum number of concurrent requests from one plugin. Further requests wait in the socket."""
 Handler = Callable[[bytes], Awaitable[bytes]]
 
 
 class Connection:
-    """``run`` serves the connection until it closes; ``call`` calls the plugin meanwhile. ``handlers`` has a key
-    ``service/method`` for each call that the plugin may make."""
+    """A two-way ttrpc connection to an NRI plugin.
+
+    ``handlers`` maps ``service/method`` to the handlers of incoming calls.
+    """
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, handlers: Mapping[str, Handler]

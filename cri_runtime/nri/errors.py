@@ -1,4 +1,4 @@
-"""The errors of a plugin. The package ``pod`` sees only ``pod.errors.PluginRefused``."""
+"""Errors in the communication with NRI plugins. They are internal to this package."""
 
 
 class CallFailed(Exception):

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 PLUGIN, RUNTIME = 1, 2
-"""Logical connections: for calls to the plugin, and for calls from the plugin."""
+"""The IDs of the two multiplexed connections, which carry calls to the plugin and calls to the runtime."""
 REQUEST, RESPONSE = 1, 2
-"""Types of ttrpc messages; streams are not used."""
+"""The ttrpc message types. NRI does not use streaming messages."""
 MESSAGE_MAX = 4 << 20
 OUTER, INNER = struct.Struct(">II"), struct.Struct(">IIBB")
 
@@ -32,7 +32,7 @@ class Message:
 
 
 def encode(message: Message) -> bytes:
-    """The bytes to send. Raises FrameError when the message is too long."""
+    """Encode a ttrpc message as a frame. Raises FrameError if the message is too long."""
     if len(message.payload) > MESSAGE_MAX:
         raise FrameError(f"a message of {len(message.payload)} bytes exceeds the limit of {MESSAGE_MAX}")
     inner = INNER.pack(len(message.payload), message.stream, message.kind, 0) + message.payload
@@ -47,7 +47,7 @@ class Decoder:
         self._inner: dict[int, bytes] = {PLUGIN: b"", RUNTIME: b""}
 
     def feed(self, data: bytes) -> Iterator[Message]:
-        """The messages that these bytes complete. Raises FrameError."""
+        """Add received bytes, and yield any complete messages. Raises FrameError."""
         self._outer += data
         while len(self._outer) >= OUTER.size:
             connection, length = OUTER.unpack_from(self._outer)

@@ -1,4 +1,4 @@
-"""A shared/exclusive lock: creations run in parallel, but never during a full listing."""
+"""A lock that prevents pods and containers from being created while a new plugin receives the list of existing ones."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -6,8 +6,10 @@ from contextlib import asynccontextmanager
 
 
 class Gate:
-    """Creations (:meth:`for_creation`) may overlap, and so may listings (:meth:`listing`), but never one of each.
-    A listing blocks new creations, and waits for those in progress."""
+    """A lock with two shared modes, one for creating containers or pods and one for listing them.
+
+    The modes exclude each other. A waiting listing blocks new creations.
+    """
 
     def __init__(self) -> None:
         self._creations = 0
@@ -19,7 +21,7 @@ class Gate:
 
     @asynccontextmanager
     async def for_creation(self) -> AsyncIterator[None]:
-        """Hold the gate for a creation: no listing runs meanwhile. Releasing never waits."""
+        """Hold the lock while a pod or container is being created."""
         while self._listings:
             await self._open.wait()
         self._creations += 1
@@ -33,7 +35,7 @@ class Gate:
 
     @asynccontextmanager
     async def listing(self) -> AsyncIterator[None]:
-        """Hold the gate for a listing: no creation runs meanwhile."""
+        """Hold the lock while listing, so that no pod or container is created in the meantime."""
         self._listings += 1
         self._open.clear()
         try:

@@ -1,4 +1,4 @@
-"""Converts pod and container records to NRI messages. Pure."""
+"""Converts pod and container records to NRI messages."""
 
 import os
 import stat
@@ -17,7 +17,7 @@ MODES = {cri.PROPAGATION_HOST_TO_CONTAINER: "rslave", cri.PROPAGATION_BIDIRECTIO
 
 
 def pod_of(record: SandboxRecord) -> nri.PodSandbox:
-    """A pod as plugins see it."""
+    """Convert a sandbox record to an NRI message."""
     config = record.message
     linux = nri.LinuxPodSandbox(
         pod_overhead=resources_of(config.linux.overhead),
@@ -38,7 +38,7 @@ def pod_of(record: SandboxRecord) -> nri.PodSandbox:
 
 
 def container_of(record: ContainerRecord) -> nri.Container:
-    """A container as plugins see it."""
+    """Convert a container record to an NRI message."""
     message = new_container(record.id, record.sandbox_id, record.message)
     status = record.status
     message.linux.resources.CopyFrom(resources_of(cri.LinuxContainerResources.FromString(record.resources)))
@@ -55,7 +55,7 @@ def container_of(record: ContainerRecord) -> nri.Container:
 
 
 def new_container(container_id: str, sandbox_id: str, config: cri.ContainerConfig) -> nri.Container:
-    """A container that is being created, from its request."""
+    """Build the NRI message for a container that is about to be created."""
     resources = config.linux.resources
     linux = nri.LinuxContainer(resources=resources_of(resources), devices=filter(None, map(_device, config.devices)))
     if resources.oom_score_adj:

@@ -30,7 +30,7 @@ METHODS = {
     nri.REMOVE_CONTAINER: "RemoveContainer",
 }
 PAGE = 200
-"""How many pods, and how many containers, one message of Synchronize has at most."""
+"""The maximum number of pods, and of containers, in one Synchronize message."""
 
 
 @dataclass(eq=False)

@@ -1,4 +1,4 @@
-"""All NRI plugins of the daemon: the socket to which they connect, and the events that they get."""
+"""Accepts connections from NRI plugins, and sends them the lifecycle events of pods and containers."""
 
 import asyncio
 import logging
@@ -36,9 +36,10 @@ Update = Callable[[str, cri.LinuxContainerResources], Awaitable[None]]
 
 
 class Plugins(Hooks):
-    """Calls plugins in the order of their indices. One that does not respond is dropped, and the pods continue.
+    """Sends lifecycle events to NRI plugins in index order. An unresponsive plugin is disconnected without affecting
+    pods.
 
-    ``update`` changes a container's limits without asking plugins.
+    ``update`` is a callback that changes a container's limits without consulting plugins.
     """
 
     def __init__(self, runtime: RuntimeState, update: Update) -> None:
@@ -154,7 +155,10 @@ class Plugins(Hooks):
         return failed
 
     async def _send_event(self, plugin: Plugin, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
-        """The plugin's response; empty if the plugin is gone. Raises PluginRefused."""
+        """Send an event to a plugin, and return the response, which is empty if the plugin has disconnected.
+
+        Raises PluginRefused.
+        """
         try:
             return await plugin.send_event(event, request)
         except PluginDisconnected as err:
@@ -183,7 +187,10 @@ class Plugins(Hooks):
     # --- pods
 
     async def run_pod(self, record: SandboxRecord) -> None:
-        """See Hooks. If a plugin rejects the pod, those that accepted it are notified that it is gone."""
+        """Send RunPodSandbox to the plugins.
+
+        If a plugin rejects the pod, the earlier plugins are told that the pod was removed.
+        """
         async with self._gate.for_creation():
             request = nri.LifecycleRequest(pod=pod_of(record))
             accepted: list[Plugin] = []
@@ -197,12 +204,10 @@ class Plugins(Hooks):
                 accepted.append(plugin)
 
     async def stop_pod(self, record: SandboxRecord) -> None:
-        """See Hooks."""
         await self._wait_for_notifications(record.id)
         await self._notify(nri.STOP_POD_SANDBOX, nri.LifecycleRequest(pod=pod_of(record)))
 
     async def remove_pod(self, record: SandboxRecord) -> None:
-        """See Hooks."""
         await self._wait_for_notifications(record.id)
         await self._notify(nri.REMOVE_POD_SANDBOX, nri.LifecycleRequest(pod=pod_of(record)))
 
@@ -210,7 +215,10 @@ class Plugins(Hooks):
 
     @asynccontextmanager
     async def creating(self, pod: SandboxRecord, container_id: str, config: cri.ContainerConfig) -> AsyncIterator[None]:
-        """See Hooks. If the creation fails, the plugins that accepted it are notified that the container is gone."""
+        """Let the plugins adjust a new container's config.
+
+        If the creation fails, they are told that the container was removed.
+        """
         accepted: list[Plugin] = []
         async with self._gate.for_creation():
             request = nri.LifecycleRequest(pod=pod_of(pod), container=new_container(container_id, pod.id, config))
@@ -238,21 +246,21 @@ class Plugins(Hooks):
             request.container.CopyFrom(new_container(request.container.id, request.pod.id, config))
 
     def created(self, record: ContainerRecord) -> None:
-        """See Hooks."""
         self._notify_later(nri.POST_CREATE_CONTAINER, record)
 
     async def start_container(self, record: ContainerRecord) -> None:
-        """See Hooks."""
         request = self._request_for(record)
         for plugin in self._subscribers(nri.START_CONTAINER):
             await self._send_event(plugin, nri.START_CONTAINER, request)
 
     def started(self, record: ContainerRecord) -> None:
-        """See Hooks."""
         self._notify_later(nri.POST_START_CONTAINER, record)
 
     async def update_container(self, record: ContainerRecord, change: cri.LinuxContainerResources) -> None:
-        """See Hooks. Updates that plugins request for other containers are applied afterwards."""
+        """Let the plugins adjust a container's new limits.
+
+        Requested updates to other containers run in the background.
+        """
         others: list[nri.ContainerUpdate] = []
         for plugin in self._subscribers(nri.UPDATE_CONTAINER):
             request = self._request_for(record)
@@ -268,11 +276,9 @@ class Plugins(Hooks):
         self._runtime.spawn(self._apply_later(others))
 
     def updated(self, record: ContainerRecord) -> None:
-        """See Hooks."""
         self._notify_later(nri.POST_UPDATE_CONTAINER, record)
 
     def stopped(self, record: ContainerRecord) -> None:
-        """See Hooks."""
         if self._plugins:
             self._in_order(record, self._notify_stopped(self._request_for(record)))
 
@@ -285,7 +291,6 @@ class Plugins(Hooks):
                 log.warning("an NRI plugin rejected a past event", extra={"plugin": plugin.name, "cause": str(err)})
 
     def removed(self, record: ContainerRecord) -> None:
-        """See Hooks."""
         if self._plugins:
             self._in_order(record, self._notify(nri.REMOVE_CONTAINER, self._request_for(record)))
 

@@ -1,1 +1,1 @@
-"""An OCI registry (distribution-spec 1.1), started by ``ctl up`` or alone."""
+"""An OCI image registry (distribution-spec 1.1). It is started by ``ctl up``, and can also run standalone."""

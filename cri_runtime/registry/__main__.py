@@ -41,7 +41,7 @@ def main() -> None:
 
 
 def _add_options(parser: argparse.ArgumentParser) -> None:
-    """Add all flags but the directory and the address."""
+    """Add the flags for TLS, access control, mirroring and garbage collection."""
     add = parser.add_argument
     add("--tls-cert-file", type=Path, metavar="FILE", help="serve TLS with this certificate (PEM, with its chain)")
     add("--tls-private-key-file", type=Path, metavar="FILE", help="private key of the certificate")

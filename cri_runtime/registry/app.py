@@ -1,4 +1,4 @@
-"""The HTTP endpoints of distribution-spec 1.1, one handler each. Docstrings name them by the specification's end-N."""
+"""The HTTP handlers for OCI distribution-spec 1.1. Labels such as "end-2" are the specification's endpoint IDs."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 PUSHES = ("everybody", "root", "nobody")
-"""Who may push and delete: every client that may pull; only root on this host, over IPv4; or no client."""
+"""The choices for who may push and delete images. "root" means the root user on this host, connecting over IPv4."""
 
 _CHUNK_BYTES = 1 << 20
 _PAGE_MAX = 1000
@@ -34,9 +34,10 @@ _OCTETS = {"Content-Type": "application/octet-stream"}
 
 
 class Registry:
-    """The endpoints for one storage. ``users`` restricts access, ``mirror`` adds the content of another registry.
+    """The registry's HTTP API.
 
-    ``pushes`` is one of PUSHES.
+    ``users`` enables authentication, and ``mirror`` enables pull-through caching. ``pushes`` is "everybody", "root" or
+    "nobody", and controls who may write.
     """
 
     def __init__(
@@ -107,11 +108,14 @@ class Registry:
         return self._repositories.get(request.match_info["name"])
 
     async def base(self, request: web.Request) -> web.Response:
-        """end-1: report that this is a registry. Clients also use it to check that the service is ready."""
+        """Handle the API version check (spec endpoint end-1). Clients also use this as a readiness check."""
         return web.json_response({}, headers={"Docker-Distribution-Api-Version": "registry/2.0"})
 
     async def catalog(self, request: web.Request) -> web.Response:
-        """List the repositories, paged. The specification does not have this endpoint, but every client knows it."""
+        """List the repositories, with pagination.
+
+        This endpoint is widely used, although it is not in the specification.
+        """
         names = [repository.name for repository in await asyncio.to_thread(lambda: [*self._repositories.all()])]
         page, headers = _page(request, names)
         return web.json_response({"repositories": page}, headers=headers)
@@ -119,7 +123,7 @@ class Registry:
     # --- blobs
 
     async def get_blob(self, request: web.Request) -> web.StreamResponse:
-        """end-2: GET and HEAD of a blob or a range of it."""
+        """Serve a blob or a byte range of a blob (spec endpoint end-2)."""
         digest = _digest(request.match_info["digest"])
         repository = self._repository(request)
         headers = {"Docker-Content-Digest": str(digest), **_OCTETS}
@@ -151,14 +155,16 @@ class Registry:
             download.release()
 
     async def delete_blob(self, request: web.Request) -> web.Response:
-        """end-10: delete a blob."""
+        """Delete a blob (spec endpoint end-10)."""
         digest = _digest(request.match_info["digest"])
         if not self._repository(request).unlink_blob(digest):
             raise errors.blob_unknown(digest)
         return web.Response(status=202)
 
     async def begin_upload(self, request: web.Request) -> web.Response:
-        """end-4a: begin an upload. end-4b: upload a whole blob. end-11: mount a blob from another repository."""
+        """Start an upload, upload a whole blob, or mount a blob from another repository (spec endpoints end-4 and
+        end-11).
+        """
         repository = self._repository(request)
         if "mount" in request.query:
             digest = _digest(request.query["mount"])
@@ -173,7 +179,8 @@ class Registry:
         return web.Response(status=202, headers=_upload_headers(upload))
 
     def _may_mount(self, digest: Digest, source: str | None) -> bool:
-        """Whether the named repository has the blob; without a name, any repository. Every user may read them all."""
+        """Return whether the repository ``source``, or any repository if ``source`` is None, contains the blob."""
+        # No permission check is needed, because every user may read every repository.
         if source is None:
             return any(repository.has_blob(digest) for repository in self._repositories.all())
         try:
@@ -192,12 +199,12 @@ class Registry:
                 self._uploads.end(upload)
 
     async def upload_status(self, request: web.Request) -> web.Response:
-        """end-13: report how much of an upload has arrived."""
+        """Report how much of an upload has arrived (spec endpoint end-13)."""
         upload = self._uploads.get(self._repository(request).name, request.match_info["upload"])
         return web.Response(status=204, headers=_upload_headers(upload))
 
     async def upload_chunk(self, request: web.Request) -> web.Response:
-        """end-5: receive the next chunk. A body without Content-Range counts as one chunk."""
+        """Receive the next chunk of an upload (spec endpoint end-5). Content-Range is optional."""
         upload = self._uploads.get(self._repository(request).name, request.match_info["upload"])
         with upload.exclusive_use():
             _check_range(request, upload)
@@ -205,7 +212,7 @@ class Registry:
         return web.Response(status=202, headers=_upload_headers(upload))
 
     async def finish_upload(self, request: web.Request) -> web.Response:
-        """end-6: receive the last bytes, if any, and check the digest of the blob."""
+        """Receive any remaining bytes of an upload, and verify the blob's digest (spec endpoint end-6)."""
         repository = self._repository(request)
         upload = self._uploads.get(repository.name, request.match_info["upload"])
         if "digest" not in request.query:
@@ -220,7 +227,7 @@ class Registry:
                 self._uploads.end(upload)
 
     async def cancel_upload(self, request: web.Request) -> web.Response:
-        """end-14: cancel an upload."""
+        """Cancel an upload (spec endpoint end-14)."""
         upload = self._uploads.get(self._repository(request).name, request.match_info["upload"])
         with upload.exclusive_use():
             self._uploads.end(upload)
@@ -250,7 +257,7 @@ class Registry:
     # --- manifests
 
     async def get_manifest(self, request: web.Request) -> web.Response:
-        """end-3: GET and HEAD of a manifest by tag or digest."""
+        """Serve a manifest by tag or digest (spec endpoint end-3)."""
         repository = self._repository(request)
         reference = request.match_info["reference"]
         if self._mirror is not None and (is_tag(reference) or _digest(reference)):
@@ -261,7 +268,10 @@ class Registry:
         return web.Response(body=data, headers={**headers, "ETag": f'"{digest}"'})
 
     async def put_manifest(self, request: web.Request) -> web.Response:
-        """end-7a, end-7b: store a manifest. Its subject may be missing, but all else that it refers to must exist."""
+        """Store a manifest (spec endpoint end-7).
+
+        Everything that the manifest refers to must exist, except its subject.
+        """
         repository = self._repository(request)
         reference = request.match_info["reference"]
         data = await _read_bounded(request)
@@ -294,7 +304,7 @@ class Registry:
                 raise errors.manifest_blob_unknown(digest)
 
     async def delete_manifest(self, request: web.Request) -> web.Response:
-        """end-9: delete a tag, or a manifest with its tags."""
+        """Delete a tag, or a manifest and all of its tags (spec endpoint end-9)."""
         repository = self._repository(request)
         reference = request.match_info["reference"]
         async with self._repositories.locks(repository.name):
@@ -309,7 +319,7 @@ class Registry:
     # --- lists
 
     async def list_tags(self, request: web.Request) -> web.Response:
-        """end-8a, end-8b: list the tags in lexical order, paged by ``n`` and ``last``."""
+        """List a repository's tags in lexical order, with pagination (spec endpoint end-8)."""
         repository = self._repository(request)
         if not repository.exists:
             raise errors.name_unknown(repository.name)
@@ -317,7 +327,7 @@ class Registry:
         return web.json_response({"name": repository.name, "tags": page}, headers=headers)
 
     async def list_referrers(self, request: web.Request) -> web.Response:
-        """end-12a, end-12b: list the referrers of a manifest, all or those of one artifact type."""
+        """List a manifest's referrers, optionally filtered by artifact type (spec endpoint end-12)."""
         repository = self._repository(request)
         artifact_type = request.query.get("artifactType", "")
         subject = _digest(request.match_info["digest"])
@@ -350,7 +360,7 @@ def _digest(text: str) -> Digest:
 
 
 def _tags(request: web.Request) -> list[str]:
-    """The tags of end-7b: ``?tag=1.2&tag=latest``."""
+    """Return the validated tags from a query string such as ``?tag=1.2&tag=latest``."""
     tags = list(dict.fromkeys(request.query.getall("tag", [])))
     for tag in tags:
         if not is_tag(tag):
@@ -381,7 +391,7 @@ def _check_range(request: web.Request, upload: Upload) -> None:
 
 
 def _stream_response(size: int | None, headers: dict[str, str]) -> web.StreamResponse:
-    """A response with a body of ``size`` bytes, still to be written; None if the size is unknown."""
+    """Create a streaming response with the given Content-Length, which is None if unknown."""
     response = web.StreamResponse(headers=headers)
     response.content_length = size
     return response
@@ -397,7 +407,7 @@ async def _read_bounded(request: web.Request) -> bytes:
 
 
 def _page(request: web.Request, names: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """The page of ``names`` that ``n`` and ``last`` ask for, and the Link header for the next page."""
+    """Paginate ``names`` by the query parameters ``n`` and ``last``. Return the page and any Link header."""
     last = request.query.get("last", "")
     rest = [name for name in names if name > last] if last else list(names)
     text = request.query.get("n")
@@ -440,7 +450,7 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 def _abort_connection(request: web.Request) -> web.Response:
-    """Abort the connection: the client has disconnected, or has a partial response that must not look complete."""
+    """Abort the connection, so that the client cannot mistake a partial response for a complete response."""
     if request.transport is not None:
         request.transport.abort()
     return web.Response(status=500)

@@ -24,7 +24,7 @@ LOCALHOST = "127.0.0.1"
 
 
 class BorrowedPort:
-    """The port ``number`` of 127.0.0.1. Relays run in ``tasks``."""
+    """A localhost port that is redirected to the registry for as long as no other program binds the port."""
 
     def __init__(self, number: int, tasks: asyncio.TaskGroup) -> None:
         self._endpoint = LOCALHOST, number
@@ -41,7 +41,10 @@ class BorrowedPort:
             response.headers["Connection"] = "close"
 
     def hand_over(self, transport: asyncio.Transport) -> bool:
-        """Relay a new connection if it is meant for another program, and return whether it is."""
+        """Relay a new connection to the program that has bound the port, if any.
+
+        Return whether the connection was relayed.
+        """
         if not self.is_origin_of(transport) or is_free(socket.IPPROTO_TCP, *self._endpoint):
             return False
         client = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
@@ -64,14 +67,14 @@ class BorrowedPort:
 
 
 class Dispatcher(asyncio.Protocol):
-    """The first protocol of each connection. It passes those that are meant for the registry to a new ``handler``."""
+    """Routes each new connection either to the registry's HTTP handler or to another program that has bound the port."""
 
     def __init__(self, port: BorrowedPort, handler: Callable[[], asyncio.Protocol]) -> None:
         self._port = port
         self._handler = handler
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Decide before anything is read, because the other program may not speak HTTP."""
+        """Route the connection before reading any data, because the other program may not speak HTTP."""
         if not self._port.hand_over(cast(asyncio.Transport, transport)):
             handler = self._handler()
             transport.set_protocol(handler)

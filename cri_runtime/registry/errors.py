@@ -4,7 +4,7 @@ import json
 
 
 class RegistryRefusal(Exception):
-    """A refused request. The response has an error body. ``code`` is the specification's error code."""
+    """An error response from the registry. ``code`` is an error code from the OCI distribution specification."""
 
     def __init__(
         self, status: int, code: str, message: str, detail: object = None, headers: dict[str, str] | None = None
@@ -27,7 +27,7 @@ def blob_unknown(digest: str) -> RegistryRefusal:
 
 
 def upload_unknown() -> RegistryRefusal:
-    """There is no such upload: it has finished, or a restart lost it. The client starts again."""
+    """Return the error for an unknown upload, such as an upload that was lost in a restart."""
     return RegistryRefusal(404, "BLOB_UPLOAD_UNKNOWN", "no such upload; start it again")
 
 
@@ -37,7 +37,7 @@ def upload_invalid(message: str, status: int = 400) -> RegistryRefusal:
 
 
 def digest_invalid(message: str) -> RegistryRefusal:
-    """The text is not a digest, or not the digest of the content."""
+    """Return the error for a digest that is malformed or does not match the content."""
     return RegistryRefusal(400, "DIGEST_INVALID", message)
 
 
@@ -72,6 +72,6 @@ def size_invalid(message: str) -> RegistryRefusal:
 
 
 def unauthorized() -> RegistryRefusal:
-    """The request has no login or a wrong one."""
+    """Return the error for missing or wrong credentials."""
     challenge = {"WWW-Authenticate": 'Basic realm="knarr registry", charset="UTF-8"'}
     return RegistryRefusal(401, "UNAUTHORIZED", "log in with the name and password of a user", headers=challenge)

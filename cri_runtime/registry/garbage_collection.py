@@ -27,13 +27,13 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Policy:
-    """When to collect, and what."""
+    """The registry's garbage collection settings."""
 
     interval_s: float = 3600.0
-    """0: collect only on request."""
+    """The interval between garbage collections. 0 disables periodic collection."""
     grace_s: float = 3600.0
     untagged: bool = False
-    """Also collect manifests that cannot be reached from a tag, an index with a tag, or a subject."""
+    """Whether to also delete manifests that are not reachable from any tag."""
 
 
 @dataclass(frozen=True)
@@ -46,7 +46,7 @@ class CollectionResult:
 
 
 class Collector:
-    """Collects the garbage of one storage."""
+    """Deletes unreferenced blobs and manifests from the registry's storage."""
 
     def __init__(self, repositories: Repositories, policy: Policy) -> None:
         self._repositories = repositories
@@ -60,7 +60,7 @@ class Collector:
             await self.collect()
 
     async def collect(self) -> CollectionResult:
-        """Collect once. Raises OSError."""
+        """Run one garbage collection. Raises OSError."""
         manifests = links = 0
         async with self._repositories.sweeping() as sweep:
             for repository in await asyncio.to_thread(lambda: [*self._repositories.all()]):

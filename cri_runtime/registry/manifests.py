@@ -1,4 +1,4 @@
-"""Read the parts of a manifest that a registry needs: its references, its subject, its entry as a referrer. Pure."""
+"""Parses the parts of an OCI manifest that the registry needs. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from knarr.cri_runtime.images.oci.manifest import (
 from knarr.cri_runtime.registry import errors
 
 _MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+\Z", re.ASCII)
-"""RFC 6838, 4.2."""
+"""Matches a media type, as defined in RFC 6838, section 4.2."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class ManifestInfo:
 
     media_type: str
     blobs: tuple[Digest, ...] = ()
-    """Config and layers, without layers that have URLs and are stored elsewhere."""
+    """The digests of the config and the layers, except for layers that are stored at external URLs."""
     manifests: tuple[Digest, ...] = ()
     subject: Digest | None = None
     artifact_type: str = ""

@@ -1,4 +1,4 @@
-"""The registry's metrics, with the names of CNCF's distribution."""
+"""The registry's Prometheus metrics, named as in the CNCF Distribution registry."""
 
 import time
 from collections import Counter, defaultdict
@@ -20,7 +20,7 @@ HANDLERS = {
     "begin_upload": "blob_upload",
     **dict.fromkeys(("upload_status", "upload_chunk", "finish_upload", "cancel_upload"), "blob_upload_chunk"),
 }
-"""The label ``handler`` for each endpoint."""
+"""The value of the metrics label ``handler`` for each request handler."""
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0)
 
 
