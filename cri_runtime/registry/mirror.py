@@ -42,7 +42,7 @@ class Download:
 
     def __init__(self, size: int | None, writer: BlobWriter) -> None:
         self.size = size
-        """The size that upstream reports; None if it does not."""
+        """The blob's size according to the upstream registry, or None if unknown."""
         self.file: BinaryIO = writer.path.open("rb")
         """The file with the bytes that have arrived. The last reader closes it."""
         self.arrived = 0
@@ -76,9 +76,9 @@ class Download:
             self.file.close()
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the blob's bytes as they arrive. The last ones follow only after the digest was verified.
+        """Yield the blob's bytes as they arrive. The final byte is held back until the digest has been verified.
 
-        Raises the error with which the download failed.
+        If the download fails, its error is raised.
         """
         offset = 0
         while True:
@@ -95,7 +95,7 @@ class Download:
 
     @property
     def _ready(self) -> int:
-        """How many bytes may be sent. The last byte waits for the end: no client gets a whole unverified blob."""
+        """The number of bytes that may be sent. The final byte is withheld until the blob has been verified."""
         return self.arrived if self.ended else self.arrived - 1
 
     def _read(self, offset: int, count: int) -> bytes:
@@ -104,7 +104,7 @@ class Download:
 
 
 class Mirror:
-    """Mirrors one upstream registry into one storage. ``tasks`` owns the downloads."""
+    """A pull-through cache for one upstream registry. Downloads run in the task group ``tasks``."""
 
     def __init__(
         self, repositories: Repositories, session: Session, endpoint: Endpoint, tasks: asyncio.TaskGroup
@@ -114,15 +114,15 @@ class Mirror:
         self._endpoint = endpoint
         self._tasks = tasks
         self._downloads: dict[tuple[str, Digest], asyncio.Future[Download]] = {}
-        """By repository and digest, since each repository links the blobs that it has fetched."""
+        """The blob downloads in progress, by repository name and digest."""
 
     def _remote(self, repository: Repository) -> Remote:
         return Remote(self._session, self._endpoint, repository.name)
 
     async def refresh(self, repository: Repository, reference: str) -> None:
-        """Fetch a manifest or index, unless the stored one is up to date or was pushed to this registry.
+        """Fetch a manifest from upstream, unless the local copy is current or was pushed directly.
 
-        If upstream does not have it, does not respond, or sends something else, leave the storage as it is.
+        If the fetch fails, the local copy is kept.
         """
         try:
             await self._refresh(repository, reference)
@@ -159,13 +159,13 @@ class Mirror:
             return response.headers.get("Docker-Content-Digest")
 
     async def size(self, repository: Repository, digest: Digest) -> int | None:
-        """The size of a blob as reported by upstream; None if it does not report it. Raises RegistryError."""
+        """Ask the upstream registry for a blob's size. Return None if the size is unknown. Raises RegistryError."""
         remote = self._remote(repository)
         async with remote.request("HEAD", remote.url(f"blobs/{digest}"), digest) as response:
             return None if encoding_of(response) else response.content_length
 
     async def download(self, repository: Repository, digest: Digest) -> Download:
-        """Start the download of a blob, or join it. The caller becomes a reader and must release it.
+        """Start downloading a blob, or join a download in progress. The caller must call ``release()`` on the result.
 
         Raises RegistryError.
         """
@@ -179,7 +179,7 @@ class Mirror:
         return downloaded
 
     async def _fetch(self, repository: Repository, digest: Digest) -> None:
-        """Fetch a blob. If that fails, its readers get the error, and the mirror continues."""
+        """Download a blob. Errors are passed to the waiting clients instead of being raised."""
         started = self._downloads[repository.name, digest]
         failure = None
         try:

@@ -37,7 +37,7 @@ _NAME_LENGTH_MAX = 255
 
 
 class Repositories:
-    """All repositories below one directory. One process owns it. Methods block for small files."""
+    """The registry's on-disk storage. Only one process may use the directory, and the methods do blocking I/O."""
 
     def __init__(self, root: Path) -> None:
         """Open or create the directory. Remove blobs that no repository links to."""
@@ -49,13 +49,14 @@ class Repositories:
         make_directory(self._root, 0o700)  # images hold secrets, too
         self._sweep_lock = asyncio.Lock()
         self._spared: set[Digest] | None = None
-        """Blobs linked since the current sweep began; None if there is no sweep."""
+        """The blobs that were added to a repository during the current garbage collection, or None between collections.
+        """
         self._being_linked: Counter[Digest] = Counter()
         self._link_lock = threading.Lock()
         self.blobs.sweep(self._linked_blobs())
 
     def get(self, name: str) -> "Repository":
-        """A repository, which need not exist yet. Raises NAME_INVALID."""
+        """Return the repository with this name, which need not exist yet. An invalid name raises RegistryRefusal."""
         if not _NAME.match(name) or len(name) > _NAME_LENGTH_MAX:
             raise errors.name_invalid(name)
         return Repository(name, self._root / name, self)
@@ -74,7 +75,7 @@ class Repositories:
 
     @contextmanager
     def linking(self, digest: Digest) -> Iterator[None]:
-        """Protect a blob from sweeps during the block. Inside it, check for the blob or store it, then link it."""
+        """Protect a blob from garbage collection while it is being stored and added to a repository."""
         with self._link_lock:
             self._being_linked[digest] += 1
         try:
@@ -88,9 +89,10 @@ class Repositories:
 
     @asynccontextmanager
     async def sweeping(self) -> AsyncIterator[Callable[[], int]]:
-        """Prepare a sweep. The block's value is a blocking function that removes blobs without a link.
+        """Begin a garbage collection, and yield a blocking function that deletes unreferenced blobs.
 
-        It returns the bytes freed, and keeps blobs that are being linked or were linked since the block began.
+        The function returns the number of bytes freed. It keeps blobs that are added to a repository during the
+        collection.
         """
         async with self._sweep_lock:
             self._spared = set()
@@ -111,7 +113,7 @@ class Repositories:
 
 
 class Repository:
-    """One repository."""
+    """The blobs, manifests and tags of one image repository."""
 
     def __init__(self, name: str, path: Path, repositories: Repositories) -> None:
         self.name = name
@@ -139,7 +141,7 @@ class Repository:
         return _unlink(self._path / "_blobs" / digest)
 
     def touch_blob(self, digest: Digest) -> None:
-        """Restart the grace period of a blob, because a client has requested it and relies on it."""
+        """Update a blob's timestamp, which postpones its garbage collection."""
         path = self._path / "_blobs" / digest
         if path.exists():
             os.utime(path)
@@ -162,7 +164,7 @@ class Repository:
         return digest
 
     def maybe_resolve(self, reference: str) -> Digest | None:
-        """As :meth:`resolve`, but None if there is no such manifest."""
+        """Return the manifest digest for a tag or digest, or None if the manifest does not exist."""
         digest = self._read_tag(reference) if _TAG.match(reference) else _maybe_digest(reference)
         return digest if digest is not None and (self._path / "_manifests" / digest).exists() else None
 
@@ -177,7 +179,7 @@ class Repository:
         return (self._path / "_manifests" / digest).read_text()
 
     def put_manifest(self, digest: Digest, media_type: str, tags: Iterable[str], subject: Digest | None) -> None:
-        """Link a manifest whose bytes are stored, then its subject, then its tags."""
+        """Add an already stored manifest to the repository, along with its referrer entry and tags."""
         _write(self._path / "_manifests" / digest, media_type.encode())
         if subject is not None:
             _write(self._path / "_referrers" / subject / digest, b"")
@@ -186,7 +188,10 @@ class Repository:
             _write(self._path / "_tags" / tag, digest.encode())
 
     def put_upstream(self, digest: Digest, media_type: str, tag: str | None, subject: Digest | None) -> None:
-        """As :meth:`put_manifest`, for a manifest of the mirrored registry. Mark the tag, since it may move there."""
+        """Add a manifest from the mirrored registry.
+
+        Its tag is marked so that later pulls check upstream for updates.
+        """
         self.put_manifest(digest, media_type, (), subject)
         if tag is not None:
             _write(self._path / "_upstream" / tag, b"")

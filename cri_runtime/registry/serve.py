@@ -46,16 +46,16 @@ class Options:
     """A PEM file with the certificate and its chain. With ``key``, the registry serves TLS."""
     key: Path | None = None
     users: Path | None = None
-    """A file of users; only these are served (:mod:`.users`)."""
+    """An htpasswd file with the users who may access the registry, or None to allow everyone."""
     mirror: str = ""
     """URL of the upstream registry."""
     registries: Registries = field(default_factory=Registries)
-    """Login and CA of the upstream."""
+    """The credentials and CA certificates for the upstream registry."""
     collect: Policy = field(default_factory=Policy)
     pushes: str = "everybody"
-    """See ``app.PUSHES``."""
+    """Who may push and delete images: "everybody", "root" or "nobody"."""
     borrowed_port: int = 0
-    """A port of 127.0.0.1 that the kernel redirects to the registry while it is free (:mod:`.borrowed_port`)."""
+    """A localhost port that is redirected to the registry until another program binds that port. 0 means none."""
 
 
 def split_address(listen: str) -> tuple[str, int]:
@@ -68,10 +68,10 @@ def split_address(listen: str) -> tuple[str, int]:
 
 @asynccontextmanager
 async def running(root: Path, listen: str, options: Options | None = None) -> AsyncIterator[str]:
-    """Run a registry during the block. The block's value is its ``host:port`` (port 0 picks a free one).
+    """Run a registry for the duration of a ``with`` block, and yield its ``host:port``. Port 0 selects a free port.
 
-    At the end of the block, running requests may finish. Raises ListenError, CertificateError, UsersFileError, and
-    OSError if ``root`` cannot be used.
+    Requests in progress may finish at shutdown. Raises ListenError, CertificateError or UsersFileError, or OSError if
+    ``root`` cannot be used.
     """
     async with open_registry(root, listen, options or Options()) as (address, _):
         yield address
@@ -79,7 +79,7 @@ async def running(root: Path, listen: str, options: Options | None = None) -> As
 
 @asynccontextmanager
 async def open_registry(root: Path, listen: str, options: Options) -> AsyncIterator[tuple[str, Collector]]:
-    """As :func:`running`, but also return the garbage collector."""
+    """Run a registry for the duration of a ``with`` block, and yield its address and garbage collector."""
     host, port = split_address(listen)
     tls = _tls(options)
     users = load_users(options.users) if options.users else None
@@ -114,7 +114,7 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
 
 @asynccontextmanager
 async def _task_group() -> AsyncIterator[asyncio.TaskGroup]:
-    """A task group for the block. The end of the block cancels its tasks, and a failing task cancels the block."""
+    """Yield a task group whose tasks are canceled when the ``with`` block exits."""
     ready: asyncio.Future[asyncio.TaskGroup] = asyncio.get_running_loop().create_future()
 
     async def parent() -> None:

@@ -21,7 +21,7 @@ class Upload:
     writer: BlobWriter
     used_at: float
     busy: bool = False
-    """Whether a request is in an :meth:`exclusive_use` block."""
+    """Whether a request is currently using this upload."""
 
     @contextmanager
     def exclusive_use(self) -> Iterator[None]:
@@ -39,9 +39,9 @@ class Upload:
 
 
 class Uploads:
-    """Uploads by id, in memory. A restart loses them, and their clients must start again.
+    """Tracks blob uploads in memory, so clients must start their uploads again after a restart.
 
-    When an upload begins, those that were idle for an hour are dropped.
+    Uploads that have been idle for an hour are discarded when a new upload begins.
     """
 
     def __init__(self, blobs: BlobStore) -> None:

@@ -18,7 +18,7 @@ from knarr.formats.text import decode_text, reason
 
 _CRYPT_DATA_BYTES = 32768  # sizeof(struct crypt_data), crypt(3)
 _UNKNOWN = "$6$knarr$"
-"""The setting to hash with for unknown names, so that response times do not reveal which names exist."""
+"""A dummy crypt(3) salt for unknown user names, which makes it harder to find valid names by timing."""
 
 _crypt = ctypes.CDLL("libcrypt.so.1", use_errno=True)
 _crypt.crypt_r.restype = ctypes.c_char_p
@@ -42,7 +42,7 @@ def crypt(password: str, setting: str) -> str:
 
 
 class Users:
-    """The users of a file. Correct logins are cached, since checking a password is slow by design."""
+    """Checks user names and passwords. Successful logins are cached, because password hashing is slow."""
 
     def __init__(self, hashes: Mapping[str, str]) -> None:
         self._hashes = dict(hashes)

@@ -1,2 +1,3 @@
-"""The gRPC services and the streaming server of the runtime. They only translate; the work is in ``pod`` and
-``images``."""
+"""The runtime's gRPC services and streaming server, which delegate the real work to the ``pod`` and ``images``
+packages.
+"""

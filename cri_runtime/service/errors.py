@@ -47,18 +47,18 @@ STATUS_CODES: dict[type[Exception], grpc.StatusCode] = {
     Lagging: grpc.StatusCode.RESOURCE_EXHAUSTED,
     OSError: grpc.StatusCode.INTERNAL,
 }
-"""The first class in an error's method resolution order decides."""
+"""The gRPC status code for each exception class. The most specific matching class applies."""
 
 HANDLED = tuple(STATUS_CODES)
 
 
 def code_of(err: Exception) -> grpc.StatusCode:
-    """The status code of an error in STATUS_CODES."""
+    """Return the gRPC status code for an exception."""
     return next(STATUS_CODES[kind] for kind in type(err).__mro__ if kind in STATUS_CODES)
 
 
 def start_failure_of(err: Exception) -> StartFailure | None:
-    """Pure: why a process could not start, if that is what ``err`` reports and clients know the cause."""
+    """Convert an error from starting a process to a structured StartFailure. Return None for unrecognized errors."""
     match err:
         case errors.UnknownUser():
             return StartFailure(cause=StartFailure.UNKNOWN_USER, user=err.user)
@@ -81,7 +81,7 @@ Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any] | AsyncIterator[
 
 
 def translate_errors(handler: Handler) -> Handler:
-    """Decorate an RPC method: the errors in STATUS_CODES abort the call with their code and text."""
+    """Decorate an RPC method so that known exceptions become gRPC errors."""
     if isasyncgenfunction(handler):
 
         @wraps(handler)

@@ -30,7 +30,10 @@ _STATUS_CODES: tuple[tuple[type[Exception], grpc.StatusCode], ...] = (
     (errors.RegistryError, grpc.StatusCode.UNKNOWN),
 )
 ERROR_KEY = "knarr-error"
-"""Trailing metadata with the error's class. It distinguishes an error of the runtime from a broken connection."""
+"""The gRPC trailer that holds the exception's class name.
+
+It lets clients tell runtime errors from connection errors.
+"""
 _UNAVAILABLE_PREFIX = "RegistryUnavailable: "
 
 F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
@@ -46,7 +49,7 @@ def status_of(err: Exception) -> tuple[grpc.StatusCode, str]:
 
 
 def translate_image_errors(handler: F) -> F:
-    """Decorate an rpc of ``knarr.images.v1.Images``."""
+    """Decorate an RPC method so that image errors become gRPC errors."""
     return _translate(handler, cri=False)
 
 

@@ -23,7 +23,7 @@ _CREATED = "org.opencontainers.image.created"
 
 
 def image_message(store: ImageStore, image: Image) -> pb.Image:
-    """An image as a message of this service."""
+    """Convert an image to its protobuf message."""
     return pb.Image(
         id=image.id,
         repo_tags=image.repo_tags,
@@ -88,7 +88,7 @@ def _parse_network(text: str) -> str:
 
 
 def artifact_message(artifact: Artifact) -> pb.Image:
-    """An artifact as a message of this service."""
+    """Convert an OCI artifact to an Image message."""
     return pb.Image(
         id=artifact.manifest.digest,
         repo_tags=[name for name in artifact.names if "@" not in name],
@@ -100,7 +100,7 @@ def artifact_message(artifact: Artifact) -> pb.Image:
 
 
 def referrer_message(descriptor: Descriptor) -> pb.Referrer:
-    """An artifact that refers to an image."""
+    """Convert an OCI descriptor to a Referrer message."""
     return pb.Referrer(
         digest=descriptor.digest,
         artifact_type=descriptor.artifact_type,
@@ -111,7 +111,7 @@ def referrer_message(descriptor: Descriptor) -> pb.Referrer:
 
 
 def narrow_names(image: pb.Image, text: str) -> pb.Image | None:
-    """The image with only the names that match ``text``; None if there are none."""
+    """Return a copy of the image with only the names that match a reference, or None if no name matches."""
     try:
         reference = parse(text)
     except InvalidReference:
@@ -157,7 +157,6 @@ def _seconds(created: str) -> int:
 
 
 def progress_message(progress: Progress) -> pb.Progress:
-    """A step of a transfer or a build."""
     return pb.Progress(
         id=progress.id,
         status=progress.status,
@@ -168,10 +167,9 @@ def progress_message(progress: Progress) -> pb.Progress:
 
 
 def auth_of(request: pb.PullRequest | pb.PushRequest | pb.ReferrersRequest | pb.RemoteRequest) -> Auth | None:
-    """The login in a request; None if it has none."""
+    """Return the registry credentials in a request, if any."""
     return to_auth(request.auth) if request.HasField("auth") else None
 
 
 def to_auth(auth: pb.Auth) -> Auth:
-    """A login as the registry client takes it."""
     return Auth(auth.username, auth.password, auth.registry_token, auth.identity_token)

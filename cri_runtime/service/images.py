@@ -28,7 +28,7 @@ IMAGE_SERVICES = ("runtime.v1.ImageService", "knarr.images.v1.Images")
 
 @dataclass(frozen=True)
 class ImageSubsystem:
-    """The image store, and the objects that pull to it, push from it and build into it."""
+    """The image store, together with the puller, pusher and builder that use the store."""
 
     store: ImageStore
     puller: Puller

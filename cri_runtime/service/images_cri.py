@@ -1,4 +1,4 @@
-"""``runtime.v1.ImageService``: CRI's rpcs for the image store. Only translates messages."""
+"""Implements the CRI ImageService on top of the image store."""
 
 import base64
 import binascii
@@ -23,7 +23,7 @@ _STREAM_BATCH = 100
 
 
 class ImageService(runtime_pb2_grpc.ImageServiceServicer):
-    """See runtime.proto for each rpc; ``image_ref`` is always the image's id."""
+    """The CRI ImageService, as defined in runtime.proto. ``image_ref`` is always the image ID."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
     async def ListImages(
         self, request: pb.ListImagesRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListImagesResponse:
-        """List all images, or the one that the filter names."""
+        """List all images, or only the image that matches the filter."""
         return pb.ListImagesResponse(images=self._select(request.filter))
 
     @translate_cri_errors
@@ -58,7 +58,10 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
         return self._messages([match] if match else [])
 
     def _messages(self, images: list[Image]) -> list[pb.Image]:
-        """Also pin the images that have lost their names, if a workload refers to them by id: no registry has them."""
+        """Convert images to CRI messages.
+
+        Untagged images that a workload uses are pinned, because they cannot be pulled again.
+        """
         messages = [to_message(image) for image in images]
         if untagged := [message for message in messages if not (message.repo_tags or message.repo_digests)]:
             needed = self._workloads.ids()
@@ -76,7 +79,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
     async def ImageStatus(
         self, request: pb.ImageStatusRequest, context: grpc.aio.ServicerContext
     ) -> pb.ImageStatusResponse:
-        """Return one image by any of its names. If it is not on the node, succeed without an image."""
+        """Return an image's status. The response is empty if the image is not on the node."""
         image = self._find(_require_name(request.image))
         if image is None:
             return pb.ImageStatusResponse()
@@ -85,7 +88,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
 
     @translate_cri_errors
     async def PullImage(self, request: pb.PullImageRequest, context: grpc.aio.ServicerContext) -> pb.PullImageResponse:
-        """Pull; returns the image's id."""
+        """Pull an image, and return its ID."""
         image = await self._puller.pull(_require_name(request.image), auth=_auth(request.auth))
         return pb.PullImageResponse(image_ref=image.id)
 
@@ -153,7 +156,7 @@ def _details(store: ImageStore, image: Image) -> str:
 
 
 def _auth(config: pb.AuthConfig) -> Auth | None:
-    """The request's credentials; ``auth`` is base64 of ``user:password``. None: use those of the runtime."""
+    """Return the credentials in a CRI AuthConfig, or None if it is empty."""
     username, password = config.username, config.password
     if config.auth and not username:
         try:

@@ -45,7 +45,7 @@ _CHUNK_BYTES = 1 << 20
 
 
 class Images(images_pb2_grpc.ImagesServicer):
-    """See images.proto for each rpc."""
+    """The gRPC service for Docker-style image operations, as defined in images.proto."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
-        """List images, newest first; with a reference only those of that repository, tag or digest."""
+        """List images, newest first, optionally filtered by repository, tag or digest."""
         images = [image_message(self._store, image) for image in self._store.images()]
         images += [artifact_message(artifact) for artifact in self._store.artifacts()]
         if request.reference:
@@ -115,7 +115,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Remove(self, request: pb.RemoveRequest, context: grpc.aio.ServicerContext) -> pb.RemoveResponse:
-        """Remove a name, and with the last name the image."""
+        """Remove an image name. Removing the last name normally deletes the image too."""
         store = self._store
         removal = await (store.untag(request.image) if request.untag else store.remove(request.image, request.force))
         if removal.deleted:  # its layers may now belong to the build cache alone
@@ -143,13 +143,13 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Keep(self, request: pb.KeepRequest, context: grpc.aio.ServicerContext) -> pb.KeepResponse:
-        """Record which images the cluster's workloads name."""
+        """Record which images the cluster's workloads use, so that pruning keeps them."""
         await self._workloads.report(request.images, request.prune)
         return pb.KeepResponse()
 
     @translate_image_errors
     async def WatchPrunes(self, request: pb.WatchPrunesRequest, context: grpc.aio.ServicerContext) -> None:
-        """Ask the kubelet for a call of Keep before each prune."""
+        """Notify the kubelet before each prune, so that it can report which images are in use."""
         async with aclosing(self._workloads.prunes()) as prunes:
             async for number in prunes:
                 await context.write(pb.PendingPrune(number=number))
@@ -158,7 +158,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     async def ListBuildCache(
         self, request: pb.ListBuildCacheRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListBuildCacheResponse:
-        """List the records of the build cache, the cache mounts, and the kept contexts."""
+        """List the build cache entries, including cache mounts and cached build contexts."""
         shared = {None, *(layer.chain_id for image in self._store.images() for layer in image.layers)}
         response = pb.ListBuildCacheResponse()
         for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
@@ -245,7 +245,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             scratch.unlink(missing_ok=True)
 
     def _with_shell(self, request: BuildRequest, offer: Offer) -> BuildRequest:
-        """The request with a handler for failing commands: it opens a shell and sends its URL to the client."""
+        """Return a build request that opens a debug shell when a step fails, and sends the shell's URL to the client."""
         streaming = self._streaming
         if streaming is None:
             raise ImageInputError("this runtime serves images only: it cannot open shells")
@@ -353,7 +353,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Resolve(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ResolveResponse:
-        """Ask a registry what a name refers to."""
+        """Look up an image's digest and platforms in its registry."""
         target, platforms = await self._puller.resolve(request.image, auth_of(request))
         return pb.ResolveResponse(
             media_type=target.media_type, digest=target.digest, size_bytes=target.size, platforms=map(str, platforms)
@@ -373,7 +373,7 @@ async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:
 
 
 def _read_batch(chunks: Iterator[bytes]) -> bytes:
-    """Join the next chunks to about a megabyte; empty at the end."""
+    """Read about a megabyte from an iterator of chunks. Return b"" when the iterator is exhausted."""
     data = bytearray()
     for chunk in chunks:
         data += chunk

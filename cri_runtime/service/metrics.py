@@ -1,4 +1,4 @@
-"""The runtime's own metrics, with containerd's names. Those of containers are in ``pod/metrics.py``."""
+"""The runtime's own Prometheus metrics, named as in containerd. Container metrics are in ``pod/metrics.py``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TIMED = {
 }
 """The calls that are timed, and the names and help texts of their metrics."""
 LISTS = ("ListPodSandbox", "ListContainers")
-"""Their metrics have no label for the runtime."""
+"""The CRI calls whose duration metrics have no ``runtime`` label."""
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 PULL = "/runtime.v1.ImageService/PullImage"
 
@@ -37,20 +37,20 @@ Call = Callable[[Any, Any], Awaitable[Any]]
 
 
 class RuntimeMetrics:
-    """Durations of successful calls. The gRPC server counts all calls."""
+    """Records the durations of successful CRI calls."""
 
     def __init__(self) -> None:
         self._durations = {name: Histogram(BUCKETS_S) for name in TIMED}
         self._methods = methods_of(cri)
 
     def instrument(self, service: Any) -> Any:
-        """Measure the calls of a service from now on. Returns it."""
+        """Wrap a gRPC service's methods to record their durations, and return the service."""
         for name, durations in self._durations.items():
             setattr(service, name, _with_timing(getattr(service, name), durations))
         return service
 
     async def describe(self, text: Text, server: http2.Server) -> None:
-        """Add the metrics to a page."""
+        """Append the runtime's metrics to a Prometheus text response."""
         for call, (name, help_text) in TIMED.items():
             label = "" if call in LISTS else 'runtime="knarr"'
             text.histogram(f"containerd_cri_{name}_seconds", help_text, self._durations[call], label)

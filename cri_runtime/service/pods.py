@@ -71,7 +71,7 @@ class PodsService(PodsServicer):
     async def Intercept(
         self, request: pods_pb2.InterceptRequest, context: grpc.aio.ServicerContext
     ) -> pods_pb2.InterceptResponse:
-        """Give the place of containers to a program of the host."""
+        """Temporarily replace containers with a process that runs on the host."""
         return await asyncio.shield(intercept(self._runtime, Containers(self._runtime), request))
 
     async def _move_layer(self, source_id: str, target_name: str) -> None:

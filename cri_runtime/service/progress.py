@@ -50,8 +50,7 @@ async def stream_progress(context: grpc.aio.ServicerContext, operation: Callable
     mailbox = _CoalescingQueue()
 
     async def work() -> str | Exception:
-        """Return the operation's error instead of raising it: in the task group it would cancel a write to the
-        client."""
+        """Run the operation, returning any exception so that the task group does not cancel a write in progress."""
         try:
             return await operation(mailbox.offer)
         except Exception as err:
