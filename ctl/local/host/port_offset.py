@@ -1,4 +1,4 @@
-"""Finds a free ``--port-offset`` for clusters that programs start."""
+"""Finds and reserves a free ``--port-offset`` for a temporary cluster."""
 
 import socket
 from collections.abc import Iterable

@@ -24,8 +24,7 @@ TCP = socket.IPPROTO_TCP
 ANY = "0.0.0.0"
 FLAG = "--port-offset"
 PORT_OFFSETS = range(0, 19_501, 300)
-"""Port offsets for clusters. With any two of them, no port of one cluster is a port of the other. The last one stays
-below the node ports of services."""
+"""The candidate values for ``--port-offset``. Their ports never overlap each other or the NodePort range."""
 
 
 def check_available(components: Sequence[Component]) -> None:
@@ -58,10 +57,9 @@ def check_network(component: Component) -> None:
 
 
 def network_owner(component: Component) -> str:
-    """The root directory of another cluster's runtime that uses the same bridge; empty if there is none. A cluster on
-    an external runtime is recognized by the service addresses of its proxy.
+    """Return the directory of another cluster that uses this runtime's network, or an empty string if none does.
 
-    If a runtime is about to remove the bridge, wait for it. This cluster's own may have outlived a killed ``ctl down``.
+    If a runtime is currently tearing down the bridge, wait for it to finish.
     """
     own_flags = _flags(component.argv)
     if "--bridge" not in own_flags:
@@ -76,13 +74,14 @@ def network_owner(component: Component) -> str:
             if "--teardown" not in other_flags:
                 return other_flags.get("--root", "")
             _wait_for_exit(pid)
+        # A cluster with an external runtime can be recognized only by its proxy.
         elif _is_conflicting_proxy(other_flags, own_flags) and _shares_network_namespace(pid):
             return _state_dir(other_flags)
     return ""
 
 
 def _is_conflicting_proxy(proxy: Mapping[str, str], runtime: Mapping[str, str]) -> bool:
-    """Whether these are flags of a proxy with the service addresses of the runtime's cluster, but of another one."""
+    """Return whether the flags show that a proxy of another cluster uses this runtime's Service CIDR."""
     services = proxy.get("--service-cidr")
     state_dir = _state_dir(proxy)
     return (
@@ -131,7 +130,7 @@ def _can_bind(address: str) -> bool:
 
 
 def shift_of(taken: Container[int], shifts: Iterable[int] = PORT_OFFSETS) -> int:
-    """The first offset that uses none of the ports ``taken``, or the last one if all do. Pure."""
+    """Return the first port offset that avoids all ports in ``taken``, or the last offset if none does."""
     shift = 0
     for shift in shifts:
         if not any(port + shift in taken for port in PORTS.values()):
@@ -140,7 +139,7 @@ def shift_of(taken: Container[int], shifts: Iterable[int] = PORT_OFFSETS) -> int
 
 
 def with_port_offset(words: Sequence[str], offset: int) -> list[str]:
-    """The given command line with ``--port-offset``, if it starts a cluster, else that of ``ctl up``. Pure."""
+    """Return the ``ctl`` arguments with ``--port-offset`` set. Any command other than ``demo`` becomes ``up``."""
     if not {"up", "demo"} & set(words):
         words = ["up"]
     remaining = [
@@ -152,7 +151,7 @@ def with_port_offset(words: Sequence[str], offset: int) -> list[str]:
 
 
 def free_shift() -> int:
-    """An offset that is free now, and stays free when all other clusters of this host are up."""
+    """Return a port offset that conflicts with no listening socket, and with no stopped cluster on this host."""
     reserved = {port + offset for offset in offsets() for port in PORTS.values()}
     return shift_of(reserved | {server.port for server in servers(TCP)})
 
@@ -164,8 +163,10 @@ def find_listener(port: int) -> str:
 
 
 def is_shadowed(address: str, port: int) -> bool:
-    """Whether connections to a service's IPv4 address and TCP port would go to another program's listener on all
-    addresses. False if the user may not read the proxy's redirects, which prevent that."""
+    """Return whether another program's wildcard listener would receive the TCP connections meant for a Service.
+
+    Returns False if the user is not allowed to read the proxy's NAT rules.
+    """
     addresses = {server.address for server in servers(TCP) if server.port == port}
     if address in addresses or addresses.isdisjoint(WILDCARDS):
         return False
@@ -174,15 +175,14 @@ def is_shadowed(address: str, port: int) -> bool:
 
 
 def find_node_port_conflict(port: int) -> str:
-    """The process that listens on a TCP node port in place of a proxy; empty if there is none, or it is not visible."""
+    """Return the name of a non-proxy process that listens on a TCP node port, or "" if none is visible."""
     inodes = {server.inode for server in servers(TCP) if server.port == port and server.address in WILDCARDS}
     holder = find_holder(TCP, ANY, port) if process_of(inodes) else None
     return holder.name if holder and not holder.module.startswith("knarr.proxy.") else ""
 
 
 def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
-    """The state directory of the cluster whose proxy gets the connections to an IPv4 address and a TCP port; empty if
-    that is ``state_dir``, or if no proxy is visible there."""
+    """If another cluster's proxy serves this TCP address, return that cluster's state directory, and otherwise ""."""
     port = (_redirected_ports() or {}).get((address, port), port)
     inodes = {
         server.inode for server in servers(TCP) if server.port == port and server.address in (address, *WILDCARDS)
@@ -195,8 +195,7 @@ def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
 
 
 def have_same_listener(*sockets: tuple[str, int]) -> bool:
-    """Whether one process gets the connections to all of these IPv4 addresses and TCP ports. Only root sees every
-    process."""
+    """Return whether the same process serves all these TCP addresses. Only root can see other users' processes."""
     listeners = list(servers(TCP))
     targets = _redirected_ports() or {}
     places = [(address, targets.get((address, port), port)) for address, port in sockets]
@@ -205,7 +204,7 @@ def have_same_listener(*sockets: tuple[str, int]) -> bool:
 
 
 def _redirected_ports() -> dict[tuple[str, int], int] | None:
-    """The port on which a proxy listens for each TCP address and port; None without the permission to read them."""
+    """Map each redirected TCP address and port to its target port. Returns None if the NAT rules are unreadable."""
     from knarr.cri_runtime.network.hostports import list_host_ports
     from knarr.linux import redirects
     from knarr.linux.netlink import NETLINK_NETFILTER, Netlink

@@ -33,13 +33,13 @@ ENVIRONMENT = {
 
 @dataclass(frozen=True)
 class Process:
-    """One run of a program: its pid, and when it started, in clock ticks since boot (field 22 of /proc/PID/stat)."""
+    """A process, identified by its pid and its start time in clock ticks since boot."""
 
     pid: int
     started_ticks: int
 
     def alive(self) -> bool:
-        """Whether it still runs; a zombie does not."""
+        """Return whether the process is still running. A zombie counts as exited."""
         stat = _stat(self.pid)
         return stat is not None and stat.started_ticks == self.started_ticks and not stat.has_exited
 
@@ -49,7 +49,7 @@ class Process:
         return max(0.0, up_s - self.started_ticks / procfs.TICKS_PER_S)
 
     def memory_bytes(self) -> int:
-        """Proportional set size: private pages, and a share of the pages that other processes use, too."""
+        """Return the process's proportional set size (PSS), or 0 if it cannot be read."""
         try:
             return procfs.sizes(self.pid, "smaps_rollup").get("Pss", 0)
         except OSError:
@@ -69,7 +69,7 @@ def parent_of(pid: int) -> int:
 
 
 def identify(pid: int) -> Process | None:
-    """The process that has ``pid`` now."""
+    """Return the running process with this pid, or None if there is none."""
     stat = _stat(pid)
     return Process(pid, stat.started_ticks) if stat and not stat.has_exited else None
 
@@ -117,17 +117,17 @@ class Running(Protocol):
 
     @property
     def component(self) -> Component:
-        """The component."""
+        """The component that was started."""
 
     @property
     def process(self) -> Process:
-        """Its process."""
+        """The component's process."""
 
     async def wait_for_exit_status(self) -> str:
-        """Wait for it to exit, and describe how it exited."""
+        """Wait for the component to exit, and describe how it exited."""
 
     def release(self) -> None:
-        """Stop waiting for it to exit."""
+        """Stop monitoring the component, and leave it running."""
 
 
 @dataclass(frozen=True)
@@ -139,20 +139,17 @@ class Started:
     child: "subprocess.Popen[bytes]"
 
     async def wait_for_exit_status(self) -> str:
-        """Wait for it to exit, and describe how it exited."""
+        """Wait for the component to exit, and describe how it exited."""
         await wait_for_exit(self.process.pid)
         code = self.child.wait()
         return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
 
     def release(self) -> None:
-        """Nothing to do: the component continues without this process."""
+        """Do nothing, because the component keeps running on its own."""
 
 
 def _write_pid(path: Path, process: Process) -> None:
-    """Record a process, if possible: without the file, ``find`` uses the command line.
-
-    The user may lack permission to write it, or the disk may be full.
-    """
+    """Write a pid file. Errors are ignored, because the process can also be found by its command line."""
     with suppress(OSError):
         replace_file(path, json.dumps(asdict(process)) + "\n", durable=False)
 
@@ -163,9 +160,9 @@ def find(component: Component, layout: Layout) -> Process | None:
 
 
 def find_all(components: Sequence[Component], layout: Layout) -> dict[str, Process]:
-    """The running components by name: from their pid files, or else by their command lines, since a crash may lose a
-    pid file. One scan of /proc serves all components: it takes 6 ms on a host with a few hundred processes."""
+    """Return the process of each running component, keyed by component name."""
     found = {item.name: process for item in components if (process := read_pid_file(layout.pid_file(item.name)))}
+    # A crash may lose a pid file, so search for the remaining components by command line, in one scan of /proc.
     missing = {tuple(item.argv): item.name for item in components if item.name not in found}
     for pid in procfs.pids() if missing else ():
         name = missing.get(tuple(command_line(pid)))
@@ -194,7 +191,7 @@ def command_line(pid: int) -> Sequence[str]:
 
 
 def variable(pid: int, name: str) -> str:
-    """An environment variable with which a process has started; empty without it, or if that cannot be read."""
+    """Return a variable from a process's initial environment, or an empty string if it is unset or unreadable."""
     try:
         return procfs.environment(pid).get(name, "")
     except OSError:
@@ -202,7 +199,7 @@ def variable(pid: int, name: str) -> str:
 
 
 async def stop(process: Process, grace_s: float, first: signal.Signals = signal.SIGTERM) -> bool:
-    """Send the signal ``first``, and after ``grace_s`` SIGKILL. Returns whether the process exited without SIGKILL."""
+    """Send the signal ``first``, and SIGKILL after ``grace_s`` seconds. Returns False if SIGKILL was needed."""
     for number, timeout_s in ((first, grace_s), (signal.SIGKILL, 10.0)):
         if not _signal(process, number):
             return True
@@ -216,7 +213,7 @@ async def stop(process: Process, grace_s: float, first: signal.Signals = signal.
 
 
 def _signal(process: Process, number: signal.Signals) -> bool:
-    """Signal this process; False if it has exited."""
+    """Send a signal to the process. Returns False if the process has already exited."""
     try:
         pidfd = compat.pidfd_open(process.pid)
     except ProcessLookupError:
@@ -251,7 +248,7 @@ async def wait_for_exit(pid: int) -> None:
 
 
 def log_size(path: Path) -> int:
-    """The current size of a log. New lines of a component come after it."""
+    """Return the size of a log file, or 0 if it cannot be read."""
     try:
         return path.stat().st_size
     except OSError:

@@ -1,4 +1,4 @@
-"""Detects that the user's HTTP proxy is not that of the running runtime, which reads its environment only once."""
+"""Detects that the user's HTTP proxy settings have changed since the runtime started."""
 
 from collections.abc import Mapping
 
@@ -11,7 +11,7 @@ VARIABLES = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")
 
 
 def changed_proxy_warning(cluster: LocalCluster, environment: Mapping[str, str]) -> str:
-    """A warning that names the variables that are set to other values; empty if there are none."""
+    """Return a warning if proxy variables differ from those of the running runtime, or else an empty string."""
     process = processes.find(runtime(cluster, nodes(cluster.settings)[0]), cluster.layout)
     changed = [
         name

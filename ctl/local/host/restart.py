@@ -1,4 +1,4 @@
-"""Replaces the components of another version of knarr, while pods continue to run."""
+"""Restarts components that run an outdated version of knarr, while pods keep running."""
 
 import asyncio
 import os
@@ -27,10 +27,9 @@ FORWARDER_TIMEOUT_S = 30.0
 
 
 def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
-    """The components to restart, in order: all running ones, if one of them has the flags of another version.
+    """Return the running components to restart if any of them has the flags of another knarr version.
 
-    Components whose flags differ because of new settings are not included. Call this before the new settings are
-    stored.
+    Components whose settings have changed are excluded. Call this before saving the new settings.
     """
     before = stored_command_lines(layout)
     running = processes.find_all(desired, layout)
@@ -43,7 +42,7 @@ def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Componen
 
 
 def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Component]:
-    """The running components that do not run the installed code: it has changed since they started, or is elsewhere."""
+    """Return the running components whose code or flags differ from the installed version of knarr."""
     changed_at = _changed_at()
     path = os.environ.get("PYTHONPATH", "")
     old = []
@@ -74,12 +73,10 @@ def _changed_at() -> float:
 def restart_groups(
     old: Sequence[Component], all_components: Sequence[Component], together: bool
 ) -> list[list[Component]]:
-    """The components to replace, and which of them together. Pure.
+    """Split the components in ``old`` into ordered groups that are restarted together.
 
-    ``together``: the API server stops before its store does, so that clients fail over to another one at once, or
-    because it could not reach the new store. Otherwise it keeps running, and requests wait for the store.
-
-    The runtime of an additional node is replaced with its kubelet: the two must agree on the node's host network.
+    If ``together`` is true, the API server is restarted with the store, so that clients fail over immediately. An
+    additional node's runtime is restarted with its kubelet, because they must agree on the node's network.
     """
     by_name = {component.name: component for component in old}
     groups: list[list[Component]] = []
@@ -98,7 +95,7 @@ def restart_groups(
 def stopped_dependencies(
     step: Sequence[Component], all_components: Sequence[Component], running: Sequence[Component]
 ) -> list[Component]:
-    """The components that ``step`` needs, also indirectly, but that an interrupted upgrade has left stopped. Pure."""
+    """Return the direct and indirect dependencies of the components in ``step`` that are not running."""
     needed = {name for component in step for name in component.needs}
     for _ in all_components:
         found = [component for component in all_components if component.name in needed]
@@ -107,11 +104,9 @@ def stopped_dependencies(
 
 
 async def restart_components(cluster: LocalCluster, old: Sequence[Component], report: Reporter) -> None:
-    """Restart components one by one, each after the previous one is healthy. Pods and containers keep running, because
-    their supervisors do.
+    """Restart components one by one, waiting for each to become healthy. Pods and containers keep running.
 
-    Raises what ``converge`` raises. In that case the component runs again as before, and the next ``ctl up`` continues
-    from there.
+    If a restart fails, the component is started again with its old command line, and the error is re-raised.
     """
     layout = cluster.layout
     all_components = components(cluster)
@@ -143,10 +138,7 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
 
 
 async def _replace_old_forwarder(layout: Layout) -> None:
-    """Stop a port forwarder that misreads the proxy's redirects, and wait until its monitor has started a new one.
-
-    The old one would omit the registry's own port, or publish the proxy's own in place of those of load balancers.
-    """
+    """Restart the port forwarder if it is too old to understand the new proxy's NAT rules."""
     if not layout.rootless.exists() or knows_borrowed_ports(layout.logs):
         return
     for pid in procfs.pids():

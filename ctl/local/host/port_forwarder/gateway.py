@@ -51,20 +51,24 @@ PROGRAMS = {
     "slirp4netns": "--configure --mtu 65520 --cidr 169.254.2.0/24 --disable-host-loopback --disable-dns "
     "--netns-type path /proc/self/fd/0 tap0",
 }
-"""The programs that turn packets into the user's sockets, the preferred one first. Their input is the gateway's
-namespace. Neither forwards ports here, and neither lets pods reach the host's loopback."""
+"""The user-mode networking programs for outgoing traffic, in order of preference, with their arguments.
+
+Each program receives the network namespace as stdin. Port forwarding and access to the host's loopback are disabled.
+"""
 START_S = 10.0
 
 
 class Gateway(NetworkNamespace):
-    """The gateway's namespace. It lasts as long as this process. ``program`` carries the outgoing traffic; it is
-    empty while the relays do."""
+    """The network namespace that acts as a rootless cluster's router.
+
+    ``program`` is "pasta" or "slirp4netns" while that program carries the outgoing traffic, and is empty otherwise.
+    """
 
     def __init__(self, cluster: NetworkNamespace, namespace: int, addresses: Sequence[str]) -> None:
-        """Give ``cluster``, whose descriptor is ``namespace``, ``eth0`` with ``addresses``. Raises OSError."""
+        """Create the gateway, and connect the cluster to it through an ``eth0`` with ``addresses``. Raises OSError."""
         super().__init__(lambda: unshare(CLONE_NEWNET))
         self.uplink: dict[str, Any] = {}
-        """The process and history of the program, once one has worked."""
+        """The name, pid and restart history of pasta or slirp4netns. This is empty until either has started."""
         self._filter = self.call(Netlink, NETLINK_NETFILTER)
         with cluster.call(Netlink) as inner, self.call(Netlink) as own:
             inner.request(links.set_link_up("lo"), links.delete_link(INTERFACE, frozenset({errno.ENODEV})))
@@ -83,11 +87,11 @@ class Gateway(NetworkNamespace):
         self._use("")
 
     def original_destination(self, port: Port, client: Endpoint) -> Endpoint:
-        """Return the original destination of a client of the relay on ``port``. Raises OSError."""
+        """Return the address that a client tried to reach before it was redirected to the relay. Raises OSError."""
         return conntrack.original_destination(self._filter, port.protocol, client, (ADDRESS, PORT))
 
     async def serve_uplink(self) -> None:
-        """Keep the first of the programs running that is installed and starts. The relays serve between its runs."""
+        """Keep pasta or slirp4netns running, if either works. The built-in relays take over during restarts."""
         for name in filter(shutil.which, PROGRAMS):
             failures = 0
             while True:
@@ -110,7 +114,7 @@ class Gateway(NetworkNamespace):
         self.program = program
 
     async def _run(self, name: str) -> None:
-        """Route through a program once it has added a default route. Raises OSError when it exits."""
+        """Run pasta or slirp4netns, and route outgoing traffic through it. Raises OSError when the program exits."""
         set_parent_death_signal = partial(libc, "prctl", PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         with self.call(Path("/proc/thread-self/ns/net").open) as namespace:
             program = await asyncio.create_subprocess_exec(
@@ -144,9 +148,9 @@ def _configure_link(index: int, own: Sequence[str], others: Sequence[str]) -> li
 
 
 def _keep_replies() -> list[Request]:
-    """``ip rule add fwmark 1 table 1; ip route add local default dev lo table 1``
+    """Return the netlink requests for ``ip rule add fwmark 1 table 1; ip route add local default dev lo table 1``.
 
-    The forwarder connects to the cluster with the addresses of clients on other hosts, and has to get the replies.
+    The forwarder connects to the cluster from a remote client's address, so the replies must be delivered locally.
     """
     rule = struct.pack("=8BI", socket.AF_INET, 0, 0, 0, LOCAL_TABLE, 0, 0, TO_TABLE, 0) + attr(FRA_FWMARK, MARK)
     return [

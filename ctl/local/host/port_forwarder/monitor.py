@@ -1,13 +1,12 @@
-"""Keeps the port forwarder running: ``python -I -S monitor.py KEEPER_PID REPORT RESTARTS``.
+"""Restarts the port forwarder whenever it exits: ``python -I -S monitor.py KEEPER_PID REPORT RESTARTS``.
 
-The cluster's supervisor cannot do this: it runs in the cluster's network namespace, and may not leave it. Three locks
-coordinate the monitor with commands, and work on a full disk:
+The cluster's supervisor cannot do this, because it cannot leave the cluster's network namespace. The processes
+coordinate through three file locks, which work even on a full disk:
 
-- the user namespace's: held by the monitor (its standard input), so that there is only one;
-- the network namespace's: held by the forwarder, likewise;
-- the log's: held while a forwarder is being started, so that commands wait until the network is up.
-
-The first start happens under the log lock of the command that launched the monitor; a line on standard output ends it.
+- The monitor locks the user namespace (its stdin), so that only one monitor runs.
+- The forwarder locks the network namespace, so that only one forwarder runs.
+- The log file is locked while a forwarder starts, so that commands wait until the network is up. For the first start,
+  the launching command holds this lock until the monitor prints a line.
 """
 
 import fcntl
@@ -23,7 +22,7 @@ ADOPTED_POLL_S = 0.5
 
 
 class Monitor:
-    """Starts forwarders for the namespaces of the process ``keeper_pid``, and exits with it."""
+    """Keeps a port forwarder running for the namespaces of the process ``keeper_pid``, until that process exits."""
 
     def __init__(self, keeper_pid: int, report: str, restarts: str) -> None:
         from knarr.linux import compat  # run as a script, this module can import others only once sys.path is set
@@ -35,7 +34,7 @@ class Monitor:
         self._log = os.open("/proc/self/fd/2", os.O_WRONLY | os.O_APPEND)  # a lock of our own needs a new descriptor
 
     def run(self) -> None:
-        """Run until the namespace keeper exits."""
+        """Start and restart the port forwarder for as long as the cluster's namespaces exist."""
         from knarr.ctl.supervisor import children, policy
         from knarr.ctl.supervisor.spec import describe_exit, exit_reason
 
@@ -59,7 +58,7 @@ class Monitor:
             self._sleep(policy.backoff_s(failures, policy.BACKOFF_SHORT_S))
 
     def _start(self) -> int:
-        """Start a forwarder and wait until it is ready or has failed. Returns its pid; 0 if another one runs."""
+        """Start a forwarder, and wait until it is ready or has failed. Returns its pid, or 0 if one already runs."""
         from knarr.linux import compat
 
         if (namespace := self._lock_network()) is None:
@@ -86,7 +85,7 @@ class Monitor:
         return namespace
 
     def _wait_for_exit(self, pid: int) -> int | None:
-        """Return the forwarder's exit code; None if it was not our child."""
+        """Wait for the forwarder to exit. Returns its exit code, or None if it is not a child of this process."""
         if not pid:
             while (namespace := self._lock_network()) is None:
                 self._sleep(ADOPTED_POLL_S)
@@ -97,7 +96,7 @@ class Monitor:
         return os.waitstatus_to_exitcode(status)
 
     def _sleep(self, seconds: float) -> None:
-        """Wait, and exit if the keeper has exited."""
+        """Sleep, but exit immediately if the process that keeps the cluster's namespaces alive is gone."""
         if select.select([self._keeper_pidfd], [], [], seconds)[0]:
             sys.exit(0)
 

@@ -1,7 +1,7 @@
-"""Decides which ports of the cluster are published on the host, and which ports of the host in the cluster. Pure.
+"""Decides which of the cluster's ports to publish on the host, and which host ports to mirror in the cluster.
 
-Both have the same addresses, so a port keeps its address and number. There are two exceptions: the host lacks the
-addresses of load balancers, and a user may not listen on privileged ports.
+A port normally keeps its IP address and number. However, load balancer addresses are mapped to loopback, and privileged
+ports are shifted to higher numbers. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Iterable
@@ -15,11 +15,11 @@ LOCALHOST = "127.0.0.1"
 LOCALHOST6 = "::1"
 LOAD_BALANCERS = "10.98."
 LOAD_BALANCERS_ON_HOST = "127.98."
-"""The prefix of all load balancer addresses, in the cluster and on the host."""
+"""The loopback prefix that replaces "10.98." when a load balancer address is published on the host."""
 FIRST_HIDDEN = 61_000
-"""The ports from here on are only the targets of redirects."""
+"""The first port of the range that is reserved for the targets of internal redirects."""
 HIDDEN_MIRRORS = 2999
-"""How many of them are for mirrors. The proxy prefers the later ones, and a prime keeps port offsets apart."""
+"""The number of internal ports for mirroring host ports. A prime avoids collisions between port offsets."""
 
 
 class Port(NamedTuple):
@@ -40,12 +40,12 @@ def is_loopback(address: str) -> bool:
 
 
 def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int) -> dict[Port, Port]:
-    """Return the ports to open on the host, each with the cluster's port to which it forwards.
+    """Map each port to open on the host to the cluster port that it forwards to.
 
     Args:
-        listening: the cluster's ports.
-        shared: the addresses that both have, besides loopback.
-        lowest: the first port on which the user may listen.
+        listening: the ports on which the cluster listens.
+        shared: the non-loopback addresses that the host and the cluster have in common.
+        lowest: the lowest port number that the user may bind.
     """
     plan: dict[Port, Port] = {}
     # If two ports conflict, one that keeps its number wins, then one that keeps its address.
@@ -62,7 +62,7 @@ def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int)
 
 
 def plan_ipv6_aliases(inward: dict[Port, Port]) -> dict[Port, Port]:
-    """Return the ports to open on ``::1`` besides ``inward``, for clients that resolve ``localhost`` to it."""
+    """Return extra listeners on ``::1`` for the published ports, for clients that resolve localhost to IPv6."""
     return {
         port._replace(address=LOCALHOST6): target
         for port, target in inward.items()
@@ -71,12 +71,12 @@ def plan_ipv6_aliases(inward: dict[Port, Port]) -> dict[Port, Port]:
 
 
 def loopback_numbers(ports: Iterable[Port]) -> set[int]:
-    """Return the numbers of the TCP ports that include 127.0.0.1."""
+    """Return the numbers of the TCP ports that are bound to 127.0.0.1 or 0.0.0.0."""
     return {port.number for port in ports if port.protocol == IPPROTO_TCP and port.address in (ANY, LOCALHOST)}
 
 
 def plan_borrowed(borrowed: Iterable[Port], others: Iterable[Port], requested: Collection[int]) -> set[Port]:
-    """Return the ``borrowed`` ports to publish: those that ``others`` lack, and no cluster has requested."""
+    """Return the optional ports in ``borrowed`` that are neither used by ``others`` nor in ``requested``."""
     taken = loopback_numbers(others).union(requested)
     return {port for port in borrowed if port.number not in taken}
 
@@ -84,12 +84,11 @@ def plan_borrowed(borrowed: Iterable[Port], others: Iterable[Port], requested: C
 def plan_outward(
     listening: Iterable[Port], shared: Collection[str], borrowed: Collection[int] = ()
 ) -> dict[Port, Port]:
-    """Return the ports to open in the cluster for the host's ``listening`` ports, each with the one that it mirrors.
+    """Map each port to open in the cluster to the host port that it forwards to.
 
-    That is the same port, unless another cluster has only ``borrowed`` it on 127.0.0.1. Such a port must stay free.
-
-    A port on all addresses is opened only on those of the host, and on ``FORWARDED_HOST``. That leaves it free on the
-    addresses of services. A port on the host's loopback stays on loopback, where containers cannot reach it.
+    The numbers are the same, except that the localhost ports in ``borrowed`` are moved, so that the cluster can still
+    bind them. A wildcard port is opened only on the host's addresses, so that it stays free on Service addresses. A
+    loopback port stays on loopback, where containers cannot reach it.
     """
     ports = [
         port._replace(address=address)

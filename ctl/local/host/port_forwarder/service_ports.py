@@ -1,8 +1,8 @@
-"""The loopback ports that ``ctl url`` requests for cluster IPs, to which the host has no route.
+"""Assigns localhost ports to ClusterIP Services, so that ``ctl url`` works with a rootless cluster.
 
-A request is a file named ``ADDRESS:PORT``. ``ctl`` creates it empty, and removes it once the Service is gone. The
-forwarder writes the host's port into it, so the URL survives a restart. The host's port is open only while the cluster
-listens on the Service's port.
+``ctl`` requests a port by creating an empty file named ``ADDRESS:PORT``, and removes the file when the Service is gone.
+The port forwarder writes the assigned port into the file, so that the URL survives a restart. The port is open only
+while the cluster listens on the Service's port.
 """
 
 import re
@@ -14,13 +14,13 @@ from pathlib import Path
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
 
 DIRECTORY = "service-ports"
-"""The directory of the requests, next to the forwarder's report."""
+"""The name of the directory that contains one file for each Service port to forward."""
 REQUESTS_MAX = 256
 NAME = re.compile(r"(\d+\.\d+\.\d+\.\d+):(\d{1,5})")
 
 
 def requested(report_dir: Path) -> list[Port]:
-    """The requested ports of the cluster."""
+    """Return the Service ports for which forwarding has been requested."""
     with suppress(OSError):
         matches = (NAME.fullmatch(path.name) for path in (report_dir / DIRECTORY).iterdir())
         return sorted(Port(socket.IPPROTO_TCP, match[1], int(match[2])) for match in matches if match)[:REQUESTS_MAX]
@@ -28,7 +28,7 @@ def requested(report_dir: Path) -> list[Port]:
 
 
 def request(report_dir: Path, port: Port) -> bool:
-    """Request a port. Returns False if there are too many requests. Raises OSError."""
+    """Ask the forwarder to publish a Service port. Returns False if there are too many requests. Raises OSError."""
     if port not in (existing := requested(report_dir)) and len(existing) >= REQUESTS_MAX:
         return False
     (report_dir / DIRECTORY).mkdir(exist_ok=True)
@@ -37,23 +37,22 @@ def request(report_dir: Path, port: Port) -> bool:
 
 
 def withdraw(report_dir: Path, port: Port) -> None:
-    """Remove a request. Raises OSError."""
+    """Cancel the request to publish a Service port. Raises OSError."""
     (report_dir / DIRECTORY / str(port)).unlink(missing_ok=True)
 
 
 class ServicePorts:
-    """The forwarder's side: assigns a port of the host to each request."""
+    """Assigns a localhost port to each Service port that ``ctl url`` has asked to publish."""
 
     def __init__(self, report_dir: Path) -> None:
         self._report_dir = report_dir
         self.numbers: dict[Port, int] = {}
-        """The host's port for each request; 0 if it has none yet."""
+        """The host port assigned to each Service port, or 0 if none has been assigned yet."""
 
     def plan(self, listening: Collection[Port], taken: Collection[Port]) -> dict[Port, Port]:
-        """Return the ports to open on the host, each with the cluster's port to which it forwards. Raises OSError.
+        """Map each host port to open to the Service port that it forwards to. Raises OSError.
 
-        ``listening`` are the cluster's ports. ``taken`` are those of the host that others have or need: a request that
-        has one of them gets another.
+        Only Service ports in ``listening`` are included. If an assigned host port is in ``taken``, a new one is chosen.
         """
         self.numbers = {port: self.numbers.get(port) or self._load(port) for port in requested(self._report_dir)}
         plan: dict[Port, Port] = {}
@@ -71,7 +70,7 @@ class ServicePorts:
         return 0
 
     def _assign(self, port: Port) -> int:
-        """The kernel chooses an ephemeral port, which no program can expect to be free."""
+        """Choose a free ephemeral host port for a Service port, and save the choice."""
         with socket.socket() as probe:
             probe.bind((LOCALHOST, 0))
             number = self.numbers[port] = int(probe.getsockname()[1])

@@ -25,15 +25,15 @@ from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Message, Netlink,
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
 STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}
-"""The state of a TCP socket that listens, and of a UDP socket that is not connected."""
+"""The sock_diag state masks that select listening TCP sockets and unconnected UDP sockets."""
 FIRST_EPHEMERAL = 32768
-"""UDP sockets from this port on count as clients."""
+"""The start of the ephemeral port range. UDP sockets in this range are assumed to be clients."""
 MISSING = frozenset({errno.ENOENT})
 MAPPED = bytes(10) + b"\xff\xff"
 COUNTERS = Path("/proc/thread-self/net/sockstat"), Path("/proc/thread-self/net/sockstat6")
 IN_USE = re.compile(rb"inuse (\d+)")
 BUSY_S, RELIST_S = 1.0, 2.7
-"""With the interval between two polls, no change goes unnoticed for more than 3 s."""
+"""How long to list sockets on every poll after a change, and how often to list them otherwise."""
 
 T = TypeVar("T")
 
@@ -57,11 +57,10 @@ class NetworkNamespace(Side):
 
 
 class Listeners:
-    """The ports of IPv4 and of ``::1`` on which sockets of a network namespace listen. ``ports`` has them by inode.
+    """Tracks the listening sockets (IPv4 and ``::1``) of a network namespace. ``ports`` is keyed by inode.
 
-    The kernel does not report that a socket begins to listen, and listing the sockets is too expensive for each poll.
-    So they are listed when the kernel's count of sockets in use has changed. The count misses a socket that opens
-    while another one closes, so they are also listed for a moment after each change, and every ``RELIST_S``.
+    The kernel does not announce new listeners, and listing sockets is expensive. So sockets are listed only for a short
+    time after the kernel's socket count changes, and every few seconds in case an open and a close cancel out.
     """
 
     def __init__(self) -> None:
@@ -117,7 +116,7 @@ DUMPS = [
 
 
 def _address_of(message: bytes) -> str:
-    """The IPv4 address on which the socket of an ``inet_diag_msg`` listens, or else ``::1``; empty if neither."""
+    """Return the IPv4 address or ``::1`` from an ``inet_diag_msg``, or an empty string for other IPv6 addresses."""
     address = message[8:24]
     if message[0] == socket.AF_INET:
         return socket.inet_ntoa(address[:4])
@@ -134,8 +133,7 @@ def _is_public(target: Port) -> bool:
 
 
 class TranslatedPorts:
-    """The ports that the kernel translates, and that may have no socket: the host ports of pods and containers, and the
-    service ports that are redirected to the proxy."""
+    """Tracks the ports that are implemented by NAT rules, such as containers' host ports and Service ports."""
 
     def __init__(self) -> None:
         """Watch the packet filter of the calling thread's namespace. Raises OSError."""
@@ -159,9 +157,9 @@ class TranslatedPorts:
         return self._ports is None
 
     def resolve(self, listeners: Iterable[Port]) -> set[Port]:
-        """Return the ports that clients can connect to, given the sockets that listen. Raises OSError.
+        """Combine the listening sockets with the NAT rules, and return the ports that clients can use. Raises OSError.
 
-        The result lacks those of :meth:`borrowed`.
+        Optional extra ports, such as the registry's 5000, are returned by :meth:`borrowed` instead.
         """
         if self.have_changed() or self._ports is None:
             served = {
@@ -174,7 +172,7 @@ class TranslatedPorts:
         return {*self._ports, *(self._redirected.get(port, port) for port in listeners)}
 
     def borrowed(self, listeners: Collection[Port]) -> set[Port]:
-        """Return the ports that servers have borrowed besides their own, as of the last :meth:`resolve`."""
+        """Return the optional extra ports, such as the registry's 5000, that are redirected to ``listeners``."""
         return {port for own, port in self._borrowed.items() if own in listeners}
 
     def _read(self) -> Iterator[Port]:

@@ -19,14 +19,14 @@ RESTARTS = "outside-restarts.json"
 MONITOR = Path(__file__).with_name("monitor.py")
 TIMEOUT_S = 3.0
 ATTEMPTS, RETRY_S = 5, 0.25
-"""The monitor needs a moment to notice that a forwarder has exited."""
+"""How many times, and at what interval, to check for a restarted port forwarder before giving up."""
 
 
 def ensure(keeper_pid: int, directory: Path, log: Path) -> None:
-    """Return when the network namespace of the process ``keeper_pid`` is connected. Raises LocalClusterError, OSError.
+    """Make sure that a port forwarder runs for the network namespace of the process ``keeper_pid``.
 
-    The caller must be in the host's network namespace. The forwarder keeps its report in ``directory``, and exits with
-    the keeper.
+    The caller must be in the host's network namespace. The forwarder writes its status to ``directory``. Raises
+    LocalClusterError, OSError.
     """
     with log.open("ab") as output, Path(f"/proc/{keeper_pid}/ns/user").open("rb") as namespace:
         for _ in range(ATTEMPTS):
@@ -61,7 +61,7 @@ def forwarded_ports(directory: Path) -> list[dict[str, str]]:
 
 
 def is_forwarded(directory: Path, endpoint: str) -> bool:
-    """Whether the report in ``directory`` has the host's ``HOST:PORT``. Wait for that, since the port may be new."""
+    """Wait briefly for the forwarder to list the host address ``endpoint``, and return whether it does."""
     deadline = time.monotonic() + TIMEOUT_S
     with suppress(OSError):
         while time.monotonic() < deadline:
@@ -82,28 +82,28 @@ def wait_for_request(directory: Path, endpoint: str) -> None:
 
 
 def accepts_requests(directory: Path) -> bool:
-    """Whether the forwarder opens ports for Services on request. That of an older release does not."""
+    """Return whether the running forwarder is new enough to publish Service ports on request."""
     with suppress(OSError, ValueError):
         return "requests" in json.loads((directory / REPORT).read_text())
     return False
 
 
 def borrowed_ports(directory: Path) -> set[str]:
-    """The host's ``HOST:PORT`` that the forwarder holds only until something in a cluster needs them."""
+    """Return the ``HOST:PORT`` addresses that the forwarder will release if a cluster needs them."""
     with suppress(OSError, ValueError):
         return set(json.loads((directory / REPORT).read_text()).get("borrowed", ()))
     return set()
 
 
 def knows_borrowed_ports(directory: Path) -> bool:
-    """Whether the forwarder publishes both ports of the registry. That of an older release does not."""
+    """Return whether the running forwarder is new enough to publish both of the registry's ports."""
     with suppress(OSError, ValueError):
         return "borrowed" in json.loads((directory / REPORT).read_text())
     return False
 
 
 def history(keeper_pid: int, directory: Path) -> dict[str, Any]:
-    """How often the forwarder was restarted, and why and when it last exited; empty if it never did."""
+    """Return the forwarder's restart count and last exit, or an empty dict if it has never exited."""
     with suppress(OSError, ValueError):
         if (recorded := dict(json.loads((directory / RESTARTS).read_text()))).get("holder") == keeper_pid:
             return recorded
@@ -111,14 +111,14 @@ def history(keeper_pid: int, directory: Path) -> dict[str, Any]:
 
 
 def uplink(directory: Path) -> dict[str, Any]:
-    """The same for pasta or slirp4netns, with its ``name`` and ``pid``; empty if neither has ever run."""
+    """Return the name, pid and restart history of pasta or slirp4netns, or an empty dict if neither has run."""
     with suppress(OSError, ValueError):
         return dict(json.loads((directory / REPORT).read_text()).get("uplink", {}))
     return {}
 
 
 def _lock(namespace: int) -> bool:
-    """Lock the namespace's file, unless another process has that lock."""
+    """Try to lock a namespace file without blocking, and return whether that succeeded."""
     try:
         fcntl.flock(namespace, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -16,14 +16,14 @@ from knarr.linux import procfs
 
 TOP = Path("/sys/fs/cgroup")
 NEEDED = "memory"
-"""A cgroup without this controller is not used. The runtime could neither limit nor measure memory in it."""
+"""The controller that a delegated cgroup must provide. Without it, knarr does not use the cgroup."""
 REMEDY = "the host needs cgroup v2, and your login needs systemd's user service ('systemctl --user status')"
 
 
 def scope_command(unit: str) -> list[str]:
-    """The command prefix that runs a program in a delegated cgroup; empty if the user's systemd cannot provide one.
+    """Return a ``systemd-run`` prefix that runs a command in a delegated cgroup, or [] if that is unavailable.
 
-    ``unit``: the service that starts the cluster at boot. At shutdown it stops the cluster before the scope ends.
+    At shutdown, systemd stops the service ``unit`` before it stops the new scope.
     """
     if not (TOP / "cgroup.controllers").exists() or not shutil.which("systemd-run"):
         return []
@@ -35,13 +35,13 @@ def scope_command(unit: str) -> list[str]:
 
 
 def scope_of(pid: int) -> Path:
-    """The directory of the scope in which a process of the cluster runs."""
+    """Return the cgroup directory of the systemd scope that contains the process."""
     directory = TOP / procfs.cgroups(pid)[""].removeprefix("/")
     return directory.parent if directory.name == TOP_LEAF else directory
 
 
 def join(member: int, pid: int) -> None:
-    """Move ``pid`` to the scope of ``member``. Only processes there may start containers. Raises LocalClusterError."""
+    """Move the process ``pid`` into the systemd scope of the process ``member``. Raises LocalClusterError."""
     scope = scope_of(member)
     leaf = scope / TOP_LEAF
     leaf.mkdir(exist_ok=True)
@@ -57,7 +57,7 @@ def join(member: int, pid: int) -> None:
 
 
 def can_join(member: int) -> bool:
-    """Whether commands can join the scope of ``member``. They cannot if the user's systemd has no D-Bus."""
+    """Try to move this process into the systemd scope of the process ``member``, and return whether that worked."""
     try:
         join(member, os.getpid())
     except (LocalClusterError, OSError):

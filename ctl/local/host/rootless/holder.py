@@ -1,8 +1,8 @@
 """The namespace keeper, which keeps a cluster's namespaces alive: ``python -I -S holder.py STATE_DIR FLAGS [PID]``.
 
-It creates the namespaces in FLAGS, or joins those of PID. It prints one line, the errno, and then only waits. A byte
-on its standard input confirms that its pid is recorded. Without that it exits, because no command could find it.
-Running keepers are recognized by this file's name, also across upgrades.
+It creates the namespaces in FLAGS, or joins the namespaces of PID, and prints the resulting errno. The parent then
+sends one byte to confirm that it has recorded the keeper's pid. Without that byte the keeper exits, because no command
+could find it later. Do not rename this file: running keepers are recognized by its name.
 """
 
 import ctypes

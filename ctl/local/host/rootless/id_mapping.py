@@ -39,7 +39,7 @@ def ranges_in(text: str, names: Collection[str]) -> Ranges:
 
 
 def mapping(own: int, ranges: Ranges) -> list[int]:
-    """The arguments of newuidmap: the first id inside, the first id outside and the count of each range. Pure."""
+    """Return the arguments for newuidmap that map ``own`` to 0, and the subordinate ranges to IDs from 1 up."""
     numbers = [0, own, 1]
     inside = 1
     for first, count in ranges:
@@ -49,8 +49,10 @@ def mapping(own: int, ranges: Ranges) -> list[int]:
 
 
 def subordinate_ranges() -> dict[str, Ranges]:
-    """The user's subordinate IDs, for "uid" and "gid". Empty unless both kinds are granted, and newuidmap and
-    newgidmap are installed and may gain their privileges."""
+    """Return the user's subordinate ID ranges under the keys "uid" and "gid".
+
+    The result is empty if either kind is missing, or if newuidmap or newgidmap cannot be used.
+    """
     if procfs.status("self").get("NoNewPrivs") == "1":
         return {}
     name = str(os.geteuid())
@@ -64,7 +66,7 @@ def subordinate_ranges() -> dict[str, Ranges]:
 
 
 def directory_service() -> str:
-    """The service other than files that provides subordinate IDs, such as ``sss``; empty if there is none."""
+    """Return the NSS service that provides subordinate IDs, such as ``sss``, or "" if they come from files."""
     with suppress(OSError):
         if match := re.search(
             r"^subid:[ \t]*(\w+)", NSSWITCH.read_text(errors="replace"), re.MULTILINE | re.IGNORECASE
@@ -74,8 +76,7 @@ def directory_service() -> str:
 
 
 def granted_ranges(kind: str, name: str) -> Ranges:
-    """This user's ranges of "uid" or "gid", from the source that newuidmap checks. Raises OSError,
-    LocalClusterError."""
+    """Return the user's subordinate ID ranges. ``kind`` is "uid" or "gid". Raises OSError, LocalClusterError."""
     if not (service := directory_service()) or not shutil.which("getsubids"):
         return ranges_in(Path(f"/etc/sub{kind}").read_text(errors="replace"), {name, str(os.geteuid())})
     argv = ["getsubids", *(["-g"] if kind == "gid" else []), name]
@@ -100,7 +101,7 @@ def remedy() -> str:
 
 
 def write_maps(pid: int, ranges: dict[str, Ranges]) -> None:
-    """Give the new user namespace of ``pid`` its ids. Raises LocalClusterError, OSError."""
+    """Write the UID and GID maps for the user namespace of ``pid``. Raises LocalClusterError, OSError."""
     if not ranges:
         Path(f"/proc/{pid}/setgroups").write_text("deny")  # the kernel's condition for a map without newgidmap
     for kind, own in (("uid", os.geteuid()), ("gid", os.getegid())):
