@@ -25,10 +25,7 @@ ACTION = "using the node runtime"
 
 
 def ensure_runtime(layout: Layout) -> str:
-    """The CRI endpoint of ``layout``. If no runtime responds there, start it and report that on stderr.
-
-    Raises LocalClusterError if it cannot be started.
-    """
+    """Start the node runtime unless it is healthy, and return its CRI endpoint. Raises LocalClusterError."""
     runtime = _runtime(LocalCluster(layout, resolve_settings(layout)))
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
@@ -41,7 +38,7 @@ def ensure_runtime(layout: Layout) -> str:
 
 
 def start_runtime(layout: Layout) -> None:
-    """Start the runtime. The caller is root, and holds the lock. Raises LocalClusterError."""
+    """Start the runtime. The caller must be root, and must lock the state directory. Raises LocalClusterError."""
     settings = resolve_settings(layout)
     cluster = LocalCluster(layout, settings)
     runtime = _runtime(cluster)
@@ -57,7 +54,7 @@ def start_runtime(layout: Layout) -> None:
 
 
 def _start_in_namespaces(layout: Layout) -> str:
-    """Let a child enter the cluster's namespaces and start the runtime. This command keeps the user's network."""
+    """Start a rootless runtime from a child process, so that this process stays in the host's network."""
     if code := subprocess.call([sys.executable, "-P", "-m", "knarr.ctl.local.service", "runtime", layout.state_dir]):
         raise Failure(code)
     return layout.runtime_endpoint

@@ -1,11 +1,10 @@
-"""Has systemd run ``ctl down`` at logout and shutdown, before it signals the cluster's processes.
+"""Makes systemd stop the cluster gracefully at logout and shutdown.
 
-Without ``--boot`` a cluster runs in a scope, which has no stop command: systemd would signal all of its processes at
-once. So a transient service is ordered after the scope, which means that it stops first, and its stop command does the
-work. Hooks then still have the cluster's DNS and API, and the containers of a rootless cluster, which are in the scope,
-get no signal out of turn.
+Without ``--boot``, a cluster runs in a systemd scope. A scope has no stop command, so systemd would signal all of its
+processes at once. This module adds a transient service that stops before the scope, and does what ``ctl down`` does.
+That way, preStop hooks can still use the cluster's DNS and API.
 
-If any of this fails, the pods' supervisors still stop the containers on SIGTERM (``cri_runtime/shim/termination.py``).
+If this fails, the pods' supervisors still stop the containers on SIGTERM (``cri_runtime/shim/termination.py``).
 """
 
 import os
@@ -22,16 +21,16 @@ MANAGER = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedes
 NEEDED_UNITS = "network-online.target containerd.service"
 """The system's units that must still run while pods stop."""
 VARIABLES = (*systemd.PYTHON_VARIABLES, "XDG_DATA_HOME", "XDG_RUNTIME_DIR")
-"""The stop command needs these to find knarr and the cluster's sockets."""
+"""The environment variables that the shutdown command needs to find knarr and the cluster's sockets."""
 
 
 def start(layout: Layout, scope: str) -> bool:
-    """Start the service that stops the cluster before ``scope``. Returns whether that succeeded."""
+    """Start a systemd service that shuts the cluster down before ``scope`` stops. Returns whether that worked."""
     return _run(start_command(layout, scope))
 
 
 def start_command(layout: Layout, scope: str) -> list[str]:
-    """The command line that starts this service."""
+    """Return the ``systemd-run`` command for a service that shuts the cluster down before ``scope`` stops."""
     user = ["--user"] if systemd.IS_USER_UNIT else []
     # The service also stops when the scope has ended by itself. By then another cluster may be running.
     is_active = shlex.join(["systemctl", *user, "--quiet", "is-active", scope])
@@ -56,9 +55,10 @@ def start_command(layout: Layout, scope: str) -> list[str]:
 
 
 def can_leave_session() -> bool:
-    """Whether this is root in the host's namespaces, in a unit that would not stop a cluster gracefully.
+    """Return whether a cluster started from here should move into its own systemd scope.
 
-    That is a login, or the service of Docker's socket. A cluster that another service starts stays in that service.
+    This is true for root in a login session or in knarr's Docker socket service, since neither stops a cluster
+    gracefully.
     """
     if rootless_user() or not systemd.RUNNING.is_dir():
         return False
@@ -73,10 +73,7 @@ def can_leave_session() -> bool:
 
 
 def leave_session(layout: Layout, supervisor_pid: int) -> None:
-    """Move root's new supervisor, and so all that it will start, into a scope that lasts until the host shuts down.
-
-    At logout systemd may kill the processes of a login without warning, such as those of ``sudo`` in a terminal.
-    """
+    """Move a newly started supervisor into its own systemd scope, so that root's cluster survives a logout."""
     if not can_leave_session():
         return
     scope = f"knarr-{supervisor_pid}.scope"

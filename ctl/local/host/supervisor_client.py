@@ -30,7 +30,7 @@ NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
 TIMEOUT_S = 10.0
 WARM_S = 600.0
-"""How long a fork server may take to import all modules. Without one, components start by themselves."""
+"""How long the fork server may take to import the components' modules."""
 FORKED_MIN = 3
 """The minimum number of missing components for which a fork server is worth starting."""
 MODULES = {
@@ -45,7 +45,7 @@ MODULES = {
     "knarr.cri_runtime.registry": ("knarr.cri_runtime.registry.serve",),
     "knarr.proxy": ("knarr.proxy.serve",),
 }
-"""The module that each component imports, by a word of its command line."""
+"""The modules to preload for each component, keyed by a word from the component's command line."""
 COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "knarr.rpc.serving", "grpc_health.v1.health", "aiohttp.web")
 LOAD_ORDER = {"store": 0, "cri_runtime": 1, "apiserver": 2}
 RETRY_S = 0.002
@@ -59,13 +59,11 @@ def supervisor(layout: Layout) -> Component:
 
 
 def running(layout: Layout) -> processes.Process | None:
-    """The supervisor's process: from its pid file, else by its command line, since it may not have written the file
-    yet.
-
-    Its child for health checks has the same command line, but is not a session leader.
-    """
+    """Return the supervisor's process, or None if it is not running."""
     if (process := processes.read_pid_file(layout.pid_file(NAME))) is not None:
         return process
+    # A new supervisor may not have written its pid file yet. Its child for health checks has the same command line, but
+    # is not a session leader.
     args = supervisor(layout).argv[1:]
     for pid in procfs.pids():
         with suppress(ProcessLookupError):
@@ -75,7 +73,7 @@ def running(layout: Layout) -> processes.Process | None:
 
 
 def part_of(component: Component, layout: Layout, environment: Mapping[str, str]) -> dict[str, Any]:
-    """A component's description for the supervisor: the fields of ``knarr.ctl.supervisor.spec.ComponentSpec``. Pure."""
+    """Serialize a component for the supervisor, as a dict with the fields of ``ComponentSpec``."""
     tls = layout.admin_tls()
     is_urgent = not {"knarr.proxy", "knarr.cri_runtime"}.isdisjoint(component.argv)
     return {
@@ -93,7 +91,7 @@ def part_of(component: Component, layout: Layout, environment: Mapping[str, str]
 
 
 def with_no_proxy(environment: Mapping[str, str], hosts: Sequence[str]) -> dict[str, str]:
-    """The environment of a Go program that reaches ``hosts`` without a proxy. Pure."""
+    """Return a copy of the environment with ``hosts`` appended to ``NO_PROXY``."""
     if not hosts:
         return dict(environment)
     before = environment.get("NO_PROXY") or environment.get("no_proxy")
@@ -102,7 +100,7 @@ def with_no_proxy(environment: Mapping[str, str], hosts: Sequence[str]) -> dict[
 
 @contextmanager
 def ensure_running(layout: Layout) -> Iterator[bool]:
-    """Make sure that a supervisor runs; yields whether it is new. If the block fails, stop a new one again."""
+    """Start the supervisor if needed, and yield whether it was started. If the block fails, undo that start."""
     is_new = ensure(layout)
     try:
         yield is_new
@@ -113,7 +111,7 @@ def ensure_running(layout: Layout) -> Iterator[bool]:
 
 
 def ensure(layout: Layout) -> bool:
-    """Start a supervisor unless one is running; returns whether it is new. It may need a moment to respond."""
+    """Start the supervisor if needed, without waiting until it responds. Returns whether it was started."""
     program = supervisor(layout)
     by_systemd = systemd.is_usable(layout)
     if (process := running(layout)) is not None:
@@ -134,7 +132,7 @@ def ensure(layout: Layout) -> bool:
 
 
 def stop(layout: Layout) -> None:
-    """Stop the supervisor; the components keep running. It has nothing to save, so SIGTERM terminates it at once."""
+    """Stop the supervisor, and leave the components running."""
     if (process := running(layout)) is not None:
         with suppress(ProcessLookupError):
             pidfd = compat.pidfd_open(process.pid)
@@ -154,14 +152,14 @@ def modules_of(component: Component) -> Sequence[str]:
 
 
 def in_load_order(components: Sequence[Component]) -> list[Component]:
-    """First those that the others wait for. Pure."""
+    """Sort components so that the store, the runtime and the API server, which the rest depend on, come first."""
     return sorted(components, key=lambda component: LOAD_ORDER.get(component.name, len(LOAD_ORDER)))
 
 
 def loads_itself(component: Component, starting: Sequence[Component]) -> bool:
-    """Whether a component imports its modules after the fork, on another core than the fork server's. Pure.
+    """Return whether a component should import its own modules after the fork, instead of having them preloaded.
 
-    That would delay one that has to wait for others first, and duplicate the modules of one that runs several times.
+    This runs the imports in parallel. It pays off only for a single-instance component without dependencies.
     """
     return not component.needs and [*map(modules_of, starting)].count(modules_of(component)) == 1
 
@@ -179,9 +177,9 @@ def fork_server(desired: Sequence[Component], loads_all: bool = True) -> list[st
 
 
 def warm(layout: Layout, absent: Sequence[Component], meanwhile: Callable[[], None], loads_all: bool) -> None:
-    """Have the supervisor prepare to start these components as forks of one process, if there are enough of them.
+    """Ask the supervisor to start a fork server, if enough components are about to start.
 
-    ``meanwhile`` is called in any case, and runs while that process imports the modules.
+    ``meanwhile`` is always called. It runs while the fork server imports its modules.
     """
     if len(absent) < FORKED_MIN or (connection := _connect(layout, TIMEOUT_S)) is None:
         meanwhile()
@@ -227,22 +225,21 @@ def launch_when_ready(component: Component, layout: Layout) -> processes.Running
 
 @dataclass(frozen=True)
 class _Supervised:
-    """A component that the supervisor started for us. It does not restart the component while ``connection`` is
-    open."""
+    """A component started through the supervisor. It is not restarted automatically while ``connection`` is open."""
 
     component: Component
     process: processes.Process
     connection: "_Connection"
 
     async def wait_for_exit_status(self) -> str:
-        """Wait for it to exit, and describe how it exited."""
+        """Wait for the component to exit, and describe how it exited."""
         await processes.wait_for_exit(self.process.pid)
         with suppress(OSError, ValueError, KeyError):
             return str(self.connection.receive()["ended"])
         return "exited"
 
     def release(self) -> None:
-        """Leave it to the supervisor."""
+        """Let the supervisor restart the component from now on."""
         self.connection.close()
 
 
@@ -276,9 +273,9 @@ def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
 
 
 def expect(cluster: LocalCluster, is_due: bool) -> None:
-    """Send the supervisor the address and the range with which all components run, so that it detects a change.
+    """Tell the supervisor the current node IP and load balancer range, so that it can detect changes.
 
-    ``is_due``: a change is incomplete, and the supervisor has to finish it.
+    If ``is_due`` is true, a change has been only partly applied, and the supervisor must finish it.
     """
     expected = {
         "address": cluster.settings.node_ip,
@@ -292,7 +289,7 @@ def expect(cluster: LocalCluster, is_due: bool) -> None:
 
 
 def renewal_failure(layout: Layout) -> str:
-    """Why the supervisor's last attempt to renew certificates failed; empty if it did not."""
+    """Return the error from the supervisor's last certificate renewal, or an empty string."""
     if (connection := _connect(layout)) is not None:
         with closing(connection), suppress(LocalClusterError):  # an older supervisor does not know the request
             return str(connection.request({"do": "renewal"})["failure"])
@@ -300,12 +297,12 @@ def renewal_failure(layout: Layout) -> str:
 
 
 def interrupt(layout: Layout) -> None:
-    """Cancel the supervisor's attempt to apply an address change. It holds the lock, and users' commands come first."""
+    """Make the supervisor cancel any address change in progress, so that the state directory's lock is released."""
     _notify(layout, {"do": "interrupt"})
 
 
 def _notify(layout: Layout, request: Mapping[str, Any]) -> None:
-    """Send an optional request, ignoring errors. The supervisor of an older version does not know it."""
+    """Send a request to the supervisor and ignore errors, since an older supervisor may not support the request."""
     if (connection := _connect(layout)) is not None:
         with suppress(LocalClusterError):
             connection.request(request)
@@ -313,7 +310,7 @@ def _notify(layout: Layout, request: Mapping[str, Any]) -> None:
 
 
 def history(layout: Layout) -> dict[str, dict[str, Any]]:
-    """The restarts and last exits of each component since the supervisor started; empty without a supervisor."""
+    """Return each component's restart count and last exit, or an empty dict if no supervisor is running."""
     if (connection := _connect(layout)) is None:
         return {}
     response = connection.request({"do": "status"})
@@ -329,8 +326,7 @@ class _Connection:
         self._lines = connected.makefile("rb")
 
     def request(self, request: Mapping[str, Any], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
-        """Send the request and return the first response. Raises LocalClusterError if that is an error, or there is
-        none."""
+        """Send the request and return the first response. Raises LocalClusterError on an error or a timeout."""
         try:
             self.send(request, timeout_s)
             response = self.receive()

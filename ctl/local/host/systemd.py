@@ -24,10 +24,10 @@ IS_USER_UNIT = bool(rootless_user())
 CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
 UNITS = CONFIG / "systemd/user" if IS_USER_UNIT else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
-"""Exists while systemd is this host's init process (sd_booted(3))."""
+"""A directory that exists only if the host was booted with systemd. See sd_booted(3)."""
 
 PYTHON_VARIABLES = ("PYTHONPATH", "LD_LIBRARY_PATH")
-"""Without these, Python may not find knarr or its own library."""
+"""The environment variables that Python may need to find knarr and libpython."""
 SAVED_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
 """Environment variables, in upper or lower case, that ``ctl up`` saves for the components at boot."""
 
@@ -77,7 +77,7 @@ WantedBy=default.target
 
 
 def unit_name(layout: Layout) -> str:
-    """``knarr.service`` for the default cluster; another's is named after its directory, as systemd-escape(1) does."""
+    """Return the cluster's systemd unit name: ``knarr.service`` by default, or else derived from its directory."""
     if layout.is_default:
         return "knarr.service"
     path = str(layout.state_dir.absolute()).strip("/")
@@ -92,7 +92,7 @@ def _escape_byte(byte: int) -> str:
 
 
 def unit_text(layout: Layout, supervisor: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
-    """The unit of a cluster, which keeps the PYTHON_VARIABLES of ``environment``. Pure."""
+    """Return the cluster's systemd unit file, with PYTHONPATH and LD_LIBRARY_PATH copied from ``environment``."""
     state_dir = str(layout.state_dir.absolute())
     environment = environment or {}
     variables = [f"{name}={value}" for name, value in environment.items() if name in PYTHON_VARIABLES and value]
@@ -111,12 +111,12 @@ def unit_text(layout: Layout, supervisor: Sequence[str], environment: Mapping[st
 
 
 def action(name: str, layout: Layout) -> list[str]:
-    """The command line of an action of ``knarr.ctl.admin.service``. Pure."""
+    """Return the command line that runs an action of ``knarr.ctl.admin.service``, such as "start" or "stop"."""
     return [sys.executable, "-P", "-m", "knarr.ctl.local.service", name, str(layout.state_dir.absolute())]
 
 
 def command(words: Sequence[str]) -> str:
-    """A command line for a unit file. Pure."""
+    """Quote and join command-line arguments for use in a systemd unit file."""
     return " ".join(_quote(word.replace("$", "$$")) for word in words)
 
 
@@ -132,7 +132,7 @@ def is_installed(layout: Layout) -> bool:
 
 
 def is_current(layout: Layout, supervisor: Sequence[str]) -> bool:
-    """Whether the installed unit starts this program. The path changes when ctl is installed elsewhere."""
+    """Return whether the installed systemd unit points to this installation of knarr."""
     start = next(line for line in unit_text(layout, supervisor).splitlines() if line.startswith("ExecStart="))
     return f"\n{start}\n" in (UNITS / unit_name(layout)).read_text()
 
@@ -176,10 +176,9 @@ def remove(layout: Layout) -> bool:
 
 
 def set_user_unit(layout: Layout, is_active: bool) -> None:
-    """Start or stop a user's unit after ``ctl up`` or ``down``, so that its state is the cluster's. Raises
-    LocalClusterError.
+    """Start or stop a rootless cluster's systemd unit, if one is installed. Raises LocalClusterError.
 
-    The unit's commands take the cluster's lock, so the caller must not hold it.
+    The caller must not hold the cluster's lock, because the unit's commands acquire it.
     """
     if IS_USER_UNIT and RUNNING.is_dir() and is_installed(layout):
         systemctl("start" if is_active else "stop", unit_name(layout))
@@ -212,8 +211,7 @@ def systemctl(*words: str) -> None:
 
 
 def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
-    """Save the proxy settings for the components at boot. They may contain a password, so only root may read the
-    file."""
+    """Save the proxy and CA variables for use at boot. The file is private, because it may contain a password."""
     saved = {name: value for name, value in variables.items() if name.lower() in SAVED_VARIABLES}
     replace_file(layout.environment, json.dumps(saved, indent=2) + "\n", 0o600)
 

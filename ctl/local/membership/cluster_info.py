@@ -22,7 +22,7 @@ ANONYMOUS = "system:anonymous"
 
 
 def write_shared(settings: Settings, api: str) -> dict[str, str]:
-    """The data of the ConfigMap. ``api``: the addresses of the API servers, comma-separated."""
+    """Serialize the cluster-wide settings as ConfigMap data. ``api`` is a comma-separated list of API servers."""
     shared = {"network": settings.network, _api_key(settings): api} | settings_for(NODES, asdict(settings))
     for name in ("kubernetes_version", "pods", "services"):
         if not shared[name]:  # keep the released format
@@ -31,9 +31,9 @@ def write_shared(settings: Settings, api: str) -> dict[str, str]:
 
 
 def read_shared(local: Settings, data: dict[str, str]) -> Settings:
-    """The settings of ``local`` as a node of the cluster that wrote ``data``. Raises ValueError, KeyError, TypeError.
+    """Return ``local`` updated with the cluster-wide settings in the ConfigMap ``data``.
 
-    Every version writes ``network`` and ``api``. A setting that the cluster's version does not know keeps its default.
+    Settings that an older cluster does not publish keep their local values. Raises ValueError, KeyError, TypeError.
     """
     shared = json.loads(data["settings.json"])
     node = replace(local, **settings_for(NODES, shared))
@@ -41,9 +41,10 @@ def read_shared(local: Settings, data: dict[str, str]) -> Settings:
 
 
 def _api_key(settings: Settings) -> str:
-    """The key of the API servers. A release that does not find its key refuses to join.
+    """Return the JSON key under which the API server addresses are published.
 
-    Releases without ``--kubernetes`` would expect gRPC, and those without ``--service-cidr`` the default ranges.
+    A cluster that uses newer features has a different key, so that older releases refuse to join instead of
+    misbehaving.
     """
     if settings.pods or settings.services:
         return "api_with_ranges"
@@ -51,13 +52,13 @@ def _api_key(settings: Settings) -> str:
 
 
 def kubeconfig(server: str, ca: str) -> str:
-    """The kubeconfig that the tokens sign: the cluster's URL and its CA (base64 of PEM)."""
+    """Return the kubeconfig for the cluster-info ConfigMap. ``ca`` is a base64-encoded PEM certificate."""
     cluster = {"name": "", "cluster": {"server": server, "certificate-authority-data": ca}}
     return json.dumps({"apiVersion": "v1", "kind": "Config", "clusters": [cluster]}, separators=(",", ":"))
 
 
 def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
-    """The objects that let hosts with a token join a cluster. ``api``: the API servers, if there are several."""
+    """Yield the ConfigMaps and RBAC objects that let hosts join with a token. ``api`` lists the API servers."""
     server = f"https://{settings.at(settings.node_ip, 'rest')}"
     yield ConfigMap(metadata={"name": INFO, "namespace": INFO_NAMESPACE}, data={KUBECONFIG: kubeconfig(server, ca)})
     shared = write_shared(settings, api or settings.at(settings.node_ip, "apiserver"))

@@ -21,7 +21,7 @@ from knarr.raftstore import errors
 from knarr.raftstore.peerclient import Report, leader_of
 
 PEER_CONNECT_S = 25.0
-"""How long the store's members may take to connect to a new one."""
+"""How long to wait for the existing store members to connect to a new member."""
 REMEDY = "run 'ctl token create --control-plane' on a control plane, and copy the whole command that it prints"
 
 
@@ -40,8 +40,7 @@ def fetch(cluster: DiscoveredCluster, token: jointokens.Token, key: str | None) 
 
 
 def settings_of(node: Settings, received: JoinBundle) -> Settings:
-    """The settings of a control plane, from those that the host would have as a node. Pure. Raises
-    LocalClusterError."""
+    """Combine a node's settings with a join bundle into a control plane's settings. Raises LocalClusterError."""
     merged = replace(node, **received.settings)
     merged = replace(merged, joined="", rest=True, tokens=True, members=",".join(received.members))
     return check(replace(merged, members=f"{merged.members},{merged.node_name}={merged.store_peer}"))
@@ -84,8 +83,7 @@ async def _add(cluster: LocalCluster) -> None:
 
 
 async def _wait_for_peer_connection(host: str, port: int) -> None:
-    """Raise LocalClusterError unless the store's members reach the port of a new one. They connect to it
-    immediately."""
+    """Listen on the new member's peer port until an existing member connects. Raises LocalClusterError on timeout."""
     connected = asyncio.Event()
 
     def on_connection(_: asyncio.StreamReader, caller: asyncio.StreamWriter) -> None:
@@ -103,7 +101,7 @@ async def _wait_for_peer_connection(host: str, port: int) -> None:
 
 
 def roll_back_join(cluster: LocalCluster) -> None:
-    """Remove the member and the node of a failed ``ctl join``, if the cluster responds."""
+    """Remove the store member that a failed ``ctl join`` added, if the cluster responds."""
 
     async def undo() -> None:
         async with members.connect(cluster) as store:
@@ -142,7 +140,7 @@ def fault_tolerance(count: int) -> str:
 
 
 def removal_blocker(reports: Sequence[Report], name: str, has_external_store: bool = False) -> str:
-    """Why the member ``name`` cannot leave; empty if it can. Pure. ``has_external_store``: the store is external."""
+    """Return the reason why the control plane ``name`` cannot be removed safely, or an empty string if it can."""
     voters = [report for report in reports if not report.member.isLearner]
     others = [report for report in voters if report.member.name != name]
     if not others:
@@ -162,9 +160,10 @@ def removal_blocker(reports: Sequence[Report], name: str, has_external_store: bo
 
 
 def check_departure(cluster: LocalCluster, force: bool) -> bool:
-    """Whether the store still has this host's member.
+    """Check that this control plane may leave, and return whether it is still a member of the store.
 
-    Raises LocalClusterError if the cluster would lose quorum without it. ``force``: only if it is the last member.
+    Raises LocalClusterError if it is the last member. Unless ``force`` is true, it also raises if the cluster is
+    unreachable or would lose quorum.
     """
     settings = cluster.settings
     try:
@@ -216,7 +215,7 @@ def remove_member(cluster: LocalCluster, name: str) -> bool:
 
 
 def control_planes_among(layout: Layout, nodes: Sequence[str], force: bool) -> list[str]:
-    """The nodes whose hosts have a store member. Raises LocalClusterError if one is running, unless ``force``."""
+    """Return those ``nodes`` that are store members. Without ``force``, raise LocalClusterError if any is running."""
     settings = read_settings(layout)
     if not settings.members:
         return []

@@ -26,7 +26,7 @@ REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 TIMEOUT_S = 10.0
 SIGNING_S = 60.0
 SKEW_S = 60.0
-"""The maximum clock skew between two hosts. With more, a new certificate is not valid yet."""
+"""The largest clock difference between a joining host and the cluster that is accepted."""
 OTHER_ADDRESS_HINT = (
     "If this host reaches it at another address, run 'ctl up --node-ip ADDRESS' there, and create a new token"
 )
@@ -34,7 +34,7 @@ REMEDY = "'ctl token create' (or, for a kubeadm cluster, 'kubeadm token create -
 
 
 class Refused(LocalClusterError):
-    """The API server responded with an error. ``code`` is the HTTP status, ``causes`` the reasons of its causes."""
+    """An error response from the API server, with its HTTP status ``code`` and the reasons from ``details.causes``."""
 
     def __init__(self, code: int, message: str, causes: Sequence[str] = ()) -> None:
         super().__init__(message)
@@ -86,7 +86,7 @@ class ClusterApi:
 
 
 def _check_clock(date: str) -> None:
-    """Raise LocalClusterError if the clocks differ too much. Certificates would not be valid yet, or no longer."""
+    """Raise LocalClusterError if this host's clock differs too much from the server's ``Date`` header."""
     try:
         ahead = time.time() - parsedate_to_datetime(date).timestamp()
     except (TypeError, ValueError):
@@ -98,7 +98,7 @@ def _check_clock(date: str) -> None:
 
 @dataclass(frozen=True)
 class DiscoveredCluster:
-    """A cluster: its API with the token's permissions, its CA in PEM, and the URL at which hosts should use it."""
+    """A verified cluster to join, with a token-authenticated API client, the CA in PEM, and the advertised URL."""
 
     api: ClusterApi
     ca: bytes
@@ -106,7 +106,7 @@ class DiscoveredCluster:
 
 
 def find(address: str, token: jointokens.Token, ca_hash: str) -> DiscoveredCluster:
-    """The cluster at ``address``, if it knows the token and its CA has the hash. Raises LocalClusterError."""
+    """Contact the cluster at ``address``, and verify it with the token and the CA hash. Raises LocalClusterError."""
     host, port = split_address(address)
     unverified = default_context()
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE  # the response is signed with the token
@@ -135,7 +135,7 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> DiscoveredClust
 
 
 def split_address(address: str, default_port: int = 6443) -> tuple[str, int]:
-    """(host, port) of ``HOST[:PORT]``. Raises LocalClusterError."""
+    """Split ``HOST[:PORT]`` into a host and a port number. Raises LocalClusterError."""
     host, colon, port = address.rpartition(":") if not address.endswith("]") else (address, "", "")
     if not colon or (":" in host and not host.startswith("[")):
         host, port = address, str(default_port)
@@ -150,7 +150,7 @@ def split_address(address: str, default_port: int = 6443) -> tuple[str, int]:
 def certificate(
     api: ClusterApi, signer: str, key: ec.EllipticCurvePrivateKey, node: str, hosts: Sequence[str] = ()
 ) -> bytes:
-    """A certificate for a node's key, in PEM. Waits until it is signed. Raises LocalClusterError."""
+    """Request a certificate for a node, wait until it is signed, and return it as PEM. Raises LocalClusterError."""
     request = nodecertificates.request_for(node, signer, key, hosts)
     api.call("POST", REQUESTS, to_json(request))
     deadline = time.monotonic() + SIGNING_S
@@ -170,7 +170,7 @@ def certificate(
 
 
 def _cause_reasons(status: Mapping[str, Any]) -> list[str]:
-    """The reasons in ``details.causes`` of a Status; none if the server has sent something else. Pure."""
+    """Return the reasons in a Status's ``details.causes``, or an empty list if there are none."""
     try:
         return [cause["reason"] for cause in status["details"]["causes"]]
     except (KeyError, TypeError):

@@ -1,7 +1,7 @@
-"""The encrypted join bundle for a new control plane: the cluster's private keys and the store's members. Pure.
+"""Encrypts and decrypts the keys and settings that a new control plane needs to join the cluster.
 
-The bundle is stored in a Secret until a host joins. Only the printed command has the key, so the store's data alone is
-not enough to read it. Source: kubeadm's reference, ``--upload-certs`` and ``--certificate-key``.
+This bundle is stored in a Secret. Its key appears only in the printed join command, so reading the Secret is not enough
+to decrypt it. Source: kubeadm's reference, ``--upload-certs`` and ``--certificate-key``.
 """
 
 import json
@@ -31,8 +31,7 @@ API = "rbac.authorization.k8s.io"
 
 @dataclass(frozen=True)
 class JoinBundle:
-    """``files``: name in the directory of keys, and content. ``members``: the store's members, as NAME=URL.
-    ``settings``: what all control planes have in common."""
+    """The data for a new control plane: PKI files by name, store members as NAME=URL, and shared settings."""
 
     files: Mapping[str, bytes]
     members: Sequence[str]
@@ -51,7 +50,7 @@ def read_files(layout: Layout, names: Sequence[str] = (*CA_FILES, *ETCD_FILES)) 
 
 
 def new_key() -> str:
-    """A key for a bundle, in hexadecimal."""
+    """Generate a random AES key, encoded in hexadecimal."""
     return os.urandom(KEY_BYTES).hex()
 
 
@@ -80,8 +79,10 @@ def path_of(token: jointokens.Token) -> str:
 
 
 def objects(sealed: bytes, token: jointokens.Token, owner: core.Secret) -> Iterator[Any]:
-    """The Secret with a bundle, which only the holder of ``token`` may read, and which is deleted with the token.
-    ``owner`` is the token's Secret as stored."""
+    """Yield the Secret that holds an encrypted bundle, and the RBAC objects that let ``token`` read it.
+
+    The objects belong to ``owner``, the token's Secret, so they are deleted together with the token.
+    """
     reference = {"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid}
     metadata = {"name": NAME + token.id, "namespace": jointokens.NAMESPACE, "ownerReferences": [reference]}
     yield core.Secret(metadata=metadata, type="Opaque", data={DATA: sealed})

@@ -1,7 +1,7 @@
-"""The settings that a kubeadm cluster publishes for the hosts that join it. ``read`` is pure.
+"""Supports joining a cluster that was created by kubeadm.
 
-Source: kubeadm's reference, "Implementation details": the ConfigMaps ``kubeadm-config`` and ``kubelet-config``. A
-cluster with the addon kube-proxy also has one of this name.
+The settings come from the ConfigMaps ``kubeadm-config``, ``kubelet-config`` and, if it exists, ``kube-proxy``. Source:
+kubeadm's reference, "Implementation details".
 """
 
 from collections.abc import Iterator, Mapping
@@ -42,8 +42,11 @@ REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 @dataclass(frozen=True)
 class KubeadmConfig:
-    """The ranges of pods and services, the address of the cluster's DNS, whether the cluster runs its own proxy on each
-    node, and whether an administrator approves the serving certificates of kubelets."""
+    """The settings of a kubeadm cluster that a joining node needs.
+
+    ``has_proxy`` is true if the cluster runs kube-proxy. ``approves`` is true if an administrator must approve the
+    kubelets' serving certificates.
+    """
 
     pods: str
     services: str

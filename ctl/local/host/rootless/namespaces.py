@@ -86,20 +86,21 @@ NAMESPACES = (
 
 @dataclass(frozen=True)
 class Record:
-    """The content of X/rootless.json. It outlives the namespace keeper, and marks the cluster as rootless."""
+    """The contents of rootless.json, which identifies the process that keeps a rootless cluster's namespaces alive."""
 
     pid: int = 0
     started_ticks: int = 0
     has_cgroup: bool = False
     ranges: dict[str, id_mapping.Ranges] = field(default_factory=dict)
     run: str = ""
-    """The directory of the cluster's sockets. Another shell of the user may have another $XDG_RUNTIME_DIR."""
+    """The cluster's socket directory. It is recorded because $XDG_RUNTIME_DIR may differ between shells."""
     has_stop_unit: bool = False
     """Whether systemd stops the cluster gracefully before it stops the scope: see ``stop_unit.py``."""
 
     @property
     def holder(self) -> Process:
-        """The namespace keeper. After a reboot, another program may have its pid and start time."""
+        """The process that keeps the namespaces alive. Its pid is 0 if the recorded process is gone."""
+        # After a reboot, another program may have the same pid and start time.
         is_keeper = any(word.endswith(f"/{KEEPER_SCRIPT.name}") for word in processes.command_line(self.pid))
         return Process(self.pid if is_keeper else 0, self.started_ticks)
 
@@ -109,9 +110,9 @@ class Record:
 
 
 def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """A decorator that runs the command ``what`` :func:`inside` its cluster.
+    """Return a decorator that runs a command as root, entering a rootless cluster's namespaces if necessary.
 
-    ``begins``: the command may create the cluster. Other commands run outside if there is no cluster.
+    If no cluster exists yet, namespaces are created only if ``begins`` is true.
     """
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -129,10 +130,10 @@ def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., 
 
 @contextmanager
 def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None) -> Iterator[None]:
-    """Run the block as root: the host's, or otherwise that of the cluster's namespaces. Raises LocalClusterError.
+    """Run the block as root. Without real root, enter the cluster's user namespace and its other namespaces.
 
-    The process must be single-threaded, and it stays in the namespaces afterwards. ``is_used`` returns whether they
-    must outlive the block; by default they do while the cluster is up.
+    The process must be single-threaded, and stays in the namespaces afterwards. The namespaces are kept after the block
+    if ``is_used()`` is true, or by default if the cluster is up. Raises LocalClusterError.
     """
     if os.geteuid() == 0:
         if not rootless_user() and layout.rootless.exists():
@@ -176,7 +177,7 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
 
 
 def _is_alone(file: int) -> bool:
-    """Whether no other command is inside. Each has a shared lock on the record."""
+    """Try to lock ``file`` exclusively, and return True if no other command is using the cluster's namespaces."""
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -207,7 +208,7 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
 
 
 def read_record(layout: Layout) -> Record:
-    """The record of the cluster's last namespaces; an empty one if it had none."""
+    """Read the cluster's rootless.json. Returns an empty record if the file is missing or damaged."""
     try:
         return from_stored(Record, json.loads(layout.rootless.read_text()))
     except (OSError, ValueError, TypeError):
@@ -215,12 +216,12 @@ def read_record(layout: Layout) -> Record:
 
 
 def _surviving_component(layout: Layout) -> int:
-    """The pid of a component that has outlived the keeper, and so is still in the namespaces; 0 if there is none."""
+    """Return the pid of any component that is still running, or 0 if there is none."""
     return next((process.pid for file in layout.run.glob("*.pid") if (process := processes.read_pid_file(file))), 0)
 
 
 def _stop_orphaned_pods(layout: Layout) -> None:
-    """Stop pods that have outlived the keeper and all components. No packet reaches them in their old namespaces."""
+    """Stop pods that are left in the cluster's previous namespaces, where they have no network."""
     pod_dirs = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
     if names := {f"{POD_PREFIX}{pod_dir.name[:11]}" for pod_dir in pod_dirs}:
         _stop_pods(filter(None, (processes.identify(pid) for pid in procfs.pids() if _name_of(pid) in names)))
@@ -243,12 +244,15 @@ def _name_of(pid: int) -> str:
 
 
 def keeper_command(label: str, flags: int, member: int = 0) -> list[str]:
-    """The command line of a keeper: see holder.py."""
+    """Return the command line of the process that keeps a cluster's namespaces alive."""
     return [*launcher(), sys.executable, "-I", "-S", str(KEEPER_SCRIPT), label, str(flags), str(member)]
 
 
 def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int) -> Record:
-    """Start a keeper for new namespaces, or for those of the process ``member``. Raises LocalClusterError."""
+    """Start the process that keeps the cluster's namespaces alive. Raises LocalClusterError.
+
+    If ``member`` is a pid, the new process joins that process's namespaces. If it is 0, new namespaces are created.
+    """
     ranges = before.ranges if member else id_mapping.subordinate_ranges()
     if before.ranges and not ranges:
         raise LocalClusterError(
@@ -290,7 +294,7 @@ def _userns_error(cause: OSError) -> LocalClusterError:
 
 
 def _join(record: Record, is_fresh: bool) -> None:
-    """Join the keeper's namespaces, and set them up if they are new. Raises LocalClusterError."""
+    """Join the cluster's namespaces, and initialize them if they are new. Raises LocalClusterError."""
     user = os.geteuid()
     home = Path.home()
     if record.has_cgroup:
@@ -324,7 +328,7 @@ def _set_up_namespaces(has_cgroup: bool) -> None:
 
 @contextmanager
 def _kept_visible(path: Path) -> Iterator[None]:
-    """Mount what is at ``path`` there again after the block has covered it, if the kernel allows that."""
+    """Preserve the mount at ``path``, if possible, while the block mounts something over a parent directory."""
     with ExitStack() as stack:
         tree = -1
         with suppress(OSError):
@@ -338,14 +342,17 @@ def _kept_visible(path: Path) -> Iterator[None]:
 
 
 def stop_keeper(layout: Layout) -> None:
-    """Kill the keeper of a stopped cluster, if it has one. The namespaces last while a command is inside."""
+    """Kill the process that keeps a stopped cluster's namespaces alive, if it is running."""
     keeper = read_record(layout).holder
     if keeper.alive():
         asyncio.run(processes.stop(keeper, 10, signal.SIGKILL))
 
 
 def _hold_mount_namespace(keeper: Process, stack: ExitStack) -> os.stat_result | None:
-    """The identity of the keeper's mount namespace, which is not reused until ``stack`` closes; None if it is dead."""
+    """Keep a process's mount namespace open until ``stack`` closes, so that its inode number is not reused.
+
+    Returns the namespace's stat result, or None if the process has exited.
+    """
     with suppress(OSError):
         held = os.open(f"/proc/{keeper.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
         stack.callback(os.close, held)
@@ -355,7 +362,7 @@ def _hold_mount_namespace(keeper: Process, stack: ExitStack) -> os.stat_result |
 
 
 def _destroy_namespaces(namespace: os.stat_result | None) -> None:
-    """Kill the keeper and the components in its mount namespace, and then stop the pods there."""
+    """Kill all other processes in a mount namespace. Pods are stopped last, and gracefully."""
     if namespace is None:
         return
     while left := list(_members_of(namespace)):  # the supervisor restarts others until it is killed
