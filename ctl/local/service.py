@@ -1,4 +1,4 @@
-"""The stable name of ``knarr.ctl.admin.service``, which systemd units and running supervisors have stored."""
+"""An alias of ``knarr.ctl.admin.service``. Installed systemd units and running supervisors refer to this name."""
 
 import runpy
 

@@ -39,7 +39,7 @@ CATCH_UP_S = 300.0
 """How long a new member may take to copy the store."""
 RETRY_S = 1.0
 REMOVED = "was removed from its cluster"
-"""Part of the last log line of a member that the others have removed. Its exit status is that of any failure."""
+"""The log text that identifies a store member that exited because it was removed from the cluster."""
 DELETED = (
     "this control plane was deleted from its cluster. To bring it back with its volumes, run what 'ctl token create "
     "--control-plane' prints on another, with --again; 'ctl leave' removes its files"
@@ -48,7 +48,7 @@ IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-
 
 
 def connect(cluster: LocalCluster) -> "Members | ControlPlanes":
-    """The store's members, as this host knows them; with an external etcd, the control planes."""
+    """Return a client that manages the store's members, or the list of control planes if etcd is external."""
     if cluster.settings.store:
         from knarr.ctl.local.external_etcd.control_planes import ControlPlanes
 
@@ -57,7 +57,7 @@ def connect(cluster: LocalCluster) -> "Members | ControlPlanes":
 
 
 def own_members(cluster: LocalCluster) -> Members:
-    """The members of the built-in store, at their initial and their current addresses."""
+    """Return a membership client for the built-in store, which tries all current and original peer addresses."""
     initial = [word.partition("=")[2] for word in cluster.settings.members.split(",")]
     current = map(peer_of, clients.api_servers(cluster))
     return Members([*dict.fromkeys([cluster.settings.store_peer, *current, *initial])], cluster.layout.tls(PEER))
@@ -69,7 +69,7 @@ def format_members(members: Iterable["Member"]) -> str:
 
 
 def is_own(member: "Member", settings: Settings) -> bool:
-    """Whether it is this host's member. The address decides, since a replacement may have the same name. Pure."""
+    """Return whether a store member is on this host. Addresses are compared, because names can be reused."""
     return any(f"https://{settings.at(host, 'store-peer')}" in member.peerURLs for host in settings.addresses)
 
 
@@ -79,7 +79,7 @@ def api_servers(members: Iterable["Member"]) -> list[str]:
 
 
 def list_known(cluster: LocalCluster) -> Sequence["Member"]:
-    """All members. Raises LocalClusterError if none responds."""
+    """List the store's members. Raises LocalClusterError if no member responds."""
 
     async def list_members() -> Sequence["Member"]:
         async with connect(cluster) as members:
@@ -124,7 +124,7 @@ def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settin
 
 
 def _enable_peers_on_etcd(cluster: LocalCluster) -> Settings:
-    """Let others join a control plane whose store is an etcd cluster. Raises LocalClusterError."""
+    """Allow more control planes to join a cluster that uses an external etcd. Raises LocalClusterError."""
     from knarr.ctl.local.external_etcd.control_planes import register
     from knarr.ctl.local.external_etcd.flags import check_reachable
 
@@ -152,10 +152,9 @@ async def announce(cluster: LocalCluster) -> None:
 
 
 async def publish(cluster: LocalCluster, without: str = "") -> bool:
-    """Write the list of API servers that all hosts read, omitting that of host ``without``. Raises ApiError,
-    LocalClusterError.
+    """Update the ConfigMap that lists the cluster's API servers, leaving out the host named ``without``.
 
-    Returns False if there is no list, because the cluster has never had several hosts.
+    Returns False if the ConfigMap does not exist. Raises ApiError, LocalClusterError.
     """
     async with _api(cluster) as client:
         return await _publish(client, cluster, without)
@@ -187,8 +186,8 @@ def _api(cluster: LocalCluster) -> Client:
 
 
 async def remove(members: "Members | ControlPlanes", name: str, url: str = "") -> bool:
-    """Remove the members called ``name`` or at ``url``, since a new one has no name yet. Returns whether there were
-    any. Raises EtcdError."""
+    """Remove the members with this name or peer URL, and return whether any matched. Raises EtcdError."""
+    # A new member has no name yet, so it can be matched only by its URL.
     matches = [member for member in await members.list() if member.name == name or url in member.peerURLs]
     for member in matches:
         await members.remove(member.ID)
@@ -215,7 +214,7 @@ async def reconcile_own_member(cluster: LocalCluster, report: Callable[[str], No
 
 
 async def _wait_for_leader(members: Members, settings: Settings, progress: Callable[[str], None]) -> "Member":
-    """This host's member, as soon as the store has a leader. Raises LocalClusterError."""
+    """Wait until the store has a leader, and return this host's member. Raises LocalClusterError."""
     deadline = asyncio.get_running_loop().time() + LEADER_S
     has_reported = False
     with waiting_for("a leader of the store"):

@@ -12,27 +12,27 @@ from knarr.raftstore.errors import DISK_FULL
 
 HEADER = ("MACHINE", "NODE", "STATUS", "SINCE", "PODS", "VERSION", "ROLE", "STORE", "LAG", "REASON")
 LAG_MAX = 5000
-"""How many log entries a member may lag before it is reported. The leader retains as many."""
+"""How many log entries a store member may fall behind the leader before ``ctl status`` warns."""
 
 
 @dataclass(frozen=True)
 class Member:
-    """The store member next to an API server, as reported by that server."""
+    """The status of a store member, as reported by the API server on the same host."""
 
     id: int
     leader: int
-    """0 if it knows no leader."""
+    """The ID of the Raft leader, or 0 if this member knows of no leader."""
     term: int
     applied_index: int
     is_learner: bool = False
     errors: Sequence[str] = ()
-    """The errors in its status."""
+    """The error messages that the member reports."""
     is_reported: bool = True
-    """False for Kubernetes' API server, which responds but does not describe its store."""
+    """Whether the other fields hold real values. They do not for kube-apiserver, which reports no store status."""
 
     @property
     def disk_trouble(self) -> str:
-        """Its message while it waits for space; else empty."""
+        """The "disk full" error that this member reports, or an empty string if it reports none."""
         return next((error for error in self.errors if error.startswith(DISK_FULL)), "")
 
     @property
@@ -50,27 +50,28 @@ class Machine:
     is_control_plane: bool = False
     member: Member | None = None
     member_name: str = ""
-    """The name of its member, if that is known."""
+    """The name of the host's store member, or an empty string if it is unknown."""
     is_unread: bool = False
-    """Whether no API server listed the nodes. The host may have one although ``node`` is None."""
+    """Whether the list of nodes could not be fetched, in which case ``node`` is None even if a node exists."""
 
     @property
     def name(self) -> str:
-        """The name of its node, or else that of its member of the store, which is the same, or its address."""
+        """The host's node name, falling back to its store member's name and then to its address."""
         return str(self.node.metadata.name) if self.node is not None else self.member_name or self.address
 
     @property
     def is_ready(self) -> bool:
-        """Whether its node is Ready."""
+        """Whether the host's node is Ready."""
         return self.node is not None and meta.condition_is(self.node.status.conditions, "Ready")
 
 
 def machines(
     nodes: Iterable[Any] | None, members: Mapping[str, Member | None], names: Mapping[str, str] | None = None
 ) -> list[Machine]:
-    """All hosts. ``members`` has the address of each known API server, with None for one that does not respond.
+    """Match nodes with store members by IP address, and return the resulting list of hosts.
 
-    ``names``: the names of the members at these addresses. ``nodes`` is None if they could not be read.
+    ``members`` and ``names`` are keyed by address, and an unresponsive member is None. ``nodes`` is None if the nodes
+    could not be listed.
     """
     hosts = list[Machine]()
     remaining = dict(members)
@@ -87,14 +88,14 @@ def machines(
 
 
 def leader_of(hosts: Iterable[Machine]) -> Member | None:
-    """The leader of the store. A partitioned member may still consider itself the leader, in an older term."""
+    """Return the store's leader, if any. If several members claim to lead, the highest term wins."""
     members = [host.member for host in hosts if host.member and not host.member.has_external_store]
     leading = (member for member in members if member.leader == member.id)
     return max(leading, key=lambda member: member.term, default=None)
 
 
 def rows(hosts: Sequence[Machine], now: float) -> list[tuple[str, ...]]:
-    """The table, if there are several hosts."""
+    """Return the rows of the hosts table in ``ctl status``, or an empty list for a single-host cluster."""
     if len({host.address for host in hosts}) < 2:
         return []
     leader = leader_of(hosts)
@@ -164,7 +165,7 @@ def advice(hosts: Sequence[Machine]) -> Iterator[str]:
 
 
 def _etcd_problems(planes: Sequence[Machine]) -> Iterator[str]:
-    """The problems of control planes that use an external etcd. They do not depend on each other."""
+    """Yield a message for each problem of a cluster that uses an external etcd."""
     if any(plane.member and not plane.member.leader for plane in planes):
         yield "etcd has no leader, so the cluster refuses changes: more than half of etcd's members must run"
     for plane in planes:
@@ -173,7 +174,7 @@ def _etcd_problems(planes: Sequence[Machine]) -> Iterator[str]:
 
 
 def _unreachable_advice(plane: Machine, next_step: str = "") -> str:
-    """The advice for an unreachable control plane. It can only be deleted if its name is known."""
+    """Return advice on how to restart or remove an unreachable control plane."""
     start = f"{plane.name} does not respond: start it ('ctl up' there)"
     if plane.node is None and not plane.member_name:
         return start
@@ -181,7 +182,7 @@ def _unreachable_advice(plane: Machine, next_step: str = "") -> str:
 
 
 def _member_problems(planes: Sequence[Machine]) -> Iterator[str]:
-    """The problems of control planes that each have a store member."""
+    """Yield a message for each problem of the built-in store's members."""
     unreachable = [plane for plane in planes if plane.member is None]
     leader = leader_of(planes)
     if planes and leader is None:

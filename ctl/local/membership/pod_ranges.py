@@ -42,7 +42,7 @@ async def _list_nodes(cluster: LocalCluster) -> Sequence[Any]:
 
 
 def overlap(local: Sequence[Node], known: Iterable[Any]) -> str:
-    """Describe which node of ``known`` has pod addresses that one of ``local`` needs; empty if none does. Pure."""
+    """Describe a pod CIDR conflict between a ``local`` node and a ``known`` node, or return "" if there is none."""
     names = {node.name for node in local}
     for other in known:
         if other.metadata.name in names or not other.spec.podCIDR:

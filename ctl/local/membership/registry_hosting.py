@@ -20,9 +20,9 @@ MANAGER = "knarr"
 
 
 async def publish(client: "Client", settings: Settings) -> None:
-    """Create or update the ConfigMap; delete it if the registry accepts no pushes. Raises ApiError.
+    """Publish the ``local-registry-hosting`` ConfigMap, or delete it if pushes are disabled. Raises ApiError.
 
-    A ConfigMap without knarr's label describes the user's own registry, and stays unchanged.
+    A ConfigMap that knarr did not create is left unchanged.
     """
     # There is no hostFromClusterNetwork, because the registry listens only on loopback.
     # Its borrowed port is not announced, because that may lead to another registry.

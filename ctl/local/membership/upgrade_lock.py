@@ -1,7 +1,4 @@
-"""A Lease that ensures that only one host of a cluster is upgraded at a time.
-
-If two hosts request it at the same moment, the store decides. If its holder dies, the Lease expires.
-"""
+"""Uses a Lease to ensure that only one host of a cluster is upgraded at a time."""
 
 import threading
 import time
@@ -20,17 +17,17 @@ if TYPE_CHECKING:
 
 NAMESPACE, NAME = UPGRADE_LEASE
 LEASE_S, RENEW_S = 180, 20.0
-"""The duration of the Lease, which exceeds any tolerated clock skew, and its renewal interval. A cluster with one
-control plane accepts no renewals while it restarts."""
+"""The upgrade Lease's duration and renewal interval. The duration covers clock skew and an API server restart."""
 TIMEOUT_S, TRIES, PAUSE_S = 5.0, 5, 1.0
-"""The timeout for an API server, and how often all are tried, because a busy one may not accept in time."""
+"""The request timeout, the number of attempts, and the pause between attempts when acquiring the Lease."""
 
 
 @contextmanager
 def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
-    """Prevent upgrades of other hosts during the block. ``force``: proceed even if one is being upgraded.
+    """Prevent other hosts from upgrading during the block.
 
-    If the cluster does not respond, the block runs anyway: the upgrade may be what fixes it. Raises LocalClusterError.
+    Raises LocalClusterError if another host is already upgrading, unless ``force`` is true. If the cluster does not
+    respond, the block runs anyway, because the upgrade may be the fix.
     """
     if not cluster.layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
         yield

@@ -11,7 +11,7 @@ MAX_MINOR_SKEW = 4
 
 
 def upgrade_blockers(target: str, name: str, hosts: Sequence[Machine]) -> Iterator[str]:
-    """Why the host of node ``name`` may not be upgraded to the release ``target`` now, and what to do."""
+    """Yield each reason why the node ``name`` cannot be upgraded to the release ``target`` yet."""
     others = [host for host in hosts if host.name != name]
     planes = [host for host in others if host.is_control_plane]
     for host in others:
@@ -38,7 +38,7 @@ def upgrade_blockers(target: str, name: str, hosts: Sequence[Machine]) -> Iterat
 
 
 def are_compatible(one: str, other: str) -> bool:
-    """Whether hosts with these releases may be in one cluster. An empty release is the first one, 0.1."""
+    """Return whether two knarr releases can run in the same cluster. An empty string means 0.1."""
     (major, minor), (other_major, other_minor) = _parse_release(one), _parse_release(other)
     return major == other_major and abs(minor - other_minor) <= MAX_MINOR_SKEW
 

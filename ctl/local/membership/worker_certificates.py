@@ -1,6 +1,6 @@
-"""Renews the certificates of a joined worker when its kubelet no longer can: TLS refuses its client certificate.
+"""Renews a worker's certificates after they have expired, when the kubelet can no longer renew them itself.
 
-The worker has no CA key. It requests a certificate over the HTTP API, with a token that proves possession of its key.
+The worker requests new certificates over the HTTP API, with a token that proves that it has the private key.
 """
 
 import socket
@@ -35,9 +35,9 @@ REJOIN = "run what 'ctl token create' prints on a control plane here, with --aga
 
 
 def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
-    """Make the worker's copy of the CA and its client certificate valid. Raises LocalClusterError, OSError.
+    """Refresh the worker's CA certificate, and renew its client certificate if that is not valid.
 
-    Temporary failures are retried for ``timeout_s``.
+    Temporary failures are retried for ``timeout_s`` seconds. Raises LocalClusterError, OSError.
     """
     layout = cluster.layout
     node = nodes(cluster.settings)[0]
@@ -66,7 +66,7 @@ def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
 
 
 def _refusal_error(err: discovery.Refused) -> LocalClusterError:
-    """The error for a renewal that is refused for good. The server's message about a revocation has its own remedy."""
+    """Build the error for a permanently refused renewal, including advice on what to do next."""
     remedy = "" if CERTIFICATE_REVOKED in err.causes else f"; to join again, {REJOIN}"
     return LocalClusterError(f"the certificate of this node is out of date: {err}{remedy}")
 
@@ -84,7 +84,7 @@ def _is_valid(certificate: x509.Certificate, for_s: float = 0.0) -> bool:
 
 
 def _finish_rotation(tls: TLS) -> None:
-    """Finish a rotation that was interrupted between its two files. The kubelet stores the certificate with the key."""
+    """Repair the certificate file after an interrupted rotation, using the copy that is stored in the key file."""
     with suppress(ValueError):  # the key file has no certificate
         newest = x509.load_pem_x509_certificate(tls.key.read_bytes())
         if newest.public_key() != _read(tls).public_key():
@@ -99,7 +99,7 @@ def _read_key(tls: TLS) -> ec.EllipticCurvePrivateKey:
 
 
 def _request(layout: Layout, node: Node, servers: list[str]) -> None:
-    """Get both certificates for the same keys, so that a single file of each pair changes. Raises LocalClusterError."""
+    """Request new serving and client certificates for the node's existing keys. Raises LocalClusterError."""
     tls = layout.tls(node.kubelet)
     serving = layout.tls(SERVING)
     token = renewaltokens.create(_read(tls), _read_key(tls), time.time())
@@ -125,14 +125,15 @@ def _request(layout: Layout, node: Node, servers: list[str]) -> None:
 
 
 def _http_addresses(servers: list[str]) -> Iterator[tuple[str, int]]:
-    """Candidate HTTP API addresses for each gRPC address, the default first: see ``avoid_port_collisions``. Pure."""
+    """Yield the possible HTTP API addresses of servers with these gRPC addresses, the most likely first."""
+    # These steps undo the adjustments that avoid_port_collisions may have made.
     for step in (0, 1, -2, -1):
         for host, port in map(discovery.split_address, servers):
             yield host, port - PORTS["apiserver"] + PORTS["rest"] + step
 
 
 def _update_ca(tls: TLS, servers: list[str]) -> None:
-    """If the copy of the CA is about to expire or not valid yet, take the extended one that an API server presents."""
+    """Fetch a renewed CA certificate from an API server if the local copy expires soon or is not valid yet."""
     known = tls.ca.read_text()
     with suppress(ValueError):  # the kubelet reports a damaged file
         if _is_valid(x509.load_pem_x509_certificate(known.encode()), LEAF_LIFETIME.total_seconds()):

@@ -1,1 +1,1 @@
-"""Entry points that the supervisors of earlier releases run until ``ctl upgrade`` replaces them."""
+"""Compatibility entry points, which supervisors from earlier releases still run."""

@@ -27,7 +27,7 @@ class Route(NamedTuple):
 
 
 def interfaces() -> dict[IPv4Interface, str]:
-    """The addresses that other hosts may use, each with the name of its network interface."""
+    """Map this host's IPv4 addresses to interface names, omitting loopback, link-local and knarr's own addresses."""
     with Netlink() as kernel:
         dump = Request(RTM_GETADDR, NLM_F_DUMP, IFADDRMSG.pack(socket.AF_INET, 0, 0, 0, 0), "list the addresses")
         messages = kernel.request(dump)
@@ -86,7 +86,7 @@ def own_address(text: str) -> str:
 
 
 def reachable(endpoints: Iterable[str]) -> list[str]:
-    """Those of ``endpoints``, each HOST:PORT, that accept a TCP connection. All are tried at the same time."""
+    """Return the ``HOST:PORT`` endpoints that accept a TCP connection. They are tried concurrently."""
     from concurrent.futures import ThreadPoolExecutor
 
     def accepts(endpoint: str) -> bool:
@@ -103,9 +103,9 @@ def reachable(endpoints: Iterable[str]) -> list[str]:
 
 
 def range_error(lan: IPv4Network, own: Iterable[IPv4Interface], taken: Mapping[IPv4Address, str]) -> str:
-    """Why services cannot have the addresses of ``lan``; empty if they can. Pure.
+    """Return the reason why ``lan`` cannot be the load balancer range, or an empty string if it can.
 
-    ``own``: the addresses of this host. ``taken``: other addresses, each with its owner.
+    ``own`` lists this host's addresses. ``taken`` maps other addresses in use to a description of their owner.
     """
     networks = {address.network: None for address in own}
     for address, owner in {**{address.ip: "this host" for address in own}, **taken}.items():

@@ -1,4 +1,4 @@
-"""The local cluster as one value, which the code that starts, inspects and stops it passes around."""
+"""Defines LocalCluster, which combines a cluster's file paths and its settings."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""Describes the components of a named cluster to its kubelets, which show them as pods in kube-system."""
+"""Lists a ``ctl kind`` cluster's components in a file, so that the kubelets can show them as kube-system pods."""
 
 from knarr.containers.component_records import ComponentRecord, render_records
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -13,11 +13,11 @@ POD_NAMES = {
     "addons": "knarr-addons",
     "proxy": "",
 }
-"""The name of each component's mirror pod, as with kubeadm. The proxy's pods belong to coredns and kube-proxy."""
+"""The name of each component's mirror pod. The proxy has none, because it appears as coredns and kube-proxy."""
 
 
 def write_component_records(cluster: LocalCluster) -> None:
-    """Raises OSError."""
+    """Write the file that tells the kubelets which components to show as pods. Raises OSError."""
     layout = cluster.layout
     records = [
         ComponentRecord(

@@ -26,10 +26,10 @@ SERVING = "kubelet-server"
 """The serving certificate of a joined host's kubelet. Kubernetes signs it separately from the client certificate."""
 
 PORT_REPORT = "outside.json"
-"""The file among the logs in which the port forwarder of a rootless cluster lists its ports."""
+"""The name of the file in the log directory that lists a rootless cluster's forwarded ports."""
 
 POD_LOGS = "/var/log/pods"
-"""The directory for logs of the default cluster's pods: Kubernetes' own, where log collectors look."""
+"""The standard Kubernetes directory for pod logs, where log collectors expect them."""
 
 
 class Probe(Enum):
@@ -43,7 +43,7 @@ class Probe(Enum):
 
 @dataclass(frozen=True)
 class Component:
-    """One process. ``needs`` names components that must be healthy before it is started."""
+    """Describes how to run one of the cluster's processes. The components in ``needs`` must be healthy first."""
 
     name: str
     argv: Sequence[str]
@@ -53,11 +53,11 @@ class Component:
     needs: Sequence[str] = field(default=())
     health_path: str = "/healthz"
     health_text: str = ""
-    """What the response must contain."""
+    """Text that the response to an HTTP health check must contain."""
     health_client: str = "admin"
-    """The certificate for ``Probe.HTTPS``."""
+    """The name of the client certificate used for HTTPS health checks."""
     no_proxy: Sequence[str] = field(default=())
-    """What the process must reach directly, even if the environment names an HTTP proxy."""
+    """The hosts and networks to add to the process's ``NO_PROXY`` variable."""
 
 
 def components(cluster: LocalCluster) -> list[Component]:
@@ -90,12 +90,12 @@ def control_plane(cluster: LocalCluster) -> list[Component]:
 
 
 def apiserver(cluster: LocalCluster) -> Component:
-    """The cluster API."""
+    """Return the API server component."""
     return control_plane(cluster)[0]
 
 
 def _upstream_control_plane(cluster: LocalCluster) -> list[Component]:
-    """Kubernetes' three programs, under the names of the components that they replace, and knarr's add-ons."""
+    """Return the components for kube-apiserver, kube-scheduler, kube-controller-manager and knarr's add-ons."""
     settings = cluster.settings
     tls = cluster.layout.tls("addons")
 
@@ -137,7 +137,7 @@ def _runtimes(cluster: LocalCluster) -> list[Component]:
 
 
 def store(cluster: LocalCluster) -> Component:
-    """The etcd-compatible store: the only member, or one of several."""
+    """Return the component for this host's member of the etcd-compatible store."""
     settings = cluster.settings
     address = settings.address("store")
     peer = settings.store_peer
@@ -218,7 +218,7 @@ def _own_apiserver(cluster: LocalCluster) -> Component:
 
 
 def audit_policy_file(cluster: LocalCluster) -> Path:
-    """Where the API server reads the stored policy. The name depends on the content, so a change changes the flag."""
+    """Return the audit policy's path. It includes a checksum, so that a new policy changes the API server's flags."""
     return cluster.layout.run / f"audit-policy-{zlib.crc32(cluster.settings.audit_policy.encode()):08x}.yaml"
 
 
@@ -227,14 +227,14 @@ def _store_access(tls: "TLS") -> list[str]:
 
 
 def scheduler(cluster: LocalCluster) -> Component:
-    """Assigns pods to nodes."""
+    """Return the scheduler component."""
     address = cluster.settings.address("scheduler")
     argv = _module("knarr.control", "scheduler") + _client_flags(cluster, "scheduler") + [f"--listen={address}"]
     return Component("scheduler", argv, address, Probe.GRPC, [address], needs=["apiserver"])
 
 
 def controllers(cluster: LocalCluster) -> Component:
-    """The controller manager."""
+    """Return the controller manager component."""
     settings = cluster.settings
     address = settings.address("controllers")
     argv = _module("knarr.control", "controllers") + _client_flags(cluster, "controllers")
@@ -251,7 +251,7 @@ def controllers(cluster: LocalCluster) -> Component:
 
 
 def kubelet(cluster: LocalCluster, node: Node) -> Component:
-    """The agent of one node."""
+    """Return the kubelet component for a node."""
     settings = cluster.settings
     tls = cluster.layout.tls(SERVING if settings.joined else node.kubelet)
     files = node.files(cluster.layout)
@@ -298,7 +298,7 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
 
 
 def hollow(cluster: LocalCluster) -> Component:
-    """Nodes without containers. They renew their leases twice per node monitor grace period."""
+    """Return the component that simulates hollow nodes, which run no real containers."""
     address = cluster.settings.address("hollow")
     argv = _module("knarr.control", "hollow") + _client_flags(cluster, "hollow")
     argv += [
@@ -310,7 +310,10 @@ def hollow(cluster: LocalCluster) -> Component:
 
 
 def runtime(cluster: LocalCluster, node: Node) -> Component:
-    """The runtime of one node. With an external runtime, this one serves ``ctl image`` and ``ctl container``."""
+    """Return the component for a node's built-in container runtime.
+
+    If pods use an external runtime, the built-in runtime still serves ``ctl image`` and ``ctl container``.
+    """
     settings = cluster.settings
     files = node.files(cluster.layout)
     pod_cidr = node.pod_cidr
@@ -363,7 +366,7 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
 
 
 def proxy(cluster: LocalCluster) -> Component:
-    """The service proxy."""
+    """Return the service proxy component."""
     settings = cluster.settings
     address = settings.address("proxy")
     identity = nodes(settings)[0].kubelet if settings.joined else "proxy"
@@ -403,7 +406,7 @@ def proxy(cluster: LocalCluster) -> Component:
 
 
 def registry(cluster: LocalCluster) -> Component:
-    """The local image registry."""
+    """Return the component for the local image registry."""
     address = cluster.settings.address("registry")
     argv = [
         *_module("knarr.cri_runtime.registry"),

@@ -1,7 +1,7 @@
-"""Which control plane a cluster runs, knarr's or Kubernetes' own. Pure.
+"""Describes whether a cluster runs knarr's control plane or the upstream Kubernetes binaries.
 
-``Settings.control_plane`` makes the choice, and other code asks its result. Only knarr's control plane has the gRPC
-API, can be replicated, renews expired certificates of nodes, and lets a node delete itself.
+Only knarr's control plane serves the gRPC API, can be replicated, renews expired node certificates, and lets a node
+request its own deletion. This module is pure (it does no I/O).
 """
 
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from knarr.ctl.local.state.errors import LocalClusterError
 
 @dataclass(frozen=True)
 class ControlPlane:
-    """``is_upstream``: it is Kubernetes' own. ``version`` is that of its programs, such as 1.34.3, if it is known."""
+    """The kind of control plane. If ``is_upstream`` is true, it is real Kubernetes, at ``version`` if known."""
 
     is_upstream: bool = False
     version: str = ""
@@ -20,12 +20,12 @@ class ControlPlane:
 
     @property
     def name(self) -> str:
-        """Its name in messages."""
+        """The display name, such as "knarr" or "Kubernetes 1.34.3"."""
         return f"Kubernetes {self.version}".strip() if self.is_upstream else "knarr"
 
     @property
     def is_upstream_here(self) -> bool:
-        """Whether this host runs Kubernetes' programs, and is not only a node of such a cluster."""
+        """Whether the upstream Kubernetes control plane runs on this host."""
         return bool(self.directory)
 
     def require_replicas(self) -> None:

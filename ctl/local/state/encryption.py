@@ -14,10 +14,9 @@ KEY_BYTES = 32
 
 
 def write_encryption(path: Path, is_on: bool) -> None:
-    """Write an EncryptionConfiguration with a new key, or with those that ``path`` has already.
+    """Write an EncryptionConfiguration, reusing the file's existing keys or else generating a key.
 
-    If encryption is off, the keys only decrypt what was encrypted before. Raises OSError, and ValueError for a damaged
-    file.
+    If ``is_on`` is false, the keys are used only to decrypt old data. Raises OSError, or ValueError for a damaged file.
     """
     keys = [{"name": "key1", "secret": b64encode(os.urandom(KEY_BYTES)).decode()}]
     with suppress(FileNotFoundError):

@@ -19,11 +19,11 @@ from knarr.ctl.lib.sudo import with_sudo
 
 
 class LocalClusterError(CtlError):
-    """Base class of these errors."""
+    """The base class for errors in managing the local cluster."""
 
 
 class NotRoot(LocalClusterError):
-    """The user may not do ``what``, which needs root."""
+    """Raised if an ordinary user tries to manage a cluster that root has started."""
 
     def __init__(self, what: str) -> None:
         words = sys.argv[1:] if what.startswith("ctl ") else ["..."]  # other programs may have passwords in their flags
@@ -41,9 +41,9 @@ class NotWritable(LocalClusterError):
 
 
 class AddressTaken(LocalClusterError):
-    """``component`` cannot listen on ``address``; ``holder`` is the process that does, if it is visible.
+    """Raised if a component's port is already in use.
 
-    ``remedy`` is a command that starts the cluster on other ports.
+    ``holder`` describes the process that uses the port, if known. ``remedy`` is a command that selects other ports.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class AddressTaken(LocalClusterError):
 
 
 class NetworkTaken(LocalClusterError):
-    """Another cluster, whose runtime has its files in ``root``, uses ``bridge`` and its address ranges."""
+    """Raised if another cluster is using this cluster's bridge and address ranges."""
 
     def __init__(self, bridge: str, root: str) -> None:
         super().__init__(
@@ -83,7 +83,7 @@ class ComponentFailed(LocalClusterError):
 
 
 class Leftovers(LocalClusterError):
-    """Resources that remain after ``ctl down``."""
+    """Raised if mounts, cgroups or other resources remain after the cluster has been stopped."""
 
     def __init__(self, resources: Sequence[str]) -> None:
         super().__init__("these resources were left behind:" + "".join(f"\n  {resource}" for resource in resources))

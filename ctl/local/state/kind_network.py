@@ -1,4 +1,4 @@
-"""Makes the nodes of a named cluster known in the Docker network ``kind`` (``knarr/containers/kind/network.py``)."""
+"""Registers the nodes of a ``ctl kind`` cluster in the Docker network called ``kind``."""
 
 import os
 from contextlib import suppress
@@ -23,7 +23,7 @@ def engine_of(cluster: LocalCluster) -> Layout | None:
 
 
 def publish_nodes(cluster: LocalCluster) -> None:
-    """Write the cluster's record, and the pointer with which the engine finds it. Raises OSError."""
+    """Write the node addresses to a file, and tell knarr's Docker engine where that file is. Raises OSError."""
     settings = cluster.settings
     addresses = {node.name: node.ip for node in nodes(settings)}
     record = ClusterRecord(addresses, is_routed=not rootless_user(), docker_socket=settings.docker_socket)
@@ -36,7 +36,7 @@ def publish_nodes(cluster: LocalCluster) -> None:
 
 
 def withdraw_nodes(cluster: LocalCluster) -> None:
-    """Remove the pointer of a cluster that has been deleted. Raises OSError."""
+    """Unregister a deleted cluster's nodes from knarr's Docker engine. Raises OSError."""
     if pointer := _pointer(cluster):
         pointer.unlink(missing_ok=True)
 

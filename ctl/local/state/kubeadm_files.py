@@ -26,18 +26,18 @@ KEY_PAIRS = {
     "etcd/ca": STORE_CA,
     "etcd/healthcheck-client": STORE_CLIENT,
 }
-"""knarr's name for each of kubeadm's certificates."""
+"""Maps kubeadm's certificate names to knarr's."""
 KUBECONFIGS = {
     "admin.conf": "admin",
     "super-admin.conf": "admin",
     "controller-manager.conf": "controllers",
     "scheduler.conf": "scheduler",
 }
-"""The identity in each kubeconfig of the first node."""
+"""Maps each of kubeadm's control plane kubeconfigs to the name of the client certificate that it uses."""
 
 
 def original_keys(layout: Layout) -> dict[PurePosixPath, Path]:
-    """The file of the cluster for each of kubeadm's certificates and private keys. Pure."""
+    """Map kubeadm's certificate and key paths to the corresponding files in the state directory."""
     originals = {DIRECTORY / "pki/sa.key": layout.signing_key}
     for name, own_name in KEY_PAIRS.items():
         for suffix in (".crt", ".key"):
@@ -46,7 +46,7 @@ def original_keys(layout: Layout) -> dict[PurePosixPath, Path]:
 
 
 def write_kubeadm_files(cluster: LocalCluster) -> None:
-    """Update the files of all nodes, if the cluster has a name. Raises OSError."""
+    """Write /etc/kubernetes for each node of a ``ctl kind`` cluster. Other clusters are skipped. Raises OSError."""
     layout = cluster.layout
     settings = cluster.settings
     if not (settings.cluster_name and settings.node_files):
@@ -62,7 +62,7 @@ def write_kubeadm_files(cluster: LocalCluster) -> None:
 
 
 def _create_directories(directory: Path) -> None:
-    """Pods may mount them, so their mode must not depend on the user's umask."""
+    """Create a directory and its parents with mode 0755 regardless of the umask, because pods may mount them."""
     if not directory.exists():
         _create_directories(directory.parent)
         directory.mkdir(exist_ok=True)
@@ -89,7 +89,7 @@ def _contents(cluster: LocalCluster, node: Node) -> dict[PurePosixPath, bytes]:
 
 
 def _kubeconfig(cluster: LocalCluster, identity: str) -> bytes:
-    """It contains the keys, and a URL that works on the nodes, in pods and on the host."""
+    """Return a kubeconfig with embedded credentials, and a URL that works on nodes, in pods and on the host."""
     settings = cluster.settings
     tls = cluster.layout.tls(identity)
     ca, cert, key = (b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))

@@ -8,7 +8,7 @@ from knarr.storage.files import replace_file
 
 
 def write_kubeconfigs(cluster: LocalCluster) -> None:
-    """Write one for each identity. They name the files of the certificates, which get renewed. Raises OSError."""
+    """Write each component's kubeconfig. Certificates are referenced by path, so renewals apply. Raises OSError."""
     layout = cluster.layout
     settings = cluster.settings
     identities = [node.kubelet for node in nodes(settings)]

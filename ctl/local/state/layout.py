@@ -1,13 +1,13 @@
-"""The paths of a cluster's files. Pure: it computes paths, and touches no file.
+"""Computes the paths of a cluster's files. In this overview, X is the state directory::
 
-X/config         contexts, as in a kubeconfig          X/store/     the store's log and database
-X/up.json        names, networks and ports chosen      X/cri/       images and container records
-X/apiservers     addresses of the API servers
-X/registries.toml  registries of the node runtime      X/registry/  the local registry's images
-X/pki/           CA, certificates, keys                X/kubelet/   pods' volumes and logs
-X/logs/          one file per component                X/run/       sockets, pid files, mounts
-X/containers/    logs of containers without a pod      X/volumes/   their volumes
-X/nodes/NAME/    the same for each additional node     X/backups/   the last backups
+X/config           ctl's kubeconfig                   X/store/     the store's log and database
+X/up.json          the cluster's settings             X/cri/       images and container records
+X/apiservers       addresses of the API servers       X/registry/  the local registry's images
+X/registries.toml  the runtime's registry settings    X/kubelet/   pods' volumes and logs
+X/pki/             CA, certificates, keys             X/run/       sockets, pid files, mounts
+X/logs/            one log per component              X/volumes/   Docker volumes
+X/containers/      Docker containers' logs            X/backups/   recent backups
+X/nodes/NAME/      the files of an additional node
 """
 
 import os
@@ -23,8 +23,10 @@ if TYPE_CHECKING:
 DEFAULT_STATE_DIR = Path(defaults.STATE_DIR)
 DEFAULT_RUN_DIR = Path(defaults.RUN_DIR)
 PEER, STORE_CLIENT, STORE_CA = "store-peer", "store-client", "store-ca"
-"""The certificates of this host's member of the store and of its clients, and their CA. The store has a CA of its
-own, because it gives every client all data, and nodes and users have certificates of the cluster's CA."""
+"""The names of the store's peer certificate, client certificate and CA.
+
+The store has a separate CA, because any client that it trusts can access all data.
+"""
 ETCD, ETCD_CA = "etcd", "etcd-ca"
 """The client certificate for an external etcd cluster, and the CA that signed etcd's certificates."""
 FRONT_PROXY, FRONT_PROXY_CA = "front-proxy-client", "front-proxy-ca"
@@ -39,20 +41,19 @@ class Layout:
 
     @property
     def is_default(self) -> bool:
-        """Whether this is the cluster of commands without ``--state-dir``."""
+        """Whether this is the default cluster, which commands use when ``--state-dir`` is not given."""
         return self.state_dir == DEFAULT_STATE_DIR
 
     @property
     def run(self) -> Path:
-        """The directory of files that a reboot may remove: for the default cluster /run/knarr or
-        $XDG_RUNTIME_DIR/knarr, else in the state directory."""
+        """The directory for sockets, pid files and other files that need not survive a reboot."""
         if self.state_dir == Path(defaults.ROOT_STATE_DIR):  # also for a user who inspects root's cluster
             return Path(defaults.ROOT_RUN_DIR)
         return DEFAULT_RUN_DIR if self.is_default else self.state_dir / "run"
 
     @property
     def config(self) -> Path:
-        """The admin's contexts."""
+        """The config file with the administrator's credentials, which ``ctl`` uses."""
         return self.state_dir / "config"
 
     @property
@@ -67,27 +68,27 @@ class Layout:
 
     @property
     def data_version(self) -> Path:
-        """The version of the last kube-apiserver that has served the cluster's objects."""
+        """The file that records which kube-apiserver version last used the cluster's data."""
         return self.state_dir / "kubernetes-version"
 
     @property
     def servers(self) -> Path:
-        """The addresses of all API servers of the cluster, a line each."""
+        """The file that lists the addresses of the cluster's API servers, one per line."""
         return self.state_dir / "apiservers"
 
     @property
     def lan(self) -> Path:
-        """The cluster's range for load balancers, once it has been changed. The kubelet writes it."""
+        """The file in which the kubelet records a changed load balancer range."""
         return self.state_dir / "load-balancer-range"
 
     @property
     def environment(self) -> Path:
-        """Environment variables of the components when the host boots."""
+        """The file with the environment variables for components that are started at boot."""
         return self.state_dir / "environment.json"
 
     @property
     def upgrade_notes(self) -> Path:
-        """The titles of the upgrade notes that are no longer due."""
+        """The file that lists the upgrade notes that need not be shown again."""
         return self.state_dir / "upgrade-notes"
 
     @property
@@ -97,22 +98,23 @@ class Layout:
 
     @property
     def stopping(self) -> Path:
-        """Exists from the start of ``ctl down`` to its end, and has its timeout in seconds."""
+        """A marker file that exists while ``ctl down`` is in progress. It contains the timeout in seconds."""
         return self.run / "stopping"
 
     @property
     def purging(self) -> Path:
-        """Exists while ``ctl down --purge`` removes the files. Every release removes a file with this prefix."""
+        """A marker file that exists while ``ctl down --purge`` is deleting the cluster's files."""
+        # Older releases also delete files with this prefix.
         return self.state_dir / ".scratch-purging"
 
     @property
     def rootless(self) -> Path:
-        """The record of the namespaces of a rootless cluster."""
+        """The file that identifies a rootless cluster's namespaces."""
         return self.state_dir / "rootless.json"
 
     @property
     def registries(self) -> Path:
-        """How the node runtime reaches registries: mirrors, certificates and the like."""
+        """The runtime's registry configuration file, which sets mirrors and certificates."""
         return self.state_dir / "registries.toml"
 
     @property
@@ -137,12 +139,12 @@ class Layout:
 
     @property
     def wireguard_key(self) -> Path:
-        """The key with which this host encrypts traffic to the pods on others."""
+        """The WireGuard private key, used to encrypt pod traffic between hosts."""
         return self.pki / "wireguard.key"
 
     @property
     def backups(self) -> Path:
-        """The backups that the supervisor starts twice a day."""
+        """The directory for automatic backups."""
         return self.state_dir / "backups"
 
     @property
@@ -152,17 +154,17 @@ class Layout:
 
     @property
     def logs(self) -> Path:
-        """Logs of components (pods' logs are the kubelet's)."""
+        """The directory for the components' logs."""
         return self.state_dir / "logs"
 
     @property
     def kubelet(self) -> Path:
-        """Pods' volumes."""
+        """The kubelet's root directory, which contains the pods' volumes."""
         return self.state_dir / "kubelet"
 
     @property
     def runtime_root(self) -> Path:
-        """The runtime's images and records, and the disk reserve."""
+        """The container runtime's data directory, which contains the images."""
         return self.state_dir / "cri"
 
     @property
@@ -172,12 +174,12 @@ class Layout:
 
     @property
     def volumes(self) -> Path:
-        """Their volumes."""
+        """The directory for Docker volumes."""
         return self.state_dir / "volumes"
 
     @property
     def cgroup_root(self) -> str:
-        """The cgroup in which the kubelet creates those of pods. No dashes, which systemd reads as levels."""
+        """The parent cgroup of all pods. The name has no dashes, because systemd treats them as separators."""
         import hashlib  # loads OpenSSL, which commands that only need a socket's path should not wait for
 
         return f"/knarr_{hashlib.sha256(os.fsencode(self.state_dir.absolute())).hexdigest()[:8]}"
@@ -196,18 +198,18 @@ class Layout:
 
     @property
     def component_records(self) -> Path:
-        """The components that the kubelets of a named cluster show as pods."""
+        """The file that lists the components to show as kube-system pods in a ``ctl kind`` cluster."""
         return self.run / "components.json"
 
     @property
     def supervisor_socket(self) -> Path:
-        """The supervisor's socket. Its path must not be longer than that of the CRI socket, since such paths are
-        limited."""
+        """The path of the supervisor's Unix socket."""
+        # Keep this name no longer than the CRI socket's, whose path is checked against the length limit.
         return self.run / "ctl.sock"
 
     @property
     def host_netns(self) -> Path:
-        """Where the runtime of an additional node mounts the namespace of the node's host network."""
+        """The mount point of the network namespace that serves as a simulated node's host network."""
         return self.run / "cri" / "host-netns"
 
     @property

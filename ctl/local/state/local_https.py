@@ -1,7 +1,7 @@
-"""Where a cluster finds the user's local CA, and on which ports it serves the HTTPS names of ``ctl dev``.
+"""Locates the user's local CA, and chooses the ports for the HTTPS URLs of ``ctl dev``.
 
-The CA is outside of the state directory, so that a browser that trusts it also trusts the next cluster. The cluster has
-a link to it, because the proxy may be started without the user's environment, as it is at boot.
+The CA is stored outside the state directory, so that browsers keep trusting it when a cluster is recreated. Each
+cluster has a symlink to the CA, because the proxy may be started at boot, without the user's environment.
 """
 
 import os
@@ -14,7 +14,7 @@ HTTPS_PORT, SPARE_PORT = 443, 21443
 
 
 def dev_ports(settings: Settings) -> list[int]:
-    """The ports on loopback, the preferred one first. Additional clusters leave 443 alone. Pure."""
+    """Return the localhost HTTPS ports in order of preference. A cluster with a port offset does not use 443."""
     spare = SPARE_PORT + settings.port_offset % 40_000  # an offset may be larger than the ports that are left
     return [spare] if settings.port_offset else [HTTPS_PORT, spare]
 
@@ -36,10 +36,7 @@ def ca_directory(layout: Layout) -> Path:
 
 
 def link_local_ca(layout: Layout) -> None:
-    """Link the cluster to the user's CA, unless it has one. The first process that needs it creates it.
-
-    Raises OSError.
-    """
+    """Create the cluster's symlink to the user's local CA, unless a working link exists. Raises OSError."""
     target = user_directory() / "ca"
     if os.path.exists(layout.local_ca):  # noqa: PTH110 - it raises no PermissionError
         return
