@@ -45,6 +45,8 @@ _ONE_OWNER = "without subordinate IDs, root owns all files that RUN writes, also
 _LAST_LINES = 10
 _LAYER = "files"
 """Part of the cache keys. Change it whenever a new version would write another layer for the same items."""
+_SELECTION = "selection"
+"""Part of the keys of kept fingerprints. Change it whenever a new version would plan other items for the same COPY."""
 _FILES_NOTED_MAX = 2000
 
 T = TypeVar("T")
@@ -114,7 +116,7 @@ class ActionExecutor:
             stage = self._open(opened, chain_ids(diff_ids))
             items = await self._files.plan_copy(opened, action, stage, partial(step.report_status, "warning"))
             is_local = not (action.from_ or any(is_url(text) or parse_repository(text) for text in action.sources))
-            key = self._key(_LAYER, chain_ids(diff_ids), repr(action)) if is_local else ""
+            key = self._key(_SELECTION, chain_ids(diff_ids), repr(action)) if is_local else ""
             return await self._layer_of(step, items, diff_ids, action.linked, key)
 
     async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:

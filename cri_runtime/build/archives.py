@@ -27,14 +27,19 @@ def unpack_archive(item: Item, scratch: Path, opened: ExitStack, stage: Stack, t
     ``target`` is the directory of the image to unpack to. The tree is removed when ``opened`` closes. Blocks. Raises
     UnsafeLayer, OSError.
     """
-    with open_item(item) as probe, LayerReader(decompress(probe)) as reader:
-        if not _is_archive(cast(BinaryIO, reader)):
-            return None
+    if not _is_archive(item):
+        return None
+    existing = stage.lookup(target)
+    if existing is not None and not existing.is_dir:
+        raise UnsafeLayer(f'"/{"/".join(target)}" is not a directory in the image')
     scratch.mkdir(mode=0o755)
     opened.callback(remove_tree, scratch)
-    with open_item(item) as file, LayerReader(decompress(file)) as reader:
-        lowers = [tree.path for tree in stage.trees]
-        unpack(reader, scratch, lowers, whiteouts=False, below=target, implied_ns=IMPLIED_NS)
+    lowers = [tree.path for tree in stage.trees]
+    try:
+        with open_item(item) as file, LayerReader(decompress(file)) as reader:
+            unpack(reader, scratch, lowers, whiteouts=False, below=target, implied_ns=IMPLIED_NS)
+    except (EOFError, lzma.LZMAError) as err:
+        raise UnsafeLayer(f"the archive is damaged: {err}") from err
     return opened.enter_context(Tree(scratch))
 
 
@@ -49,11 +54,12 @@ def decompress(file: BinaryIO) -> BinaryIO:
     return file
 
 
-def _is_archive(file: BinaryIO) -> bool:
-    """Whether the uncompressed bytes of ``file`` begin with a tar header."""
+def _is_archive(item: Item) -> bool:
+    """Whether the uncompressed content of a file begins with a tar header."""
     try:
-        return is_header(file.read(tarfile.BLOCKSIZE))
-    except (UnsafeLayer, EOFError, OSError):
+        with open_item(item) as file, LayerReader(decompress(file)) as reader:
+            return is_header(reader.read(tarfile.BLOCKSIZE))
+    except (UnsafeLayer, EOFError, lzma.LZMAError, OSError):
         return False
 
 

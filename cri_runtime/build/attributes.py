@@ -8,7 +8,7 @@ source                        owner                      mode                   
 build context                 root                       its own                     its own
 stage or image (``--from``)   its own                    its own                     its own
 archive that ADD unpacks      from the archive           from the archive            from the archive
-URL                           root                       0600                        ``Last-Modified``, or now
+URL                           root                       0600                        ``Last-Modified``, or 1970
 git repository                root                       0644, 0755 if executable    the commit's
 here-document                 root                       0644                        now
 ============================  =========================  ==========================  ===========================

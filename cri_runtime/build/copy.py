@@ -88,7 +88,10 @@ class CopyPlan:
 
     def add_document(self, document: Heredoc) -> None:
         """Add a here-document as a file."""
-        target = self._file_target(document.name.rpartition("/")[2])
+        name = document.name.rpartition("/")[2]
+        if name in ("", ".", ".."):
+            raise StepFailed(self.action.line, f'the name of the here-document "{document.name}" is not a file name')
+        target = self._file_target(name)
         existing = self.stage.lookup(target)
         if existing is not None and existing.is_dir:
             raise _conflict(self.action.line, target, existing)

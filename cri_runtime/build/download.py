@@ -31,8 +31,11 @@ async def download(session: Session, store: ImageStore, url: str, checksum: str 
     import aiohttp
 
     expected = _digest(checksum)
-    url, login = split_login(url)
-    parts = urlsplit(url)
+    try:
+        url, login = split_login(url)
+        parts = urlsplit(url)
+    except ValueError as err:
+        raise BuildError(0, f"{redact(url)} is not a valid URL") from err
     host = parts.netloc
 
     def headers_for(target: str) -> dict[str, str]:

@@ -5,13 +5,14 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build import parser, plan, portability
 from knarr.cri_runtime.build.archives import decompress
-from knarr.cri_runtime.build.cache import BuildCache, CacheMounts
+from knarr.cri_runtime.build.cache import BuildCache, CacheMounts, Record
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
 from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext, ContextCache
@@ -32,6 +33,8 @@ from knarr.cri_runtime.images.oci.reference import Reference, normalize
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.linux.trees import remove_tree
+
+_MTIME_MAX = 10**11  # the year 5138; Python's dates end in 9999
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]
 """Pulls an image from a registry, with the given login or the runtime's own."""
@@ -180,7 +183,15 @@ class Builder:
         """Download a URL into a blob, which the caller holds. Raises BuildError, ContentMismatch, OSError."""
         if self._session is None:
             raise BuildError(0, f"{url}: this runtime does not support downloads")
-        return await download(self._session, self._store, url, checksum)
+        downloaded = await download(self._session, self._store, url, checksum)
+        # With a checksum, the file may come from the store. It then keeps the time that the server reported earlier.
+        key = BuildCache.key("download", url, downloaded.digest)
+        if downloaded.mtime_s:
+            modified = datetime.fromtimestamp(min(downloaded.mtime_s, _MTIME_MAX), UTC)
+            await in_thread(self.cache.put, key, Record(modified.isoformat()))
+        elif record := self.cache.get(key):
+            return replace(downloaded, mtime_s=int(datetime.fromisoformat(record.created).timestamp()))
+        return downloaded
 
 
 def login_for(image: Reference, logins: Mapping[str, Auth]) -> Auth | None:

@@ -22,7 +22,10 @@ class WordError(ValueError):
 
 def expand(text: str, variables: Mapping[str, str], escape: str = "\\") -> str:
     """Replace the variables in a word, and remove quotes and escapes. Raises WordError."""
-    return _Expander(text, variables, escape).run()
+    word = _Expander(text, variables, escape).run()
+    if "\0" in word:
+        raise WordError(f"{text[:80]!r} contains a NUL character")
+    return word
 
 
 def expand_only(text: str, variables: Mapping[str, str]) -> str:

@@ -4,6 +4,7 @@
 """
 
 import os
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -97,7 +98,7 @@ class Files:
         name = "" if "/" in downloaded.name or downloaded.name in (".", "..") else downloaded.name
         directory = self._scratch(opened)
         os.link(self._tools.store.blobs.path(downloaded.digest), directory / (name or "__unnamed__"))
-        time_ns = downloaded.mtime_s * 10**9 or self._now_ns
+        time_ns = downloaded.mtime_s * 10**9
         return replace(self._downloaded_source(opened, directory, url), mode=_URL_MODE, mtime_ns=time_ns)
 
     async def _clone(self, opened: ExitStack, action: CopyFiles, repository: Repository) -> copy.Source:
@@ -153,7 +154,7 @@ def _lookup_ids(name: str, file: str, stage: Stack) -> tuple[int, int] | None:
     """Find the IDs of a user and of its group. For a group, only the first ID is meaningful."""
     if name in ("", "root"):
         return 0, 0
-    if name.isdecimal() and int(name) <= _ID_MAX:
+    if re.fullmatch("[0-9]{1,10}", name) and int(name) <= _ID_MAX:
         return int(name), int(name)
     for fields in _rows(stage, file):
         if fields[0] == name and len(fields) > 2 and fields[2].isdecimal():

@@ -437,7 +437,7 @@ class _Reader:
 
     def _duration_ns(self, flag: str, text: str) -> int:
         with suppress(ValueError):
-            if (nanos := parse_duration(text)) >= 0:
+            if 0 <= (nanos := parse_duration(text)) < 1 << 63:
                 return nanos
         raise self._error(f'takes a duration such as 30s for --{flag}, not "{text}"')
 

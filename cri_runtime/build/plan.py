@@ -57,7 +57,7 @@ class Plan:
         for stage in self.stages:
             sources = [name for instruction in stage.instructions for name in _sources(instruction)]
             names += [stage.base] if isinstance(stage.base, str) and stage.base != "scratch" else []
-            names += [name for name in sources if find_stage(name, stage, stages) is None]
+            names += [name for name in sources if name != SCRATCH and find_stage(name, stage, stages) is None]
         return list(dict.fromkeys(names))
 
 

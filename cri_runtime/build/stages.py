@@ -159,6 +159,8 @@ class Stages:
         number = plan.find_stage(name, stage, stages)
         if number is not None:
             return (await self._built[number]).chain
+        if name == plan.SCRATCH:
+            return []
         image = await self._image(name, line)
         return [layer.chain_id for layer in image.layers]
 

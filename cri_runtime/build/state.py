@@ -377,7 +377,7 @@ def _stop_signal(state: StageState, i: StopSignal) -> Step:
     try:
         if not re.fullmatch(r"[-+]?0*[1-9][0-9]*", name):  # BuildKit accepts any number but 0
             number_of(name)
-    except InvalidConfig as err:
+    except (InvalidConfig, ValueError) as err:
         raise DockerfileError(i.line, f'STOPSIGNAL takes a signal such as SIGTERM or 15, not "{name}"') from err
     return state.change(stop_signal=name), None
 

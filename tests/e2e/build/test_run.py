@@ -68,7 +68,7 @@ RUN echo $A $B $PWD $HOME
 RUN ["sh", "-c", "echo $0 exec", "form"]
 RUN echo more:x:77:nobody >> /etc/group
 USER nobody
-RUN id -un; hostname; id -G
+RUN id -un; cat /proc/sys/kernel/hostname; id -G
 USER nobody:5
 RUN id -G
 SHELL ["/bin/sh", "-e", "-c"]

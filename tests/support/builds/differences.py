@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from support.builds.generator import Build, Case
+from support.builds.generator import Case
 from support.builds.runner import Outcome
 
 WARNING = "will fail with Docker"
@@ -18,7 +18,7 @@ def for_docker(case: Case) -> Case:
     return replace(case, builds=tuple(builds))
 
 
-def unexplained(build: Build, actual: Outcome, expected: Outcome) -> dict[str, tuple[Any, Any]]:
+def unexplained(actual: Outcome, expected: Outcome) -> dict[str, tuple[Any, Any]]:
     """Return the actual and the expected value of each fact that differs.
 
     knarr may build what BuildKit refuses, but it must warn in exactly those cases.

@@ -108,6 +108,7 @@ async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> 
     [
         ("{}/none /x", "returned 404"),
         ("http://127.0.0.1:1/x /x", "did not respond"),
+        ("http://[ /x", "not a valid URL"),
         ("--checksum=md5:1 {}/f/x /x", "not a digest"),
     ],
 )

@@ -3,7 +3,10 @@
 tests/contract/engine/test_generated_builds.py compares the same kinds of input with the real program.
 """
 
+import lzma
+
 import pytest
+from support.builds.files import File, archive
 from support.builds.generator import generate
 
 from knarr.cri_runtime.build.errors import BuildError
@@ -102,3 +105,23 @@ def test_a_generated_dockerfile_is_planned_or_refused_with_its_line():
             errors.append(err)
     assert 0 < len(errors) < 150
     assert [str(err) for err in errors if not err.line] == []
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("ADD cut.xz /", "ADD cut.xz /: the archive is damaged"),
+        ("ADD cut.xz /a", '"/a" is not a directory'),
+        ('COPY ["a\\u0000", "/"]', "NUL character"),
+        ("COPY <<.. /o/\n..", "is not a file name"),
+        ("STOPSIGNAL ²", "takes a signal"),
+    ],
+)
+async def test_bad_input_is_refused_with_its_line(build, line, message):
+    packed = lzma.compress(archive({"large": File(bytes(8 << 20))}), preset=0)
+    with pytest.raises(BuildError, match=f"^Dockerfile:3: .*{message}"):
+        await build(f"FROM scratch\nCOPY a /\n{line}", {"a": "A", "cut.xz": packed[:-100]})
+
+
+async def test_a_file_that_only_looks_compressed_is_copied(build):
+    assert await (await build("FROM scratch\nADD a /", {"a": "BZhello"})).files() == {"a": "BZhello"}
