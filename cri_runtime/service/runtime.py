@@ -1,4 +1,4 @@
-"""``runtime.v1.RuntimeService``. Only translates messages; ``pod/`` does the work."""
+"""Implements the CRI RuntimeService by translating its messages to calls into the ``pod`` package."""
 
 import asyncio
 import functools
@@ -37,8 +37,10 @@ from knarr.rpc.serving import unimplemented
 API_VERSION = "v1"
 KUBELET_API_VERSION = "0.1.0"
 USER_NAMESPACES = tuple(int(part) for part in os.uname().release.split(".")[:2]) >= (6, 1)
-"""User namespaces need id-mapped layers, which overlayfs supports since Linux 5.19. Whether the file system below
-supports them shows only when a container starts."""
+"""Whether the kernel is new enough for pods with user namespaces, which need ID-mapped overlayfs layers.
+
+Missing support in the underlying file system is only detected when a container starts.
+"""
 CHUNK_ITEMS = 100
 """Items per message of the streamed lists."""
 
@@ -63,7 +65,7 @@ class Components:
 
 @unimplemented
 class RuntimeService(RuntimeServiceServicer):
-    """See runtime.proto for each rpc."""
+    """The CRI RuntimeService, as defined in runtime.proto."""
 
     def __init__(self, parts: Components) -> None:
         self._runtime = parts.runtime
@@ -184,8 +186,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def UpdatePodSandboxResources(
         self, request: cri.UpdatePodSandboxResourcesRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdatePodSandboxResourcesResponse:
-        """Store the limits of the pod as a whole. The kubelet has already set them in the pod's cgroup, which it
-        owns."""
+        """Record a pod's new resource limits. The kubelet itself applies them to the pod's cgroup."""
         await self._sandboxes.update_resources(request.pod_sandbox_id, request.overhead, request.resources)
         return cri.UpdatePodSandboxResourcesResponse()
 
@@ -275,7 +276,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def ReopenContainerLog(
         self, request: cri.ReopenContainerLogRequest, context: grpc.aio.ServicerContext
     ) -> cri.ReopenContainerLogResponse:
-        """Continue a container's log in a new file."""
+        """Reopen a container's log file after rotation."""
         await self._containers.reopen_log(request.container_id)
         return cri.ReopenContainerLogResponse()
 
@@ -290,7 +291,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     @translate_errors
     async def Exec(self, request: cri.ExecRequest, context: grpc.aio.ServicerContext) -> cri.ExecResponse:
-        """Return a URL at which a command runs with streams."""
+        """Return a streaming URL for running a command in a container."""
         streams = _streams(request)
         container_id = self._execs.require_running(_require(request.container_id, "container_id")).record.id
         if not request.cmd:
@@ -308,7 +309,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     @translate_errors
     async def Attach(self, request: cri.AttachRequest, context: grpc.aio.ServicerContext) -> cri.AttachResponse:
-        """Return a URL to a container's own streams. A CREATED container can be attached to as well, without stdin."""
+        """Return a streaming URL for attaching to a container. Output can be attached before the container starts."""
         streams = _streams(request)
         container = self._runtime.container(_require(request.container_id, "container_id"))
         if container.record.status.state == "created" and not request.stdin:
@@ -354,7 +355,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def StreamContainerStats(
         self, request: cri.StreamContainerStatsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamContainerStatsResponse]:
-        """Like ListContainerStats, one container at a time, measured when it is sent."""
+        """Stream the resource usage of running containers, one container per message."""
         for container in self._running_containers(request.filter):
             yield cri.StreamContainerStatsResponse(container_stats=[await self._stats.container(container)])
 
@@ -392,7 +393,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def StreamPodSandboxStats(
         self, request: cri.StreamPodSandboxStatsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamPodSandboxStatsResponse]:
-        """Like ListPodSandboxStats, one pod at a time, measured when it is sent."""
+        """Stream the resource usage of ready pods, one pod per message."""
         for sandbox in self._ready_sandboxes(request.filter):
             yield cri.StreamPodSandboxStatsResponse(pod_sandbox_stats=[await self._stats.sandbox(sandbox)])
 
@@ -453,7 +454,7 @@ class RuntimeService(RuntimeServiceServicer):
 
 
 def _streams(request: cri.ExecRequest | cri.AttachRequest) -> dict[str, bool]:
-    """The requested streams. Raises InvalidConfig."""
+    """Validate and return the stdin, stdout and stderr flags of a request. Raises InvalidConfig."""
     if not (request.stdin or request.stdout or request.stderr):
         raise InvalidConfig("stdin, stdout, stderr", "at least one must be requested")
     if request.tty and request.stderr:
@@ -462,7 +463,7 @@ def _streams(request: cri.ExecRequest | cri.AttachRequest) -> dict[str, bool]:
 
 
 def _opener_for(session: Session) -> Opener:
-    """An opener for a session that is already open. It is closed if no client connects while its URL is valid."""
+    """Return a callback that hands over an open session. The session is closed if no client connects in time."""
     expiry = asyncio.get_running_loop().call_later(TOKEN_TTL_S, session.close)
 
     async def opener() -> Session:
@@ -479,8 +480,7 @@ def _require(value: str, field: str) -> str:
 
 
 def _filter_matching(items: list[T], item_filter: F, matches: Callable[[T, F], bool]) -> list[T]:
-    """The items that match the filter. An empty filter, the usual case, skips the check of each item: with hundreds of
-    items it would take longer than the rest of the response."""
+    """Return the items that match a filter. The common empty filter skips the costly per-item check."""
     return [item for item in items if matches(item, item_filter)] if item_filter.ByteSize() else items
 
 

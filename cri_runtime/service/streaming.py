@@ -39,11 +39,11 @@ HEAD_TIMEOUT_S = 30.0
 
 
 class TooManyPending(Exception):
-    """1000 URLs are unused, the limit. CRI returns ResourceExhausted for this."""
+    """Too many streaming URLs are waiting for their clients. CRI reports this as ResourceExhausted."""
 
 
 class Tokens:
-    """The tokens in unused URLs. Each is valid once, for a minute, and their number is limited."""
+    """Single-use tokens for streaming URLs. Each token expires after a minute."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -59,7 +59,7 @@ class Tokens:
         return token
 
     def take(self, kind: str, token: str) -> Target | None:
-        """The target of a token, which becomes invalid. None if it is unknown, used, expired or of another kind."""
+        """Redeem a token and return its target, or return None if the token is invalid or has expired."""
         self._expire()
         _, token_kind, target = self._pending.get(token, (0.0, "", None))
         if target is None or token_kind != kind:
@@ -76,8 +76,7 @@ class Tokens:
 
 
 class StreamingServer:
-    """Listens on one address and serves the URLs that it created. Call :meth:`start` first, :meth:`aclose` at the
-    end."""
+    """The HTTP server for exec, attach and port-forward streams. Call :meth:`start` before creating URLs."""
 
     def __init__(self, listen: str = "127.0.0.1:0", tls: ssl.SSLContext | None = None) -> None:
         self._host, _, port = listen.rpartition(":")
@@ -109,15 +108,15 @@ class StreamingServer:
         return f"{'https' if self._tls else 'http'}://{self._host}:{self._port}"
 
     def exec_url(self, opener: Opener, *, tty: bool, stdin: bool, stdout: bool, stderr: bool) -> str:
-        """A URL for one exec. Raises TooManyPending."""
+        """Create a single-use URL for an exec session. Raises TooManyPending."""
         return self._url("exec", Command(opener, tty, stdin, stdout, stderr))
 
     def attach_url(self, opener: Opener, *, tty: bool, stdin: bool, stdout: bool, stderr: bool) -> str:
-        """A URL for one attach. Raises TooManyPending."""
+        """Create a single-use URL for an attach session. Raises TooManyPending."""
         return self._url("attach", Command(opener, tty, stdin, stdout, stderr))
 
     def port_forward_url(self, dialer: Dialer, ports: Sequence[int] = ()) -> str:
-        """A URL for one port-forward client. Raises TooManyPending."""
+        """Create a single-use URL for port forwarding. Raises TooManyPending."""
         return self._url("portforward", Forward(dialer, tuple(ports)))
 
     def _url(self, kind: str, target: Target) -> str:

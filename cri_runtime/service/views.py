@@ -17,12 +17,11 @@ CONTAINER_STATES = {
 
 
 def sandbox_state(record: SandboxRecord) -> cri.PodSandboxState:
-    """READY or NOTREADY."""
     return cri.SANDBOX_READY if record.ready else cri.SANDBOX_NOTREADY
 
 
 def sandbox_item(record: SandboxRecord) -> cri.PodSandbox:
-    """A row of ListPodSandbox."""
+    """Convert a sandbox record to an item for ListPodSandbox."""
     config = record.message
     return cri.PodSandbox(
         id=record.id,
@@ -36,7 +35,7 @@ def sandbox_item(record: SandboxRecord) -> cri.PodSandbox:
 
 
 def sandbox_status(record: SandboxRecord) -> cri.PodSandboxStatus:
-    """PodSandboxStatus.status."""
+    """Convert a sandbox record to a CRI status message."""
     config = record.message
     status = cri.PodSandboxStatus(
         id=record.id,
@@ -56,7 +55,7 @@ def sandbox_status(record: SandboxRecord) -> cri.PodSandboxStatus:
 
 
 def container_item(record: ContainerRecord) -> cri.Container:
-    """A row of ListContainers."""
+    """Convert a container record to an item for ListContainers."""
     config = record.message
     return cri.Container(
         id=record.id,
@@ -73,7 +72,7 @@ def container_item(record: ContainerRecord) -> cri.Container:
 
 
 def container_status(record: ContainerRecord) -> cri.ContainerStatus:
-    """ContainerStatus.status."""
+    """Convert a container record to a CRI status message."""
     config = record.message
     status = record.status
     message = cri.ContainerStatus(
@@ -102,7 +101,7 @@ def container_status(record: ContainerRecord) -> cri.ContainerStatus:
 
 
 def with_full_name(image: cri.ImageSpec) -> cri.ImageSpec:
-    """An image with its full name, if the client passed the user's name for it: kubelets create containers by id."""
+    """Return a copy of an ImageSpec in which the normalized user-specified name, if any, replaces the image ID."""
     result = cri.ImageSpec()
     result.CopyFrom(image)
     with suppress(InvalidReference):
@@ -135,5 +134,4 @@ def has_labels(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
 
 
 def statuses(records: Iterable[ContainerRecord]) -> list[cri.ContainerStatus]:
-    """The statuses of several containers."""
     return [container_status(record) for record in records]

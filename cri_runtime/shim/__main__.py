@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 
 
 def serve_older_supervisor(request: "Message") -> None:
-    """Become a process of a container whose supervisor does not fork; see ``pod/interpreter.py``.
+    """Run container setup for a supervisor from an older knarr version, which executes this program instead of forking.
 
-    That supervisor adds the volumes itself, and passes its descriptors after the status socket.
+    That supervisor mounts the volumes itself, and passes its descriptors after the status socket. See
+    ``pod/interpreter.py``.
     """
     spec = spawn.read_spec(request["directory"], request.get("process"), request.get("tty", False))
     fds = init.InitDescriptors((), REPORT_FD)

@@ -1,4 +1,4 @@
-"""One container in its supervisor: from its first process to the exit record on disk."""
+"""Manages one container inside its pod's supervisor process, from its start until its exit is recorded."""
 
 import errno
 import os
@@ -46,15 +46,15 @@ if TYPE_CHECKING:
 
 
 class Container:
-    """Runs one spec: :meth:`prepare`, then :meth:`start`."""
+    """One container, as managed by the pod's supervisor process. Call :meth:`prepare` and then :meth:`start`."""
 
     def __init__(self, loop: Loop, directory: str, lease: "Lease | None" = None) -> None:
-        """With a ``lease``, its first process is the stand-in of ``interception.py``."""
+        """If ``lease`` is given, the container runs an idle placeholder while a host process serves in its place."""
         self.spec = read_spec(directory)
         self.spec["stand_in"] = lease is not None
         self._interception = {"interceptor": [lease.holder_pid, lease.description], "idle": True} if lease else {}
         self.has_successor = False
-        """Whether another first process follows this one, so that its exit is not the container's."""
+        """Whether the main process is being replaced, so that its exit must not be reported as the container's exit."""
         self.directory = directory
         self.status: Message = {"state": "starting"}
         self.pid = self.pidfd = self.stdin = self.terminal = self._slave = -1
@@ -76,7 +76,7 @@ class Container:
     def prepare(
         self, host_namespaces: HostNamespaces, user_namespace: int, others: "SharedPidNamespace", emulator: IdEmulator
     ) -> None:
-        """Start the first process, which prepares and then waits for :meth:`start`; see :func:`spawn.spawn_init`."""
+        """Fork the container's main process, which sets up the container and then waits for :meth:`start`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
         if "id_filters" in self.spec["process"]:
@@ -97,12 +97,11 @@ class Container:
 
     @property
     def waiting(self) -> bool:
-        """Whether it is prepared but not started."""
+        """Whether the container is prepared but not yet started."""
         return self._prepared is not None
 
     def discard_outdated(self) -> None:
-        """Kill a prepared process if its AppArmor profile may have been unloaded since: its program would run
-        unconfined."""
+        """Kill a prepared process if the AppArmor profiles have changed, because its program might then run unconfined."""
         if self.waiting and self.spec["process"].get("apparmor") and self._policy != apparmor.revision():
             self.discard()
 
@@ -112,8 +111,11 @@ class Container:
         on_exited: "Callable[[Message], None]",
         size: list[int] | None = None,
     ) -> None:
-        """Let the program run. ``on_started(response)`` is called once, with ``ok`` (the status) or ``error``; after
-        that ``on_exited(status)`` is called once. ``size``: that of its terminal. Raises OSError."""
+        """Let the prepared process execute the container's program. Raises OSError.
+
+        ``on_started`` is called once with an ``ok`` or ``error`` response, and ``on_exited`` is later called with the
+        final status. ``size`` is the initial terminal size.
+        """
         process = self._prepared
         assert process is not None
         if self.spec["log_path"]:
@@ -140,8 +142,10 @@ class Container:
         self._close_watchdog()
 
     def spawn(self, process: "Message", streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
-        """Start an exec process, which differs from the first by ``process``. Returns its pid and the status socket.
-        Raises OSError."""
+        """Start an exec process, and return its pid and status socket. Raises OSError.
+
+        ``process`` holds the settings that differ from the container's main process.
+        """
         spec = read_spec(self.directory, process, tty)  # again, since the OOM score may have changed
         if directory := spec["cgroup"]["directory"]:
             spec["cgroup"]["directory"] = _nested_cgroup(directory, self.pid)
@@ -196,7 +200,10 @@ class Container:
             write(f"{freezer}/freezer.state", "THAWED")
 
     def attach_early(self, outputs: list[tuple[str, int]]) -> None:
-        """Copy output from its first byte on; the container waits for slow readers. Call it before :meth:`start`."""
+        """Register output readers before :meth:`start`, so that they miss no output.
+
+        Slow readers block the container.
+        """
         self._early = outputs
 
     def _attach_early(self) -> None:
@@ -204,7 +211,10 @@ class Container:
         self._early = []
 
     def attach(self, outputs: list[tuple[str, int]], patient: bool) -> None:
-        """Copy output to ``outputs``, pairs of (name, fd). ``patient``: the container waits for slow readers."""
+        """Copy the container's output to the given (stream name, fd) pairs.
+
+        With ``patient``, slow readers block the container.
+        """
         for name, fd in outputs:
             output = self._outputs.get("stdout" if self.spec["tty"] else name)
             if output is None:
@@ -213,7 +223,10 @@ class Container:
                 output.attach(fd, patient)
 
     def take_input(self) -> int:
-        """A descriptor for the container's input, or -1. With stdin_once only the first call gets one."""
+        """Return a file descriptor for the container's stdin, or -1.
+
+        With stdin_once, the pipe is handed out only once.
+        """
         if self.terminal >= 0:
             return os.dup(self.terminal)
         if self.stdin < 0:
@@ -224,7 +237,7 @@ class Container:
         return fd
 
     def reopen(self) -> None:
-        """Continue in a new log file. Raises OSError."""
+        """Reopen the log file after rotation. Raises OSError."""
         if self._log:
             self._log.reopen()
 
@@ -261,7 +274,7 @@ class Container:
             self.kill()
 
     def _on_status_eof(self) -> None:
-        """The status socket is closed: the program runs, unless a failure was reported."""
+        """Handle EOF on the status socket, which means that the program is running unless a failure was reported."""
         assert self._status_pipe is not None
         self._error = self._error or self._status_pipe.error
         if self._error is None:
@@ -277,8 +290,7 @@ class Container:
             self._warnings.append(str(err))
 
     def stopped(self) -> None:
-        """Handle a stop signal to the first process. If its program is not running yet, kill it: the start request
-        would wait forever."""
+        """Kill the main process if a signal has suspended it during setup, because the start would otherwise hang."""
         if self._status_pipe is not None:
             self._status_pipe.read_reports()
         if self.status["state"] == "starting" and self._error is None:
@@ -286,7 +298,7 @@ class Container:
             kill(self.pid)
 
     def release(self) -> None:
-        """The first process has exited: kill the others, and finish the log."""
+        """Clean up after the main process has exited, by killing the remaining processes and closing the log."""
         assert self._status_pipe is not None
         self._status_pipe.finish()  # report the start before the exit
         self.pid = -1
@@ -332,10 +344,10 @@ class Container:
 
 
 def _nested_cgroup(directory: str, pid: int) -> str:
-    """The directory of a process's v2 cgroup if that is below ``directory``, else ``directory``. Raises OSError.
+    """Return the cgroup that an exec should join, which is the main process's cgroup at or below ``directory``.
 
-    systemd and dockerd move into a child cgroup, and then enable controllers in the container's, which accepts no
-    process afterwards. A process that joins it in between makes the enabling fail. So execs follow the first process.
+    systemd and dockerd move themselves into a child cgroup and then enable controllers in the container's cgroup. That
+    cgroup must therefore contain no processes. Raises OSError.
     """
     path = procfs.cgroups(pid).get("", "")
     return f"{directory}/{path.partition(f'/{os.path.basename(directory)}/')[2]}"
@@ -371,6 +383,6 @@ def _kill_each(top: str) -> None:
 
 
 def _v1_freezer(cgroup: "Cgroup") -> str:
-    """The cgroup's directory in the freezer hierarchy of v1; empty if it has none."""
+    """Return the cgroup's directory in the v1 freezer hierarchy, or "" if there is no such directory."""
     directories = map(os.path.dirname, cgroup["tasks"])
     return next((directory for directory in directories if os.path.exists(f"{directory}/freezer.state")), "")

@@ -37,7 +37,7 @@ class Exec:
 
     @property
     def pid(self) -> int:
-        """The command's process. Until that has reported itself, the one that it replaces (``init.py``)."""
+        """The pid of the command, or of its setup process until the command's own pid is known."""
         return self._status_pipe.child_pid if self._status_pipe.child_pid > 0 else self._first
 
     def kill(self, number: int) -> None:

@@ -7,12 +7,14 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.messages import Message
 
 EXEC, MAKE_CWD, ENTER_CWD = "exec", "make the working directory", "enter the working directory"
-"""The steps whose failures clients can tell apart (``StartFailure`` in pods.proto). Supervisors outlive an upgrade, so
-these names must not change."""
+"""The names of the setup steps whose failures clients can distinguish (see ``StartFailure`` in pods.proto).
+
+The names must not change, because running supervisors survive an upgrade.
+"""
 
 
 class Failure(Exception):
-    """A step failed. Processes send it to each other as a dictionary."""
+    """A step of the container setup failed."""
 
     def __init__(self, step: str, errno: int, path: str, text: str) -> None:
         super().__init__(f"{step}: {text}" + (f": {path}" if path else ""))
@@ -22,7 +24,7 @@ class Failure(Exception):
         self.text = text
 
     def to_dict(self) -> "Message":
-        """The form that is sent."""
+        """Convert the failure to a dict that can be sent to another process."""
         return {"step": self.step, "errno": self.errno, "path": self.path, "text": self.text}
 
     @staticmethod
@@ -36,20 +38,20 @@ class Failure(Exception):
 
 
 def complete_error(error: "Message", exit_code: int) -> "Message":
-    """Complete a failure that a process reported before it exited: its exit code is the errno."""
+    """Fill in the missing errno and text of an error report. The exit code of the failed process is the errno."""
     errno = error.get("errno", exit_code)
     return {**error, "errno": errno, "text": error["text"] or os.strerror(errno)}
 
 
 class Steps:
-    """Tracks the current step, so that the code that catches a failure can name it."""
+    """Tracks the current container setup step, so that an error can say which step failed."""
 
     def __init__(self) -> None:
         self.current = "begin"
         self._path = ""
 
     def __call__(self, name: str, path: str = "") -> None:
-        """Begin step ``name``, which is about ``path`` in the container, if it has one."""
+        """Record the start of a step, and optionally the container path that the step works on."""
         self.current = name
         self._path = path
 

@@ -31,14 +31,14 @@ STATES = {
 }
 """The supported hooks, with the state of the container that each one sees."""
 OUTPUT_BYTES = 1000
-"""How much of a failed hook's last output the error has."""
+"""How many bytes from the end of a failed hook's output are included in the error."""
 
 
 def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = None) -> None:
-    """Run the container's hooks of one name, in their order. The supervisor does nothing else meanwhile.
+    """Run the container's OCI hooks for one stage, such as "poststart". This blocks the supervisor.
 
-    ``pid``: the container's first process. ``enter``: called in the hook's process, to change its namespaces.
-    Raises Failure, OSError.
+    ``pid`` is the container's main process. ``enter`` is called in each hook's process to switch namespaces. Raises
+    Failure or OSError.
     """
     for hook in spec.get("hooks", ()):
         if hook["name"] == name:
@@ -53,7 +53,7 @@ def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = 
 
 
 def _execute(hook: "Hook", streams: tuple[int, ...], enter: "Callable[[], None] | None") -> str:
-    """Run one hook to completion; returns why it failed, or ""."""
+    """Run a hook to completion. Return an error message, or "" on success."""
     pid, pidfd = clone3(0)
     if pid == 0:
         _exec_hook(hook, streams, enter)

@@ -10,7 +10,7 @@ CHUNK_BYTES = 32 << 10
 
 
 async def read_some(fd: int) -> bytes:
-    """The next bytes; empty at EOF, which for a terminal is the exit of its last process."""
+    """Read the next chunk from a pipe or terminal. Return b"" at EOF, or when the terminal has been closed."""
     while True:
         try:
             return os.read(fd, CHUNK_BYTES)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 HEAD_BYTES = 64 << 10
-"""The longest head that is accepted: the connection's read limit, see :func:`asyncio.start_server`."""
+"""The maximum combined size of the request line and headers."""
 
 
 class BadRequest(Exception):
@@ -18,14 +18,14 @@ class BadRequest(Exception):
 
 @dataclass(frozen=True)
 class Request:
-    """A request's head. Header names are lower case; a repeated header keeps all its lines."""
+    """An HTTP request line and its headers. Header names are lowercase, and repeated headers are kept."""
 
     method: str
     path: str
     headers: Sequence[tuple[str, str]]
 
     def values(self, name: str) -> list[str]:
-        """The elements of a list header, over all its lines."""
+        """Return the comma-separated values of a header, combining repeated headers."""
         lines = [value for header, value in self.headers if header == name]
         return [element.strip() for line in lines for element in line.split(",") if element.strip()]
 
@@ -39,7 +39,7 @@ class Request:
 
 
 async def read_request(reader: asyncio.StreamReader) -> Request | None:
-    """The next request's head; None if the client disconnected before. Raises BadRequest."""
+    """Read an HTTP request line and headers. Return None if the client disconnects first. Raises BadRequest."""
     try:
         head = await reader.readuntil(b"\r\n\r\n")
     except asyncio.IncompleteReadError:
@@ -70,7 +70,7 @@ def _header(line: str) -> tuple[str, str]:
 
 
 def response(status: int, headers: Iterable[tuple[str, str]] = (), body: str = "") -> bytes:
-    """A response. Unless it switches protocols, it closes the connection."""
+    """Encode an HTTP response. All responses except 101 Switching Protocols include ``Connection: close``."""
     lines = [f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"]
     lines += [f"{name}: {value}" for name, value in headers]
     if status != HTTPStatus.SWITCHING_PROTOCOLS:

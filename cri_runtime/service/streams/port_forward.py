@@ -9,13 +9,13 @@ from knarr.streams.forwarding import Receive, Send
 from knarr.streams.transport import READ_BYTES
 
 Dialer = Callable[[int], Awaitable[socket.socket]]
-"""Connects to a port inside the pod. Raises OSError; the client sees its text."""
+"""A function that connects to a port inside the pod. The message of any OSError is sent to the client."""
 
 
 async def relay_connection(dial: Dialer, port: int, take: Receive, give: Send) -> None:
-    """Open a connection and relay both directions until the pod closes it. If the client closes first, half-close it.
+    """Connect to a pod's port and relay data in both directions, until the pod closes the connection.
 
-    Raises OSError.
+    EOF from the client is passed on as a half-close. Raises OSError.
     """
     connection = await dial(port)
     connection.setblocking(False)

@@ -24,7 +24,7 @@ class Channels(Protocol):
     """A connection that carries the channels of one exec or attach."""
 
     async def receive(self) -> Input | None:
-        """The client's next input; None if it has disconnected. Raises ConnectionError."""
+        """Return the client's next input, or None if the client has disconnected. Raises ConnectionError."""
 
     async def send(self, channel: int, data: bytes) -> None:
         """Send output, waiting while the client is slow. Raises ConnectionError."""
@@ -76,7 +76,7 @@ async def serve_session(session: Session, channels: Channels) -> None:
 
 
 async def _relay(session: Session, channels: Channels) -> int | None:
-    """The exit code; 0 if the client has detached, or None if it disconnected first."""
+    """Relay a session and return its exit code. Return 0 if the client detaches, or None if the client disconnects."""
     client = asyncio.create_task(_relay_input(session, channels), name="stream-input")
     process = asyncio.create_task(_relay_output(session, channels), name="stream-output")
     tasks = (client, process)
@@ -90,7 +90,7 @@ async def _relay(session: Session, channels: Channels) -> int | None:
 
 
 async def _relay_input(session: Session, channels: Channels) -> bool:
-    """Relay until the client disconnects (False), or detaches by closing its input (True)."""
+    """Relay the client's input. Return True if the client detaches by closing stdin, or False if it disconnects."""
     sizes = SizeReader()
     while (message := await channels.receive()) is not None:
         if message.channel == STDIN:
@@ -127,7 +127,7 @@ async def _relay_output(session: Session, channels: Channels) -> int:
 
 
 async def _wait_and_watch(session: Session, copies: set[asyncio.Task[None]]) -> int:
-    """Wait for the exit code. Raises the error of a copy that fails meanwhile."""
+    """Wait for the process's exit code, and propagate any error from the tasks that copy its output."""
     waiting = asyncio.create_task(session.wait(), name="stream-wait")
     pending = {waiting, *copies}
     try:
@@ -141,7 +141,7 @@ async def _wait_and_watch(session: Session, copies: set[asyncio.Task[None]]) -> 
 
 
 async def _drain(outputs: list[Output], copies: set[asyncio.Task[None]]) -> None:
-    """Wait until the outputs reach EOF, or until nothing has arrived for LINGER_S."""
+    """Wait until the process's outputs reach EOF or have been silent for a short time."""
     while copies:
         before = sum(output.moved for output in outputs)
         done, copies = await asyncio.wait(copies, timeout=LINGER_S)

@@ -18,9 +18,9 @@ EARLY_BYTES_MAX = 1 << 20
 
 
 async def accept_channels(link: SpdyLink, expected: set[int], version: int) -> "SpdyChannels | None":
-    """Wait until the client has opened a stream for each channel in ``expected``; None if it disconnects.
+    """Wait until the client has opened a SPDY stream for each expected channel. Return None if the client disconnects.
 
-    Raises TimeoutError after CREATION_TIMEOUT_S, SpdyError after EARLY_BYTES_MAX.
+    Raises TimeoutError if the client is too slow, and SpdyError if it sends too much data beforehand.
     """
     streams: dict[int, int] = {}
     early: deque[Event] = deque()
@@ -47,12 +47,12 @@ async def accept_channels(link: SpdyLink, expected: set[int], version: int) -> "
 
 
 def channel_of(headers: Mapping[str, str]) -> int:
-    """The channel that a stream's headers name; -1 if it is unknown."""
+    """Return the channel number for a SPDY stream's headers, or -1 for an unknown stream type."""
     return STREAM_TYPES.get(headers.get("streamtype", "").lower(), -1)
 
 
 class SpdyChannels:
-    """See :class:`remote_command.Channels`."""
+    """Carries the input and output of an exec or attach session over SPDY streams."""
 
     def __init__(self, link: SpdyLink, streams: dict[int, int], version: int, early: deque[Event]) -> None:
         self._link = link
@@ -62,7 +62,7 @@ class SpdyChannels:
         self._early = early  # events from before the last stream was open
 
     async def receive(self) -> Input | None:
-        """The client's next input; None if it has disconnected."""
+        """Return the client's next input, or None if the client has disconnected."""
         while True:
             event = self._early.popleft() if self._early else await self._link.next_event()
             if event is None:

@@ -23,8 +23,10 @@ from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.handshake import accept_headers
 
 Opener = Callable[[], Awaitable[Session]]
-"""Starts the process or attaches to it, once the client is connected. Raises OSError or PodError; the client sees their
-text."""
+"""A function that starts or attaches to a process once the client has connected.
+
+Error messages are sent to the client.
+"""
 
 IDLE_TIMEOUT_S = 4 * 3600.0
 """A connection without traffic is closed after this time."""
@@ -37,7 +39,7 @@ SPDY_PROTOCOLS = {
 
 
 class StreamRefused(PodError):
-    """The session is not available any more; the text is for the client."""
+    """The session is no longer available. The error message is sent to the client."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +62,10 @@ class Command:
 
 @dataclass(frozen=True)
 class Forward:
-    """The target of a port-forward URL. ``ports`` are for WebSocket channels; SPDY streams name their port."""
+    """The target of a port-forward URL.
+
+    Only WebSocket clients need ``ports``, because each SPDY stream specifies its own port.
+    """
 
     dial: Dialer
     ports: Sequence[int]
