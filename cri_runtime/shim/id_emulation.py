@@ -47,7 +47,10 @@ STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
 
 def install(filters: "IdFilters", emulator: int) -> None:
-    """Install the filters in this process, and send the listener to the socket ``emulator``. Raises OSError."""
+    """Install the seccomp filters for user ID emulation, and send their notification descriptor to the supervisor.
+
+    ``emulator`` is the supervisor's socket. Raises OSError.
+    """
     if filters["faked"]:
         install_filter(bytes.fromhex(filters["faked"]))
     if not filters["notified"]:
@@ -63,17 +66,20 @@ def install(filters: "IdFilters", emulator: int) -> None:
 
 
 class IdEmulator:
-    """Responds to the calls of all processes of a pod. It never waits for one of them."""
+    """Emulates setuid(2) and related calls for all processes of a pod, without blocking the event loop."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._sockets: tuple[socket.socket, ...] = ()
         self._tracees: dict[int, Tracee] = {}
         self._early_stops: dict[int, int] = {}
-        """The status of each new thread that has stopped before its parent has reported it."""
+        """The wait statuses of new threads that stopped before their parent's fork event arrived."""
 
     def socket(self) -> int:
-        """The socket for :func:`install`. Raises OSError."""
+        """Return the socket to which container processes send their seccomp notification descriptors.
+
+        Raises OSError.
+        """
         if not self._sockets:
             self._sockets = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
             self._loop.watch(self._sockets[0].fileno(), self._on_listener)
@@ -119,7 +125,7 @@ class IdEmulator:
             tracee.calls_left = CALLS_MAX
 
     def _credentials(self, tid: int) -> "Credentials | None":
-        """The emulated IDs. None if the thread is gone, or has made a user namespace of its own."""
+        """Return a thread's emulated IDs, or None if the thread is gone or has created its own user namespace."""
         try:
             if tid in self._tracees:
                 if int(procfs.status(tid)["TracerPid"]) == os.getpid():
@@ -133,7 +139,7 @@ class IdEmulator:
             return None
 
     def _start_following(self, call: Notification, credentials: Credentials) -> None:
-        """Stop the thread. That cancels its call, which comes again when the thread is resumed."""
+        """Start tracing a thread. This interrupts its pending system call, which restarts when the thread resumes."""
         try:
             if call.tid not in self._tracees:
                 ptrace.request(ptrace.SEIZE, call.tid, ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN)
@@ -144,7 +150,7 @@ class IdEmulator:
             call.execute()
 
     def on_status(self, tid: int, status: int) -> bool:
-        """Handle a result of waitpid(2). Returns whether it was the stop of a traced thread, which needs no more."""
+        """Handle a result of waitpid(2). Return True if it was a ptrace stop, which the caller should then ignore."""
         if not os.WIFSTOPPED(status):
             self._tracees.pop(tid, None)
             self._early_stops.pop(tid, None)

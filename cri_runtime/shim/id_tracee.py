@@ -11,16 +11,16 @@ from knarr.linux import procfs
 from knarr.linux.constants import CLONE_NEWUSER, PR_CAPBSET_DROP
 
 CALLS_MAX = 10_000
-"""How many calls are followed after a change of IDs. Each stops the thread twice, which a server could not afford."""
+"""The maximum number of system calls to trace after an ID change. Permanent tracing would make servers too slow."""
 GETTERS = ("getuid", "geteuid", "getresuid", "getgid", "getegid", "getresgid")
 CAPABILITY_SETS = ("Eff", "Prm", "Inh", "Bnd")
 PR_GET_SECUREBITS = 27
 KEEPING_BITS = 0x4 | 0x10
-"""SECBIT_NO_SETUID_FIXUP and SECBIT_KEEP_CAPS: with either, capabilities outlast a change of the user."""
+"""The securebits that preserve capabilities across a user change (SECBIT_NO_SETUID_FIXUP and SECBIT_KEEP_CAPS)."""
 
 
 class Tracee:
-    """A traced thread. ``emulated`` is what it has requested, and ``actual`` what the kernel would report to it."""
+    """A traced thread, with both its emulated user and group IDs and its actual IDs in the kernel."""
 
     def __init__(self, tid: int, emulated: Credentials, actual: Credentials) -> None:
         self._tid = tid
@@ -31,7 +31,7 @@ class Tracee:
         self._steps = self._follow()
 
     def child(self, tid: int) -> "Tracee":
-        """The thread or process that this one has created."""
+        """Return the tracing state for a newly created child thread or process."""
         child = Tracee(tid, self.emulated, self.actual)
         # A switch that has failed is not repeated: by now, the program's own seccomp filter may kill it for that call.
         child.calls_left = self.calls_left
@@ -39,7 +39,7 @@ class Tracee:
         return child
 
     def after_exec(self, tid: int) -> "Tracee":
-        """The thread at the start of its new program, where it has the ID of its process."""
+        """Return the thread's tracing state after an exec. ``tid`` is the new thread ID."""
         tracee = Tracee(tid, self.emulated.after_exec(), self.actual)
         # A thread that has left root gets a new limit: it has no other threads now, so it can be switched.
         if not tracee.emulated.has_left_root:
@@ -51,7 +51,7 @@ class Tracee:
         return next(self._steps, False)
 
     def _follow(self) -> Generator[bool, None, None]:
-        """Yield until the next stop, as long as the IDs differ."""
+        """Handle one ptrace stop per iteration, for as long as the emulated IDs differ from the actual IDs."""
         entry = None
         # Another architecture, such as that of a 32-bit program, numbers its calls differently.
         while (stop := ptrace.SyscallStop(self._tid)).architecture == ptrace.ARCHITECTURE:
@@ -68,7 +68,7 @@ class Tracee:
             yield True
 
     def _replace_result(self, entry: ptrace.SyscallStop) -> None:
-        """If the call has read IDs, let it return the emulated ones."""
+        """Replace the result of getuid(2) or a related call with the emulated IDs."""
         if (name := ptrace.name_of(entry.number, GETTERS)) is None:
             return
         ids = self.emulated.users if name.endswith("uid") else self.emulated.groups
@@ -79,10 +79,10 @@ class Tracee:
             ptrace.set_result(self._tid, ids[EFFECTIVE if name.startswith("gete") else REAL])
 
     def _switch(self) -> Generator[bool, None, None]:
-        """Make the thread enter a user namespace with its effective IDs. That fails if its process has threads.
+        """Move a single-threaded process into a new user namespace in which its emulated IDs are real.
 
-        The kernel gives it all capabilities there. It gets those that it would have after setuid(2) instead: see
-        capabilities(7). With more, the programs that it starts could not open its files in /proc, such as the log.
+        The capabilities are then reduced to what setuid(2) would have left. Otherwise, child programs could not open
+        the process's files in /proc, such as its log.
         """
         self._may_switch = False
         status = procfs.status(self._tid)
@@ -109,7 +109,7 @@ class Tracee:
         yield from self._set_capabilities(effective, permitted, inheritable)
 
     def _set_capabilities(self, effective: int, permitted: int, inheritable: int) -> Generator[bool, None, None]:
-        """Make the thread call capset(2). The arguments borrow the top of its stack, which nothing uses meanwhile."""
+        """Make the traced thread call capset(2). The arguments are temporarily stored on the thread's stack."""
         address = ptrace.SyscallStop(self._tid).stack
         try:
             saved = self._swap_memory(
@@ -128,7 +128,7 @@ class Tracee:
         return before
 
     def _call(self, name: str, *args: int) -> Generator[bool, None, int]:
-        """At the exit of a call, make the thread execute another one. Returns its result, or the negative errno."""
+        """Inject a system call into the traced thread, and return the result or a negative errno."""
         state = ptrace.set_up_call(self._tid, name, args)
         yield True  # until the entry
         yield True  # until the exit

@@ -32,14 +32,13 @@ if TYPE_CHECKING:
 
 INTERVAL_S = 0.05
 CHILDREN_GRACE_S = 0.5
-"""The grace period of a process 1 that would never see its stop signal, such as a shell. Its children get it too."""
+"""The grace period for the children of a PID 1 that ignores its stop signal, such as a shell."""
 
 
 class Interceptions:
-    """The intercepted containers of a supervisor.
+    """Manages the containers of a pod that host processes have temporarily replaced (``ctl intercept``).
 
-    ``containers`` is the supervisor's table. ``prepare(directory, lease)`` prepares a first process, and
-    ``send(message)`` notifies the daemon.
+    ``prepare`` forks a new main process for a container, and ``send`` sends an event to the daemon.
     """
 
     def __init__(
@@ -57,7 +56,10 @@ class Interceptions:
         self._kill_at: dict[Container, float] = {}
 
     def maybe_lease(self, name: str, terms: "Message | None") -> Lease | None:
-        """Begin a lease for a container that is about to start, unless there are no terms or their holder is gone."""
+        """Begin an interception for a container that is about to start.
+
+        Return None if none was requested or it is no longer valid.
+        """
         try:
             return self._lease(name, terms) if terms else None
         except (OSError, Failure):
@@ -72,7 +74,10 @@ class Interceptions:
         return lease
 
     def begin(self, name: str, container: Container, terms: "Message") -> None:
-        """Stop the program of a running container, so that the stand-in follows. Raises Failure, OSError."""
+        """Begin intercepting a running container, by replacing its program with an idle process.
+
+        Raises Failure or OSError.
+        """
         lease = self._lease(name, terms)
         container.has_successor = True
         container.status = {**container.status, "interceptor": [lease.holder_pid, lease.description], "idle": False}
@@ -81,13 +86,13 @@ class Interceptions:
         self._loop.repeat(INTERVAL_S, self._kill_overdue)
 
     def end(self, name: str, is_last: bool = False) -> None:
-        """End the container's lease, if it has one; see :meth:`Lease.end`."""
+        """End a container's interception, if there is one."""
         if lease := self._leases.pop(name, None):
             self._loop.forget(lease.pidfd)
             lease.end(is_last)
 
     def on_reaped(self, name: str, container: Container, exit_code: int) -> None:
-        """Handle the exit of any container's first process: start its successor, or else report the exit."""
+        """Handle the exit of a container's main process, by starting its replacement or else reporting the exit."""
         self._kill_at.pop(container, None)
         container.release()
         if not (container.has_successor and self._start_successor(name, container)):
@@ -126,7 +131,7 @@ class Interceptions:
 
 
 def _request_stop(container: Container) -> float:
-    """Send the stop signal, and return the grace period. Its hooks run neither now nor when it starts again."""
+    """Send a container its stop signal without running its preStop hook, and return the grace period."""
     stop = container.spec["stop"]
     pid = container.pid
     try:

@@ -1,4 +1,4 @@
-"""The lease by which a program of the host has a container's place: see ``interception.py``."""
+"""Tracks the host process that temporarily replaces a container during ``ctl intercept``."""
 
 import errno
 import os
@@ -14,17 +14,19 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.messages import Message
 
 GRACE_S = 3
-"""How long the program may take to exit after SIGTERM. The supervisor can do nothing else meanwhile."""
+"""How long an intercepting host process may take to exit after SIGTERM. The supervisor is blocked during this wait."""
 ROUTE_LOCALNET = "net.ipv4.conf.all.route_localnet"
-"""The holder sets it in the pod, to deliver packets to a program that listens on 127.0.0.1."""
+"""The sysctl that ``ctl intercept`` sets in the pod, so that packets can reach a program that listens on 127.0.0.1."""
 
 
 class Lease:
-    """It lasts as long as the process ``holder``. ``terms`` also has ``program``, a child of the holder in a mount
-    namespace of its own, ``description`` and ``host_network``. Processes are pairs of (pid, start time)."""
+    """An active interception of a container, which lasts until the requesting process (the holder) exits.
+
+    ``terms`` has the keys "holder", "program", "description" and "host_network". The program replaces the container,
+    and must be a child of the holder in its own mount namespace. Both processes are given as (pid, start time).
+    """
 
     def __init__(self, terms: "Message") -> None:
-        """Raises Failure, OSError."""
         self.holder_pid = terms["holder"][0]
         self.description = terms["description"]
         self._route_localnet = "" if terms["host_network"] else _read_sysctl(ROUTE_LOCALNET)
@@ -33,8 +35,11 @@ class Lease:
             self.pidfd = os.dup(holder)
 
     def end(self, is_last: bool) -> None:
-        """Stop the program, and close the descriptors. Unless ``is_last``, the holder may have other replicas, so the
-        program is stopped only if it runs in this pod."""
+        """Stop the intercepting program, and close the file descriptors.
+
+        Unless ``is_last`` is true, only processes in this pod's network are stopped, because the program may serve
+        other replicas.
+        """
         try:
             if self._route_localnet:
                 write_sysctl(ROUTE_LOCALNET, self._route_localnet)
@@ -46,7 +51,10 @@ class Lease:
 
 
 def _open_own_namespace(program: int, holder: int) -> int:
-    """All processes in the namespace will be killed, so it must not be one that others use. Raises Failure, OSError."""
+    """Open the program's mount namespace, after checking that the namespace is not shared.
+
+    The check matters because all processes in the namespace are killed later. Raises Failure or OSError.
+    """
     shared = {procfs.namespace(process, "mnt") for process in ("self", holder)}
     if procfs.Stat(program).parent != holder or procfs.namespace(program, "mnt") in shared:
         raise Failure("intercept", errno.EINVAL, "", "the program is not the holder's child in a new mount namespace")

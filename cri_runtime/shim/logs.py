@@ -15,16 +15,16 @@ CONTENT_MAX = 16 << 10
 
 
 class Framer:
-    """Frames one stream. It holds back an unfinished line, at most CONTENT_MAX bytes of it."""
+    """Converts a stream of output to CRI log entries, buffering an incomplete line of up to 16 KiB."""
 
     def __init__(self, stream: str, exact: bool = False) -> None:
-        """``exact``: keep a carriage return at the end of a line."""
+        """If ``exact`` is true, carriage returns at the ends of lines are kept."""
         self._stream = stream.encode()
         self._dropped = b"" if exact else b"\r"
         self._rest = b""
 
     def feed(self, data: bytes, stamp: bytes) -> bytes:
-        """The entries that ``data`` completes, ready to append to a log."""
+        """Add output, and return any completed log entries."""
         full, partial = (b"%s %s %s " % (stamp, self._stream, tag) for tag in (b"F", b"P"))
         lines = (self._rest + data).split(b"\n")
         self._rest = lines.pop()
@@ -40,26 +40,28 @@ class Framer:
         return b"\n".join(entries) + b"\n" if entries else b""
 
     def finish(self, stamp: bytes) -> bytes:
-        """The entry for a last line without a newline: a partial one."""
+        """Return any buffered incomplete line as a partial log entry."""
         rest, self._rest = self._rest, b""
         return b"%s %s P %s\n" % (stamp, self._stream, rest) if rest else b""
 
 
 def timestamp(now_ns: int) -> bytes:
-    """RFC 3339 in UTC with nine decimals: always of the same length, so that logs sort."""
+    """Format a time as RFC 3339 in UTC. The fixed width of nine decimals makes timestamps sortable as text."""
     seconds, nanoseconds = divmod(now_ns, 1_000_000_000)
     t = time.gmtime(seconds)
     return b"%04d-%02d-%02dT%02d:%02d:%02d.%09dZ" % (*t[:6], nanoseconds)
 
 
 class LogFile:
-    """An append-only log. A write that the disk refuses is counted and dropped: a full disk must stop no container."""
+    """An append-only log file.
+
+    Data that cannot be written is dropped, so that a full disk does not stop the container.
+    """
 
     # Invariant: the file ends with a complete entry.
 
     def __init__(self, path: str, bytes_max: int = 0, files_max: int = 1) -> None:
-        """``bytes_max``: rotate the log rather than exceed this size, and keep ``files_max`` files, as ``path.1`` and
-        so on. 0: the log grows until another process rotates it and requests :meth:`reopen`."""
+        """Open the log. If ``bytes_max`` is nonzero, the log is rotated at that size, and ``files_max`` files are kept."""
         self._path = path
         self._bytes_max = bytes_max
         self._files_max = files_max
@@ -93,8 +95,7 @@ class LogFile:
             self.dropped_bytes += len(data) - complete
 
     def _rotate(self) -> bool:
-        """Begin a new file, and delete the oldest. If the directory does not allow that, keep appending to the old
-        one."""
+        """Rotate the log files, deleting the oldest file. Return False if the rotation fails."""
         names = [self._path, *(f"{self._path}.{number}" for number in range(1, self._files_max))]
         try:
             for older, newer in zip(reversed(names[1:]), reversed(names[:-1]), strict=True):
@@ -108,7 +109,7 @@ class LogFile:
         return True
 
     def reopen(self) -> None:
-        """Begin a new file at the same path. Raises OSError, and then keeps the old one."""
+        """Reopen the log's path. If that raises OSError, the old file stays open."""
         fd = self._open()
         os.close(self._fd)
         self._fd = fd
@@ -118,8 +119,7 @@ class LogFile:
         os.close(self._fd)
 
     def _open(self) -> int:
-        """Open only a regular file. Other users may be able to write to the directory, and put a link there, or a pipe
-        without a reader."""
+        """Open the log, rejecting symlinks and special files that another user might have placed in the directory."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
         fd = os.open(self._path, flags, 0o640)
         if not stat.S_ISREG(os.fstat(fd).st_mode):

@@ -14,12 +14,14 @@ if TYPE_CHECKING:
 READ = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR
 WRITE = select.EPOLLOUT
 BACKLOG_BYTES_MAX = 4 << 20
-"""How much a channel queues for a daemon that does not read. Beyond it the channel disconnects the daemon, which asks
-for the state when it comes back."""
+"""The maximum amount of unsent data for the daemon.
+
+If it is exceeded, the connection is closed, and the daemon requests the full state when it reconnects.
+"""
 
 
 class Loop:
-    """Calls back when descriptors are ready. It has one thread."""
+    """A single-threaded event loop that runs callbacks when file descriptors are ready."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
@@ -34,13 +36,13 @@ class Loop:
         self._tick = tick
 
     def stop_repeating(self, tick: Callable[[], None]) -> None:
-        """Undo :meth:`repeat`, unless another function has replaced ``tick``."""
+        """Stop calling ``tick`` periodically, if it is the currently registered function."""
         if self._tick == tick:
             self._interval_s = None
             self._tick = lambda: None
 
     def watch(self, fd: int, callback: Callable[..., object], events: int = READ) -> None:
-        """Call ``callback()`` whenever ``fd`` has any of ``events``; a second call changes both."""
+        """Call ``callback`` whenever ``fd`` is ready, replacing any earlier registration for that descriptor."""
         known = self._callbacks.get(fd)
         if known is None:
             self._epoll.register(fd, events)
@@ -64,7 +66,10 @@ class Loop:
 
 
 class Channel:
-    """One connection that carries messages both ways. ``on_message(message, fds)``; ``on_end()`` when it closes."""
+    """A non-blocking, two-way message connection.
+
+    It calls ``on_message`` for each message, and ``on_end`` on disconnection.
+    """
 
     def __init__(
         self,
@@ -84,7 +89,7 @@ class Channel:
         loop.watch(sock.fileno(), self._readable)
 
     def send(self, message: "Message", fds: tuple[int, ...] = ()) -> None:
-        """Send now or when the peer reads; ``fds`` are closed once sent."""
+        """Send a message, queuing it if the socket is full. The file descriptors are closed after they are sent."""
         data = messages.encode({**message, "fds": len(fds)} if fds else message)
         self._queue.append((memoryview(data), fds))
         self._queued_bytes += len(data)

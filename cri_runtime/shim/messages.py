@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from typing import Any
 
     Message = dict[str, Any]
-    """A request, response or event, or an object in one. Its fields depend on its kind."""
+    """A JSON object in the protocol between the daemon and the pod supervisors."""
 
 SYSCTL_STEP = "set sysctl "
-"""The prefix of an error's ``step`` if the kernel refused a sysctl, whose name follows."""
+"""The prefix of the step name in an error about a sysctl. The sysctl's name follows the prefix."""
 
 REQUESTS = {
     # To the zygote, which does not respond.
@@ -53,7 +53,7 @@ HEADER = struct.Struct("<I")
 FD = struct.Struct("i")
 LENGTH_MAX = 16 << 20
 READ_BYTES = 8 << 10
-"""Most messages are shorter."""
+"""The number of bytes to read from a socket at a time, which is enough for most messages."""
 FDS_MAX = 8
 CREDENTIALS = struct.Struct("3i")
 CREDENTIALS_BYTES = socket.CMSG_SPACE(CREDENTIALS.size)
@@ -71,7 +71,7 @@ def encode(message: "Message") -> bytes:
 
 
 BORN = encode({"seq": 0, "born": True})
-"""Sent by a child that continues in place of its parent (``init.py``). The kernel adds the child's pid."""
+"""The message with which a forked container process announces itself. The kernel attaches the sender's pid."""
 
 
 def check(message: "Message") -> "Message":
@@ -88,11 +88,10 @@ def check(message: "Message") -> "Message":
 
 
 class Reader:
-    """Splits what arrives on a socket into messages. Descriptors are kept until the message that counts them is
-    complete.
+    """Reads length-prefixed messages, and their attached file descriptors, from a socket.
 
-    ``sender`` is the pid of the process that sent the last bytes, if the socket has SO_PASSCRED. The reader receives at
-    most ``chunk`` bytes at a time, and with CREDENTIALS_BYTES as ``ancillary`` no descriptors.
+    If the socket has SO_PASSCRED, ``sender`` is the pid of the last sender. ``chunk`` and ``ancillary`` are the buffer
+    sizes for recvmsg(2).
     """
 
     def __init__(self, sock: socket.socket, chunk: int = READ_BYTES, ancillary: int = ANCILLARY_BYTES) -> None:
@@ -103,15 +102,15 @@ class Reader:
         self.sender = -1
 
     def receive(self) -> "list[tuple[Message, list[int]]]":
-        """Receive once; the complete messages, each with its descriptors: ``[(message, [fd, ...]), ...]``.
+        """Read from the socket once, and return each complete message with its file descriptors.
 
-        Raises EOFError at EOF, BlockingIOError when nothing is pending, ProtocolError, OSError.
+        Raises EOFError at EOF, and BlockingIOError if no data is pending. May also raise ProtocolError or OSError.
         """
         self.fill()
         return self.cut()
 
     def fill(self) -> None:
-        """Receive once, without splitting. Raises EOFError, BlockingIOError, OSError."""
+        """Read from the socket once into the buffer. Raises EOFError, BlockingIOError or OSError."""
         # Not socket.recv_fds: on 3.11 that drops the flags, and descriptors would survive an exec.
         data, ancillary, _, _ = self._sock.recvmsg(*self._sizes, socket.MSG_CMSG_CLOEXEC)
         for _, kind, packed in ancillary:
@@ -125,7 +124,7 @@ class Reader:
         self._buffer += data
 
     def cut(self) -> "list[tuple[Message, list[int]]]":
-        """Split off the complete messages. Raises ProtocolError."""
+        """Remove the complete messages from the buffer, and return them. Raises ProtocolError."""
         messages = []
         while len(self._buffer) >= HEADER.size:
             (length,) = HEADER.unpack_from(self._buffer)
@@ -142,7 +141,7 @@ class Reader:
         return messages
 
     def close(self) -> None:
-        """Drop what :meth:`cut` has not returned, and close its descriptors."""
+        """Discard any buffered data, and close any buffered file descriptors."""
         for fd in self._fds:
             os.close(fd)
         self._fds = []

@@ -76,14 +76,15 @@ CALLS = [
 
 @functools.cache
 def executable() -> int:
-    """The program's descriptor. The zygote creates it before it forks, so that all pods share its page. Raises
-    OSError."""
+    """Return a file descriptor for the pause executable. The result is cached so that all pods share one copy."""
     return sealed_memfd("pause", program(CALLS, os.uname().machine))
 
 
 def start(socket_fd: int, mounts: int) -> int:
-    """Start the pause process in a new process namespace, with a socket and the namespace of :func:`empty_root`.
-    Returns its pid. Raises OSError."""
+    """Start the pause process in a new PID namespace, and return its pid. Raises OSError.
+
+    ``mounts`` is a descriptor of an empty mount namespace.
+    """
     pid, pidfd = clone3(CLONE_NEWPID)
     if pid == 0:
         try:
@@ -98,8 +99,10 @@ def start(socket_fd: int, mounts: int) -> int:
 
 
 def empty_root() -> int:
-    """Create the mount namespace of all pause processes: an empty, read-only directory. Returns its
-    descriptor. This process enters it. Raises OSError."""
+    """Create and enter an empty, read-only mount namespace for pause processes, and return its descriptor.
+
+    Raises OSError.
+    """
     unshare(CLONE_NEWNS)
     namespace = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
     mount("", "/", "", MS_REC | MS_PRIVATE)

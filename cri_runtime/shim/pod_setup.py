@@ -18,8 +18,10 @@ DEFAULT_SYSCTLS = (
     ("net.ipv4.ping_group_range", f"0 {min(PRIVILEGES.gids - 1, 2147483647)}"),
     ("net.ipv4.ip_forward", "1"),
 )
-"""Sysctls for a pod's own network: unprivileged users may open any port, and ping. docker and containerd set the
-same, and their containers inherit ``ip_forward`` from the host, where knarr leaves it off."""
+"""The default sysctls for a pod's network, which allow low ports, ping and IP forwarding, as in Docker and containerd.
+
+Those runtimes inherit ``ip_forward`` from the host, but knarr leaves it off on the host.
+"""
 
 
 def name_of(pod: str) -> str:
@@ -36,7 +38,7 @@ def make_shm(path: str, ids: "UserNamespace | None") -> None:
 
 
 def apply_settings(pod: "Message", step: Steps) -> None:
-    """Apply what differs between pods of one kind: the name, the host name and sysctls. Raises OSError."""
+    """Apply a pod's process name, hostname and sysctls. Raises OSError."""
     set_name(name_of(pod["id"]))
     if pod["hostname"]:
         step("set the host name")

@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 
 
 def has_shared_mounts(spec: "Spec") -> bool:
-    """Whether any mount in the container can propagate to the host. Pure."""
+    """Return whether any of the container's mounts can propagate to the host."""
     return any(entry["propagation"] == "shared" for entry in spec["mounts"])
 
 
 @contextmanager
 def contained(target: int, may_propagate: bool) -> Iterator[None]:
-    """Keep what the block mounts on the descriptor ``target`` in this namespace. Raises OSError.
+    """Prevent mounts that the ``with`` block makes on ``target`` from propagating to the host. Raises OSError.
 
-    ``may_propagate`` is :func:`has_shared_mounts`, which spares most containers the reading of the mount table.
+    If ``may_propagate`` is false, nothing is done, which avoids reading the mount table.
     """
     with ExitStack() as stack:
         if may_propagate:
@@ -40,7 +40,7 @@ def contained(target: int, may_propagate: bool) -> Iterator[None]:
 
 
 def _leave_peer_group(mount_id: int, stack: ExitStack) -> None:
-    """Make a shared mount private until ``stack`` is closed. Raises OSError, and has changed nothing then."""
+    """Make a shared mount private until ``stack`` is closed. If OSError is raised, the mount is unchanged."""
     point = next((entry.target for entry in procfs.mounts() if entry.id == mount_id and entry.is_shared), "")
     if not point:
         return

@@ -35,13 +35,18 @@ CODE = {
         "010080d2481380d2010000d4881580d2010000d4ff4300d1e00300b9000080d201828ad2e2030091a80380d2010000d4"
     ),
 }
-"""The assembled ``reaper.x86_64.S`` and ``reaper.aarch64.S``. After they change, the test ``test_code.py`` prints the
-new bytes. The child continues after the code, with the calls of :func:`executable`."""
+"""The machine code assembled from ``reaper.x86_64.S`` and ``reaper.aarch64.S``.
+
+After a change to those files, ``test_code.py`` prints the new bytes.
+"""
 MACHINES = frozenset(CODE)
 
 
 def executable(process: "Process") -> int:
-    """A descriptor of the init for a program. Execute it with all signals blocked. Raises OSError."""
+    """Generate an init executable that starts the given process, and return its file descriptor.
+
+    The executable must be started with all signals blocked. Raises OSError.
+    """
     arguments = (*map(os.fsencode, process["args"]), 0)
     variables = (*(os.fsencode(f"{name}={value}") for name, value in init.environment_of(process).items()), 0)
 

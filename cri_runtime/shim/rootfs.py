@@ -54,8 +54,10 @@ SYS_ADMIN = 1 << 21
 
 
 def create(spec: "Spec", user_namespace: int, step: Steps) -> int:
-    """Mount the image's layers, and on them what every container has, unless a volume takes its place. Returns a
-    descriptor of the root. ``user_namespace``: the pod's, or -1. Raises OSError."""
+    """Mount the image's layers and the standard file systems, such as /proc, and return a descriptor of the new root.
+
+    Paths that a volume covers are skipped. ``user_namespace`` is a descriptor, or -1. Raises OSError.
+    """
     step("make mounts private")
     mount("", "/", "", MS_REC | MS_PRIVATE)
     root = _mount_layers(spec, user_namespace, step)
@@ -91,15 +93,20 @@ def _fd_path(fd: int) -> str:
 
 
 def _directory(root: int, name: str) -> Held:
-    """A directory in ``root``, which is created if missing. It must not be a link: an image would then choose where
-    mounts, masks and devices go."""
+    """Open or create a directory in the container's root.
+
+    Symlinks are rejected, so that an image cannot redirect mounts.
+    """
     with suppress(FileExistsError):
         os.mkdir(name, 0o755, dir_fd=root)
     return Held(openat2(root, name, O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS))
 
 
 def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
-    """Mount the overlay on its own upper directory: any other mount point would have to be created and removed."""
+    """Mount the image's layers as an overlay.
+
+    The upper directory doubles as the mount point, which saves a directory.
+    """
     lower = spec["lower"]
     upper = spec["upper"]
     work = spec["work"]
@@ -118,10 +125,10 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
 
 
 def _mount_cgroups(root: int, spec: "Spec") -> None:
-    """Mount the cgroup hierarchies. One that cannot be mounted is skipped.
+    """Mount the container's /sys/fs/cgroup, skipping any v1 hierarchy that cannot be mounted.
 
-    As with runc, v2 shows the root of the container's cgroup namespace, which may be the node's, and each hierarchy of
-    v1 shows only the container's own cgroup. A mount does that if it is created in a new cgroup namespace.
+    As in runc, cgroup v2 shows the root of the container's cgroup namespace, and v1 shows only the container's own
+    cgroup.
     """
     mounts = spec["cgroup_mounts"]
     flags = INERT if spec.get("writable_cgroups", spec["privileged"]) else INERT | MS_RDONLY
@@ -133,6 +140,7 @@ def _mount_cgroups(root: int, spec: "Spec") -> None:
         Held(openat2(root, "/sys/fs/cgroup", O_PATH)) as top,
         Held(os.open("/proc/self/ns/cgroup", os.O_RDONLY)) as namespace,
     ):
+        # A mount that is created in a new cgroup namespace shows only the current cgroup.
         unshare(CLONE_NEWCGROUP)
         for fstype, data, directory in mounts:
             os.mkdir(directory, 0o755, dir_fd=top)
@@ -196,7 +204,7 @@ def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
 
 
 def seal(root: int, spec: "Spec", step: Steps) -> None:
-    """Mask paths beneath ``root`` and make others read-only; absent ones are skipped. Raises OSError."""
+    """Apply the container's masked and read-only paths, skipping paths that do not exist. Raises OSError."""
     may_propagate = has_shared_mounts(spec)
     for name, paths, change in (
         ("mask paths", spec["masked"], _mask),

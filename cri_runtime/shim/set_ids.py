@@ -1,4 +1,7 @@
-"""The kernel's rules for the calls that set user and group IDs. Pure. Source: setuid(2), setreuid(2), setresuid(2)."""
+"""Reimplements the kernel's rules for setuid(2), setreuid(2), setresuid(2) and the matching group calls.
+
+This module is pure (it does no I/O).
+"""
 
 import errno
 
@@ -25,17 +28,20 @@ class Credentials:
 
     @classmethod
     def of(cls, uid: int, gid: int) -> "Credentials":
-        """Those of a thread that has only one user and one group."""
+        """Return credentials in which the real, effective and saved IDs are equal."""
         return cls((uid, uid, uid), (gid, gid, gid))
 
     @property
     def has_left_root(self) -> bool:
-        """Whether the thread is another user for good."""
+        """Whether the thread has permanently switched to a non-root user."""
         may_still_set_group = self.keeps_capabilities and not any(self.groups)  # setpriv sets the user first
         return len(set(self.users)) == 1 and self.users[REAL] != 0 and not may_still_set_group
 
     def after_call(self, name: str, args: list[int]) -> "Credentials":
-        """The result of one of the calls above, or of the prctl(2) that sets PR_SET_KEEPCAPS. Raises OSError."""
+        """Return the credentials after a call that sets IDs or PR_SET_KEEPCAPS.
+
+        Raises OSError if the kernel would refuse.
+        """
         is_privileged = self.users[EFFECTIVE] == 0 or self.keeps_capabilities
         if name in USER_CALLS:
             users = _set(self.users, args[: USER_CALLS[name]], is_privileged)
@@ -46,13 +52,13 @@ class Credentials:
         return Credentials(self.users, self.groups, is_privileged)
 
     def after_exec(self) -> "Credentials":
-        """execve(2) copies the effective IDs to the saved ones."""
+        """Return the credentials after execve(2), which copies the effective IDs to the saved IDs."""
         (uid, euid, _), (gid, egid, _) = self.users, self.groups
         return Credentials((uid, euid, euid), (gid, egid, egid))
 
 
 def _set(ids: Ids, args: list[int], is_privileged: bool) -> Ids:
-    """Apply the call that has this number of arguments. Raises OSError."""
+    """Apply the rules of setuid, setreuid or setresuid, depending on the number of arguments. Raises OSError."""
     real, effective, saved = ids
     args = [value & UNCHANGED for value in args]
     if args == [UNCHANGED]:
