@@ -1,7 +1,4 @@
-"""Locks between commands: only one at a time changes a cluster. The second of two ``ctl up`` finds it already up.
-
-Commands that start different clusters at the same time each get a network and ports of their own.
-"""
+"""Locks that keep concurrent ``ctl`` commands from changing the same cluster, or choosing the same network or ports."""
 
 import fcntl
 import os
@@ -39,7 +36,8 @@ def claim(name: str) -> socket.socket | None:
 
 
 def claim_network(name: str) -> BinaryIO | socket.socket | None:
-    """As :func:`claim`, for a bridge or an address range. Other users cannot hold a name that root needs."""
+    """Reserve a bridge name or an address range until the result is closed. Returns None if it is already reserved."""
+    # Prefer a lock that other users cannot take. Any user can bind an abstract socket.
     try:
         return locks.reserve(name)
     except OSError:
@@ -48,7 +46,7 @@ def claim_network(name: str) -> BinaryIO | socket.socket | None:
 
 @contextmanager
 def exclusive(layout: Layout) -> Iterator[None]:
-    """Hold the lock of the state directory during the block; first wait for other holders. Raises LocalClusterError."""
+    """Lock the state directory during the block, waiting for the lock if necessary. Raises LocalClusterError."""
     is_new = not layout.state_dir.exists()
     make_room(layout.runtime_root)
     try:
@@ -75,7 +73,7 @@ def exclusive(layout: Layout) -> Iterator[None]:
 
 
 def discard_staged(layout: Layout) -> None:
-    """Remove what a killed restore has left, also if the state directory has no cluster. Raises LocalClusterError."""
+    """Remove the files that an interrupted restore has left in the state directory. Raises LocalClusterError."""
     if (layout.state_dir / STAGE).exists():
         with exclusive(layout):
             pass

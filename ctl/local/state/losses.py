@@ -1,4 +1,4 @@
-"""Detects the files whose loss makes a start create another identity or an empty store, so that it can warn."""
+"""Warns about missing keys or store data, which the next start would otherwise silently recreate."""
 
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.errors import LocalClusterError
@@ -9,8 +9,7 @@ from knarr.ctl.local.state.settings_file import read_settings
 
 
 def _lost_keys(layout: Layout, settings: Settings) -> dict[str, str]:
-    """The keys that a control plane with these settings had, but that are missing or damaged, each with the effect of
-    replacing it. Raises OSError."""
+    """Map each missing or damaged key file to the consequence of regenerating it. Raises OSError."""
     lost = {}
     if not has_authority(layout.pki, "ca"):
         lost["ca.key or ca.crt"] = "existing kubeconfig files and other hosts no longer reach the cluster"
@@ -25,10 +24,9 @@ def _lost_keys(layout: Layout, settings: Settings) -> dict[str, str]:
 
 
 def check_backup_keys(layout: Layout, settings: Settings, source: str) -> None:
-    """Check the keys that go into a backup or come from one. ``source`` names their origin for the user.
+    """Check the keys before a backup or after a restore. ``source`` describes their location in messages.
 
-    Raises LocalClusterError without the cluster's CA. The objects are still useful without another key, so that is only
-    a warning.
+    A missing cluster CA raises LocalClusterError. Other missing keys cause only a warning.
     """
     if not has_authority(layout.pki, "ca"):
         raise LocalClusterError(f"ca.key or ca.crt is missing or damaged in {source}: use those of an earlier backup")
@@ -37,7 +35,7 @@ def check_backup_keys(layout: Layout, settings: Settings, source: str) -> None:
 
 
 def loss_warnings(layout: Layout) -> list[str]:
-    """What the next start replaces in a cluster that has been up before. Raises LocalClusterError, OSError."""
+    """Return a warning for each lost key or store that the next start will recreate. Raises LocalClusterError."""
     if not (layout.config.exists() and layout.settings.exists()) or (settings := read_settings(layout)).joined:
         return []
     problems = [

@@ -25,12 +25,12 @@ _HUB_URL = "https://registry-1.docker.io"
 
 
 def name_of(mirror: str) -> str:
-    """The registry's name in image names, from a name or a URL."""
+    """Return the host part of a registry URL. A plain registry name is returned unchanged."""
     return urlsplit(mirror).netloc if "://" in mirror else mirror
 
 
 def url_of(mirror: str) -> str:
-    """The registry's URL. A name stands for HTTPS."""
+    """Convert a registry name to an HTTPS URL. A URL is returned unchanged."""
     if "://" in mirror:
         return mirror
     return _HUB_URL if mirror == _HUB else f"https://{mirror}"
@@ -44,9 +44,9 @@ def flags(cluster: LocalCluster) -> list[str]:
 
 
 def write_registries(cluster: LocalCluster) -> None:
-    """Write the runtime's registries file. If a user has edited it, only check that it names the mirror.
+    """Write the runtime's registries.toml. If the user has edited it, check that the mirror is configured there.
 
-    Raises OSError, and LocalClusterError with the text to add to the file.
+    Raises OSError, or a LocalClusterError that shows what to add to the file.
     """
     layout = cluster.layout
     settings = cluster.settings
@@ -58,7 +58,7 @@ def write_registries(cluster: LocalCluster) -> None:
             text = f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE
             replace_file(layout.registries, text, 0o600)  # users may add passwords to it
     elif settings.mirror and local not in (mirrors := _mirrors(layout, name)):
-        # Earlier releases named the port that the registry now only borrows, and that may lead to another one.
+        # Earlier releases wrote port 5000 here, but another registry may now use that port.
         former = f"http://127.0.0.1:{PORTS['registry-borrowed'] + settings.port_offset}"
         content = read_file(layout.registries)
         generated = _table(name, former).encode()

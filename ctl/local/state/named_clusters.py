@@ -1,4 +1,4 @@
-"""Finds the clusters that have names. Each is a state directory, whose settings have the name."""
+"""Looks up the clusters created by ``ctl kind`` by name. Each cluster has its own state directory."""
 
 import hashlib
 import os
@@ -14,17 +14,17 @@ from knarr.ctl.local.state.layout import Layout
 VARIABLE = "KNARR_CLUSTERS_DIR"
 CONTEXT_PREFIX = "kind-"
 DEFAULT_NAME = "knarr"
-"""The name of the cluster of ``ctl up``, as in kubectl's config."""
+"""The name of the default cluster, as it appears in the user's kubeconfig."""
 DIRECTORY_NAME_MAX = 12
 
 
 def parent_directory() -> Path:
-    """The directory of all named clusters. It is beside the default cluster's, which ``ctl down --purge`` removes."""
+    """Return the directory that contains the state directories of all ``ctl kind`` clusters."""
     return Path(os.environ.get(VARIABLE) or f"{defaults.STATE_DIR}-clusters").absolute()
 
 
 def directory_name(name: str) -> str:
-    """The name of a cluster's directory. It is short, because the paths of sockets are limited. Pure."""
+    """Convert a cluster name to a short directory name, because Unix socket paths have a length limit."""
     if len(name) <= DIRECTORY_NAME_MAX and re.fullmatch(r"[a-z0-9][a-z0-9.-]*", name):
         return name
     digest = hashlib.sha256(os.fsencode(name)).hexdigest()
@@ -37,7 +37,7 @@ def layout_of(name: str) -> Layout:
 
 
 def is_cluster_of(name: str, cluster: LocalCluster) -> bool:
-    """Whether ``cluster`` was created with this name. Its place alone is no proof. Pure."""
+    """Return whether both the cluster's directory and its stored settings match ``name``."""
     is_in_place = cluster.layout.state_dir.name == directory_name(name)
     return bool(name) and is_in_place and cluster.settings.cluster_name == name
 
@@ -52,7 +52,7 @@ def find(name: str) -> LocalCluster | None:
 
 
 def find_all() -> list[LocalCluster]:
-    """All named clusters whose settings can be read, by name."""
+    """Return all ``ctl kind`` clusters whose settings are readable, sorted by name."""
     clusters = []
     for path in parent_directory().glob("*"):
         with suppress(OSError, LocalClusterError):
@@ -63,8 +63,7 @@ def find_all() -> list[LocalCluster]:
 
 
 def state_dir_of(name: str) -> Path:
-    """The state directory for ``--cluster``, which also takes the name in kubectl's config. Raises
-    LocalClusterError."""
+    """Return the state directory for a cluster name, with or without the "kind-" prefix. Raises LocalClusterError."""
     if cluster := find(name) or find(name.removeprefix(CONTEXT_PREFIX)):
         return cluster.layout.state_dir
     if name == DEFAULT_NAME:

@@ -14,7 +14,7 @@ from knarr.network.published_ports import PublishedPort
 
 EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 MEMORY_BYTES_MIN = 128 << 20
-"""The kubelet evicts pods when less than 100Mi is available, so a smaller node could run none."""
+"""The minimum memory of a node. The kubelet evicts pods when less than 100Mi is available."""
 CAPACITY_MAX = 1 << 50
 NODE_NAME = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*"
 NODE_NAME_RULE = 'lower case letters, digits, "-" and ".", with at most 63 characters between dots'
@@ -26,7 +26,7 @@ FORMS = (
 
 @dataclass
 class NodeSpec:
-    """``capacity``: quantities by resource. ``taints``: values by key and effect."""
+    """One node's settings from ``--node-spec``. ``taints`` maps (key, effect) to the taint's value."""
 
     capacity: dict[str, str] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
@@ -38,7 +38,7 @@ class NodeSpec:
 
     @property
     def capacity_text(self) -> str:
-        """The capacity as the kubelet's flag has it."""
+        """The capacity in the format of the kubelet's ``--capacity`` flag, such as ``cpu=1,memory=1Gi``."""
         return ",".join(f"{name}={amount}" for name, amount in self.capacity.items())
 
     @property
@@ -54,7 +54,7 @@ class NodeSpec:
 
 
 def normalize(text: str) -> str:
-    """Validate one value, and return it without blanks, which separate stored values. Raises ValueError."""
+    """Validate a ``--node-spec`` value, and strip the spaces around its commas. Raises ValueError."""
     text = ",".join(word.strip() for word in text.split(","))
     number, pairs = _split(text)
     spec = NodeSpec()
@@ -67,7 +67,7 @@ def normalize(text: str) -> str:
 
 
 def spec_of(texts: Iterable[str], number: int) -> NodeSpec:
-    """What the values specify for the node ``number``, counted from 1. Raises ValueError."""
+    """Merge the ``--node-spec`` values that apply to node ``number``, counted from 1. Raises ValueError."""
     spec = NodeSpec()
     for target, pairs in map(_split, texts):
         if target in (None, number):
@@ -76,7 +76,7 @@ def spec_of(texts: Iterable[str], number: int) -> NodeSpec:
 
 
 def check_numbers(texts: Iterable[str], count: int) -> None:
-    """Raise ValueError if a value is for a node that a cluster of ``count`` nodes lacks."""
+    """Raise ValueError if a ``--node-spec`` value refers to a node number outside 1 to ``count``."""
     for text in texts:
         if (number := _split(text)[0]) is not None and not 1 <= number <= count:
             nodes = f"the nodes 1 to {count}" if count > 1 else "only node 1"

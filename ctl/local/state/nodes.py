@@ -1,10 +1,8 @@
-"""The nodes of a local cluster, all on this host. Each has its own runtime, kubelet, bridge and address. Pure.
+"""Computes the name, address and bridge of each node that runs on this host.
 
-The first node has the name, the address and the network of the host. Each other node has a host network of its
-own (``cri_runtime/network/hostnet.py``) with the last address of its pod CIDR, and its files are in ``X/nodes/NAME``.
-With ``--node-networks`` the first node has such a network, too.
-
-The kernel routes between the bridges, and one proxy serves all nodes.
+The first node uses the host's network, unless ``--node-networks`` is set. Every other node has its own network
+namespace (``cri_runtime/network/hostnet.py``), and a directory below ``nodes/``. Each node has a runtime and a kubelet,
+and one proxy serves them all. This module is pure (it does no I/O).
 """
 
 from dataclasses import dataclass
@@ -16,13 +14,16 @@ from knarr.ctl.local.state.ranges import address_in
 from knarr.ctl.local.state.settings import Settings
 
 NODE_ADDRESS = 254
-"""The position, in its pod CIDR, of the address of a node with its own network."""
+"""The last octet of a simulated node's own IP address within its pod CIDR."""
 
 
 @dataclass(frozen=True)
 class Node:
-    """``mark`` is the suffix in the names of a node's components, certificates and devices; empty for the first
-    node. ``pod_cidr`` is empty if the control plane on another host chooses it."""
+    """A node that runs on this host.
+
+    ``mark`` is a suffix such as "-2" for the node's component and device names, and is empty for the first node.
+    ``pod_cidr`` is empty if the control plane assigns the range.
+    """
 
     name: str
     ip: str
@@ -31,27 +32,29 @@ class Node:
     pod_cidr: str
     has_own_network: bool = False
     directory: str = ""
-    """The name of its directory in ``X/nodes``; empty for the first node."""
+    """The node's subdirectory in ``nodes/``. It is empty for the first node, which uses the state directory itself."""
 
     @property
     def number(self) -> int:
-        """Its position among the nodes of this host, counted from 1."""
+        """The node's position on this host, counted from 1."""
         return int(self.mark.removeprefix("-") or 1)
 
     @property
     def kubelet(self) -> str:
-        """The name of its kubelet."""
+        """The component name of the node's kubelet."""
         return f"kubelet{self.mark}"
 
     @property
     def runtime(self) -> str:
-        """The name of its runtime."""
+        """The component name of the node's container runtime."""
         return f"cri_runtime{self.mark}"
 
     @property
     def listen_ip(self) -> str:
-        """The address on which its kubelet listens. For a node with its own network it is that of the bridge, to
-        which the runtime forwards the kubelet's port."""
+        """The IP address on which the kubelet listens.
+
+        For a node with its own network, this is the bridge's address.
+        """
         return address_in(self.pod_cidr, 1) if self.has_own_network else self.ip
 
     def files(self, layout: Layout) -> Layout:
@@ -60,7 +63,7 @@ class Node:
 
 
 def nodes(settings: Settings) -> list[Node]:
-    """All nodes in order."""
+    """Return all nodes that run on this host, in order."""
     cidr = settings.external_runtime_cidr if settings.runtime else settings.pod_cidr
     if not settings.node_networks and (settings.restored or not settings.is_founding_host):
         cidr = ""

@@ -1,4 +1,4 @@
-"""Declares the flag of a ``Settings`` field and where its value is propagated, and parses the values of such flags."""
+"""Helpers for declaring cluster settings, and parsers for their command-line flags."""
 
 import os
 import re
@@ -12,7 +12,7 @@ from knarr.formats.units import duration_s, parse_size
 from knarr.storage.user_files import read_repeatably
 
 NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
-"""The receivers of a setting: every host that joins, a control plane that joins, and a restored cluster."""
+"""The places to which a setting can be copied: joining nodes, joining control planes, and backups."""
 
 SIZE_MIN = 64 << 10
 """The smallest size limit of a log. A smaller log would be rotated all the time."""
@@ -22,16 +22,17 @@ KUBERNETES = "/registry/"
 
 
 def setting(default: Any, flag: str = "", help: str = "", to: tuple[str, ...] = (), **attributes: object) -> Any:
-    """A field that ``flag`` of ``ctl up`` sets, and whose value goes ``to`` these receivers.
+    """Declare a ``Settings`` field together with its ``ctl up`` flag.
 
-    ``attributes`` are those of ``cli.option``. A flag that is not given leaves the stored value.
+    ``to`` says whether the value is copied to joining nodes, joining control planes or backups. ``attributes`` are
+    passed to ``cli.option``.
     """
     option = {"help": help, "default": None, **attributes}
     return field(default=default, metadata={"flag": flag, "option": option, "to": to})
 
 
 def size_limit(text: str) -> int:
-    """The bytes of a size such as 2g or 2Gi, both of which are binary; 0 means no limit. Raises ValueError."""
+    """Parse a size such as 2g or 2Gi (both powers of 1024) into bytes. 0 means no limit. Raises ValueError."""
     try:
         size = parse_size(text.removesuffix("i"))
     except ValueError:
@@ -44,7 +45,7 @@ def size_limit(text: str) -> int:
 
 
 def log_size(text: str) -> int:
-    """The number of bytes in Kubernetes' notation. Raises ValueError if it is too small for a log."""
+    """Parse a log size such as 10Mi into bytes. Raises ValueError if it is invalid or too small."""
     from knarr.control.api.formats.quantity import parse
 
     try:
@@ -57,20 +58,20 @@ def log_size(text: str) -> int:
 
 
 def age(text: str) -> str:
-    """A duration such as 24h, as it is written. Raises ValueError."""
+    """Validate a duration such as 24h, and return it unchanged. Raises ValueError."""
     duration_s(text)
     return text
 
 
 def registry_name(text: str) -> str:
-    """The name or the URL of a registry. Raises ValueError for a login, which all users would see in ``ps``."""
+    """Validate a registry name or URL. Raises ValueError if it has credentials, which ``ps`` would expose."""
     if "@" in text:
         raise ValueError("it must not contain a login: put the username and password into STATE_DIR/registries.toml")
     return text
 
 
 def endpoints(text: str) -> str:
-    """Client URLs of one etcd cluster, comma-separated, with their ports. Raises ValueError."""
+    """Validate a comma-separated list of etcd URLs, and add the default port where needed. Raises ValueError."""
     urls = []
     for word in filter(None, (word.strip() for word in text.split(","))):
         url = urlsplit(word)
@@ -84,7 +85,7 @@ def endpoints(text: str) -> str:
 
 
 def key_prefix(text: str) -> str:
-    """A key prefix. Raises ValueError for one that could collide with the keys of other applications."""
+    """Validate an etcd key prefix such as /knarr. Raises ValueError."""
     if text and (not text.startswith("/") or text.endswith("/") or f"{text}/".startswith(KUBERNETES)):
         raise ValueError(
             f"{text!r} is not a valid prefix such as /knarr: it must start with a slash, not end with one, and "
@@ -94,7 +95,7 @@ def key_prefix(text: str) -> str:
 
 
 def host_and_port(text: str) -> str:
-    """An address to listen on; empty for none. Raises ValueError."""
+    """Validate a ``HOST:PORT`` address. An empty string is also accepted. Raises ValueError."""
     host, _, port = text.rpartition(":")
     if text and not (host and "/" not in host and port.isdecimal() and 0 < int(port) < 65536):
         raise ValueError(f"{text} is not HOST:PORT, such as 0.0.0.0:2376")
@@ -102,7 +103,7 @@ def host_and_port(text: str) -> str:
 
 
 def host_names(text: str) -> str:
-    """Comma-separated DNS names and IP addresses, without blanks. Raises ValueError."""
+    """Validate and normalize a comma-separated list of DNS names and IP addresses. Raises ValueError."""
     names = [word.strip().lower() for word in text.split(",") if word.strip()]
     for name in names:
         if not re.fullmatch(r"(\*\.)?[a-z0-9:][a-z0-9.:-]*", name):
@@ -111,7 +112,7 @@ def host_names(text: str) -> str:
 
 
 def switches(text: str) -> str:
-    """Comma-separated NAME=true|false, without blanks. A name alone means true. Raises ValueError."""
+    """Normalize a comma-separated list of ``NAME=true|false``. A bare name means true. Raises ValueError."""
     pairs = []
     for word in filter(str.strip, text.split(",")):
         if not (match := re.fullmatch(r"\s*([\w./-]+)\s*(?:=\s*(true|false)\s*)?", word, re.IGNORECASE)):
@@ -121,7 +122,7 @@ def switches(text: str) -> str:
 
 
 def program_flag(text: str) -> str:
-    """A flag of another program, given with or without dashes, as ``--name=value``. Raises ValueError."""
+    """Normalize an extra flag for a Kubernetes binary, such as ``v=4``, to ``--v=4``. Raises ValueError."""
     if not text:
         return ""
     name, equals, value = text.lstrip("-").partition("=")
@@ -134,7 +135,7 @@ def program_flag(text: str) -> str:
 
 
 def policy_text(file: str) -> str:
-    """The content of an audit policy file; empty for no file. Raises ValueError."""
+    """Read and validate an audit policy file. An empty file name returns an empty string. Raises ValueError."""
     from knarr.control.api.security.auditpolicy import parse_rules
 
     try:

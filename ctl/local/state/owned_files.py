@@ -1,7 +1,7 @@
-"""Which entries of a state directory belong to knarr.
+"""Decides which files in a state directory belong to knarr.
 
-Users may choose a directory that has files of their own. Those are safe for two reasons: knarr does not start to use a
-directory in which one of its names is taken, and ``ctl down --purge`` removes only entries with these names.
+The directory may also contain the user's own files. To protect them, knarr refuses a new directory that has conflicting
+file names, and ``ctl down --purge`` deletes only the names that knarr uses.
 """
 
 import re
@@ -19,13 +19,13 @@ NAMES = frozenset(
         *("containers", "containers.lock", "containers.pending", "volumes", "networks", "events.jsonl", "docker-pki"),
     )
 )
-"""What this version or an earlier one creates directly in the state directory."""
+"""The names of the top-level files and directories that any version of knarr creates in a state directory."""
 SCRATCH_PREFIX = ".scratch-"
-"""For temporary directories, which a killed command leaves behind."""
+"""The name prefix of knarr's temporary files and directories in the state directory."""
 
 _DRAFTS = frozenset(Path(name).with_suffix(TEMP_SUFFIX).name for name in NAMES)
 _ENGINE_FILE = re.compile(r"[0-9a-f]{6}\.(?:sock|lock)")
-"""The socket and the lock of an engine: see ``knarr.cri_runtime.engine.own_socket``."""
+"""Matches the file names of a Docker engine's socket and lock. See ``knarr.cri_runtime.engine.own_socket``."""
 
 
 def is_owned(path: Path) -> bool:
@@ -36,17 +36,16 @@ def is_owned(path: Path) -> bool:
 
 
 def _may_be_prepared(layout: Layout, path: Path) -> bool:
-    """Whether users put this entry into a new state directory for knarr, such as an image store from a CI cache."""
+    """Return whether this entry may exist before the first start, such as an image store restored from a CI cache."""
     if path.name == "cri":
         return (path / "images" / "catalog.json").is_file() and [*path.iterdir()] == [path / "images"]
     return path == layout.registries or path.name == "demo"
 
 
 def check_unused(layout: Layout) -> None:
-    """Raise LocalClusterError if knarr has never used the state directory, and would overwrite or later delete
-    something in it.
+    """Refuse a new state directory that contains files that knarr would overwrite.
 
-    Raises OSError if the directory cannot be read.
+    Raises LocalClusterError, OSError.
     """
     if layout.settings.exists() or layout.rootless.exists() or not layout.state_dir.is_dir():
         return

@@ -1,10 +1,10 @@
-"""The cluster's certificates: one for each component with its identity in Kubernetes, and the CAs of cluster and store.
+"""Creates and renews the cluster's CAs and certificates.
 
-The API server's authorization uses CN as the user and O as the group. Files have mode 0600. Keys are ECDSA P-256,
-except that those of kubeconfigs are RSA, the only kind that the Java client fabric8 reads without a further library.
-``ensure_pki`` may run at every start: it keeps certificates with the same CA and names that are valid now and do not
-expire soon. A CA never changes its key: its certificate is reissued with a longer validity, so that everything it has
-signed, and every copy of the previous certificate, stays valid.
+A certificate's CN is its Kubernetes user, and its O is the group. Keys are ECDSA P-256, except that kubeconfigs get RSA
+keys, because the Java client fabric8 needs an extra library for anything else.
+
+``ensure_pki`` is safe to run at every start, since it keeps certificates that are still valid. Renewing a CA keeps its
+key, so existing certificates and copies of the CA continue to work.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,22 +29,22 @@ CA_LIFETIME = timedelta(days=3650)
 LEAF_LIFETIME = timedelta(days=365)
 RENEW_BEFORE = timedelta(days=30)
 SKEW = timedelta(minutes=5)
-"""How far the clock of a verifier may be behind."""
+"""How far new certificates are backdated, to allow for clock skew."""
 CA_VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
-"""Other hosts and kubeconfigs hold copies of a CA, which must stay valid however far the clock is set back."""
+"""The start of every CA's validity. It is 1970, so that the CA stays valid even if a clock is set back."""
 USER_PREFIX = "user-"
 RSA_BITS = 2048
 ADDONS_USER = "knarr:addons"
 KUBELET_CLIENT_USER = "kube-apiserver-kubelet-client"
 METRICS_SERVICE = "knarr-metrics"
-"""The Service in kube-system by whose name kube-apiserver verifies the certificate of the add-ons."""
+"""The name of the kube-system Service through which kube-apiserver reaches knarr's metrics API."""
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 @dataclass(frozen=True)
 class Identity:
-    """One certificate: file name, CN, O, and for servers their host names and addresses."""
+    """Describes a certificate to issue: its file name, user (CN), group (O) and subject alternative names."""
 
     name: str
     user: str
@@ -54,7 +54,7 @@ class Identity:
 
     @property
     def needs_rsa(self) -> bool:
-        """Whether its key goes into a kubeconfig."""
+        """Whether the key must be RSA. Keys in kubeconfigs must be, because some clients support nothing else."""
         return self.name == "admin" or self.name.startswith(USER_PREFIX)
 
 
@@ -116,8 +116,7 @@ class Authority:
 
 
 def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None) -> None:
-    """Make sure that ``directory`` has a valid CA and a certificate and key for each identity. Raises OSError if it
-    cannot be written."""
+    """Create or renew the cluster's CAs, certificates and keys as needed. Raises OSError."""
     now = now or datetime.now(UTC)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for name, signed in authorities(settings).items():
@@ -128,15 +127,15 @@ def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None)
 
 
 def check_authorities(directory: Path, settings: Settings) -> None:
-    """Raise OSError if a CA of a running cluster is unusable. ``ensure_pki`` would create one that nothing trusts."""
+    """Raise OSError if a CA is missing or damaged, so that a renewal does not replace it with an untrusted CA."""
     for name in authorities(settings):
         _require_ca(directory, name)
 
 
 def renew_users(directory: Path, is_revoked: Callable[[str, float], bool]) -> None:
-    """Reissue the certificates of ``issue_user`` that are due. Raises OSError.
+    """Renew the user certificates that expire soon or are otherwise invalid. Raises OSError.
 
-    ``is_revoked`` gets the user's name and the start of the certificate's validity; such certificates are left alone.
+    A certificate is skipped if ``is_revoked(user, valid_from)`` returns true.
     """
     now = datetime.now(UTC)
     for path in sorted(directory.glob(f"{USER_PREFIX}*.crt")):
@@ -154,10 +153,10 @@ def renew_users(directory: Path, is_revoked: Callable[[str, float], bool]) -> No
 
 
 def ensure_docker_pki(directory: Path, settings: Settings) -> None:
-    """Make sure that ``directory`` has the certificates of the engine's TCP port. Raises OSError.
+    """Create or renew the TLS certificates for the Docker API's TCP port. Raises OSError.
 
-    They have their own CA, because each client has root privileges. ``client/`` has a client's files under Docker's
-    names.
+    They have a separate CA, because Docker clients effectively have root access. The ``client/`` subdirectory contains
+    ca.pem, cert.pem and key.pem, as Docker expects.
     """
     now = datetime.now(UTC)
     (directory / "client").mkdir(parents=True, exist_ok=True)
@@ -182,7 +181,7 @@ def find_exposed_keys(directory: Path) -> list[Path]:
 
 
 def protect(directory: Path) -> list[Path]:
-    """Make ``directory`` and its keys private. Returns the keys that were not. Raises OSError."""
+    """Restrict ``directory`` and its keys to their owner, and return the keys that were exposed. Raises OSError."""
     keys = find_exposed_keys(directory)
     for path in keys:
         path.chmod(0o600)
@@ -200,7 +199,7 @@ def has_key(file: Path) -> bool:
 
 
 def has_authority(directory: Path, name: str) -> bool:
-    """Whether the CA ``name`` has a certificate and a key, so that ``ensure_pki`` keeps it. Raises OSError."""
+    """Return whether the CA ``name`` has a readable certificate and key. Raises OSError."""
     return _read_ca(directory, name) is not None
 
 
@@ -356,7 +355,8 @@ def _hosts_of(cert: x509.Certificate) -> set[x509.GeneralName]:
 
 
 def _write_pair(directory: Path, name: str, cert: x509.Certificate, key: PrivateKey, durable: bool) -> None:
-    """Write the key first. A crash in between leaves a pair that does not match, which is issued again."""
+    """Write a private key and its certificate."""
+    # A crash between the writes leaves a mismatched pair, which the next start reissues.
     write_private(directory / f"{name}.key", _pem(key), durable=durable)
     write_private(directory / f"{name}.crt", cert.public_bytes(serialization.Encoding.PEM), durable=durable)
 
@@ -368,5 +368,5 @@ def _pem(key: PrivateKey) -> bytes:
 
 
 def write_private(path: Path, content: bytes, *, durable: bool = True) -> None:
-    """Atomically write a file that only its owner may read. What the next start reissues need not be ``durable``."""
+    """Atomically write a file with mode 0600. If ``durable`` is false, skip the fsync."""
     replace_file(path, content, 0o600, durable=durable, shared=True)

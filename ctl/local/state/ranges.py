@@ -1,12 +1,12 @@
-"""The address ranges of a cluster: the numbered sets of ``--network``, and those that users name. Pure."""
+"""Computes and validates a cluster's pod and Service CIDRs. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Network
 
 NETWORKS = 50
-"""The number of sets, and so the largest number of clusters that run at the same time."""
+"""The number of values for ``--network``, which limits how many clusters can run at once."""
 FIRST_NETWORKS = 10
-"""The sets that every release has. Named clusters leave them to the others."""
+"""The number of ``--network`` values that older releases support. ``ctl kind`` clusters avoid these values."""
 LOAD_BALANCERS = IPv4Network("10.98.0.0/16")
 """The addresses of all clusters' load balancers."""
 NODE_PREFIX = 24
@@ -15,13 +15,13 @@ RESERVED = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16",
 
 
 def default_pods(network: int) -> str:
-    """The range of all pods in the set ``network``."""
+    """Return the default pod CIDR for a ``--network`` number."""
     first = 244 if network < FIRST_NETWORKS else 150
     return f"10.{first + network}.0.0/16"
 
 
 def default_services(network: int) -> str:
-    """The range of cluster IPs in the set ``network``."""
+    """Return the default Service CIDR for a ``--network`` number."""
     if network == 0:
         return "10.96.0.0/16"
     first = 100 if network < FIRST_NETWORKS else 110
@@ -29,18 +29,18 @@ def default_services(network: int) -> str:
 
 
 def node_range(pods: str, index: int) -> str:
-    """The range of one node, counted from 0, within that of all ``pods``."""
+    """Return the /24 subnet at the zero-based ``index`` within the cluster's pod CIDR."""
     first = IPv4Network(pods).network_address + (index << 32 - NODE_PREFIX)
     return f"{first}/{NODE_PREFIX}"
 
 
 def address_in(cidr: str, index: int) -> str:
-    """An address of a range, counted from 0."""
+    """Return the IP address at the zero-based ``index`` within a CIDR."""
     return str(IPv4Network(cidr).network_address + index)
 
 
 def node_count(pods: str) -> int:
-    """How many nodes can have a range within ``pods``."""
+    """Return how many /24 node subnets fit into the pod CIDR ``pods``."""
     return 1 << NODE_PREFIX - IPv4Network(pods).prefixlen
 
 
@@ -50,7 +50,7 @@ def pod_range(text: str) -> str:
 
 
 def service_range(text: str) -> str:
-    """Validate a range for Services, whose tenth address is that of the DNS. Raises ValueError."""
+    """Validate a Service CIDR. It must be a /28 or larger, because DNS uses its tenth address. Raises ValueError."""
     return _own_range(text, 28)
 
 
@@ -69,7 +69,7 @@ def _own_range(text: str, prefix_max: int) -> str:
 
 
 def find_overlap(own: Iterable[str], taken: Mapping[IPv4Network, str]) -> str:
-    """Describe the first of the ranges ``own`` that overlaps one of ``taken``, which has their owners; else ""."""
+    """Describe the first overlap between ``own`` and ``taken``, or return "". ``taken`` maps networks to owners."""
     for cidr in own:
         for other, owner in taken.items():
             if IPv4Network(cidr).overlaps(other):

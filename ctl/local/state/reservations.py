@@ -1,9 +1,7 @@
-"""Records which cluster of this host uses which network. A stopped cluster keeps its network, because its services
-and certificates have addresses in it.
+"""Records which cluster on this host uses which network, even while the cluster is stopped.
 
-Each bridge has a symbolic link to the settings of its cluster. A reboot removes the links. Their directory stays when
-it is empty: another cluster may be about to add a link, and removing it would detach the private tables that the
-machines of a lab have mounted on it.
+A reservation is a symlink from a bridge name to the cluster's settings file, and lasts until the next reboot. The
+directory is kept even when empty, because another cluster may be adding a link, and lab machines have mounts on it.
 """
 
 import json

@@ -67,7 +67,7 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
 
 
 def _stored_or_default(layout: Layout) -> tuple[Settings, bool]:
-    """The settings to start from, and whether they are the stored ones."""
+    """Return the stored settings and True, or the default settings and False if none are stored."""
     with suppress(PermissionError):  # the state directory may be another user's
         if layout.settings.exists():
             return read_settings(layout), True
@@ -75,7 +75,7 @@ def _stored_or_default(layout: Layout) -> tuple[Settings, bool]:
 
 
 def _check_no_node_is_removed(layout: Layout, settings: Settings, changes: Mapping[str, Any]) -> None:
-    """Raise LocalClusterError if ``changes`` would take nodes, or all hollow nodes, from a running cluster."""
+    """Raise LocalClusterError if ``changes`` would remove nodes, or all hollow nodes, from a running cluster."""
     nodes = changes.get("nodes") or settings.nodes  # check() reports --nodes 0 as out of range
     if nodes < settings.nodes and layout.run.exists():
         raise LocalClusterError(
@@ -86,7 +86,7 @@ def _check_no_node_is_removed(layout: Layout, settings: Settings, changes: Mappi
 
 
 def _audit_changes(layout: Layout, settings: Settings, changes: Mapping[str, Any]) -> dict[str, bool]:
-    """What the audit flags among ``changes`` imply. Raises LocalClusterError if the log cannot be turned off."""
+    """Validate the audit flags, and return ``{"audit": True}`` if a policy was given. Raises LocalClusterError."""
     is_turned_off = changes.get("audit") is False
     if changes.get("audit_policy"):
         if is_turned_off:
@@ -107,7 +107,7 @@ def _check_resize(layout: Layout, settings: Settings, specs: str) -> None:
 
 
 def _apply_published(layout: Layout, settings: Settings) -> Settings:
-    """The settings, updated with what the kubelet has received from the cluster since they were stored."""
+    """Update the settings with the load balancer range and API servers that the kubelet has saved to disk."""
     with suppress(OSError):
         settings = replace(settings, lan=layout.lan.read_text())
     if settings.joined and not settings.is_guest and not layout.run.exists():  # running components read the file
@@ -119,7 +119,7 @@ def _apply_published(layout: Layout, settings: Settings) -> Settings:
 
 
 def _with_current_address(layout: Layout, settings: Settings, requested: str | None) -> Settings:
-    """The settings with the address that this host has now, or with ``requested``."""
+    """Return the settings with the node IP set to ``requested``, or else to this host's current address."""
     has_other_hosts = bool(settings.joined) or layout.servers.exists()
     address = requested or _current_address(settings, has_other_hosts, is_running=layout.run.exists())
     interface = interface_of(address) or settings.card
@@ -136,9 +136,9 @@ def _with_current_address(layout: Layout, settings: Settings, requested: str | N
 
 
 def _current_address(settings: Settings, has_other_hosts: bool, is_running: bool) -> str:
-    """The stored address while the host has it, or otherwise the next one of its interface.
+    """Return the stored node IP if the host still has it, and otherwise another address of the same interface.
 
-    Other hosts may not reach another interface, so only a single-host cluster falls back to the default route.
+    A multi-host cluster avoids switching interfaces, because the other hosts may not be able to reach a different one.
     """
     stored = ip_address(settings.node_ip)
     if stored.is_loopback:  # it had no network; a running cluster keeps the address
@@ -159,9 +159,10 @@ def _current_address(settings: Settings, has_other_hosts: bool, is_running: bool
 
 
 def avoid_port_collisions(settings: Settings, others: Container[int]) -> Settings:
-    """The settings with ports that do not collide with those of clusters at the offsets ``others``. Pure.
+    """Shift the API ports slightly if they would collide with a cluster at one of the port offsets ``others``.
 
-    The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
+    The HTTP and gRPC ports are 1,000 apart, so offsets that differ by 1,000 collide. The two ports are shifted by
+    different amounts, so that shifted ports do not collide either.
     """
     distance = PORTS["apiserver"] - PORTS["rest"]
     # The gRPC API of the cluster below has this one's HTTP port, and the HTTP API of the one above has its gRPC port.
@@ -233,7 +234,7 @@ def _check_ports(settings: Settings) -> None:
 
 
 def _check_registry_port(settings: Settings) -> None:
-    """Raise LocalClusterError if the registry cannot borrow the port of ``--registry-port``. Pure."""
+    """Raise LocalClusterError if ``--registry-port`` is out of range or conflicts with another component."""
     port = settings.registry_port
     if not port:
         return
@@ -247,7 +248,7 @@ def _check_registry_port(settings: Settings) -> None:
 
 
 def _check_registry_port_is_unique(layout: Layout, settings: Settings) -> None:
-    """Raise LocalClusterError if a running cluster borrows the same port: a push could reach either registry."""
+    """Raise LocalClusterError if another running cluster uses the same registry port."""
     for directory in reserving_clusters():
         other = Layout(directory)
         try:
@@ -299,10 +300,10 @@ def free_network(
     networks: Iterable[int] = range(NETWORKS),
     avoided: Collection[IPv4Network] = (),
 ) -> int:
-    """The first of ``networks`` whose bridge no other cluster of this host has or is about to create.
+    """Choose and reserve a ``--network`` number whose bridge is not in use. Raises LocalClusterError.
 
-    Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``, or
-    overlap ``avoided`` or the ranges that the user has chosen for another cluster.
+    Networks that overlap ``needed``, ``avoided`` or another cluster's custom CIDRs are the last resort. Networks of
+    stopped clusters are also avoided if possible.
     """
     candidates = {network: Settings(node_name="", node_ip="", network=network) for network in networks}
     needed_ranges = [IPv4Network(address) for address in needed]
