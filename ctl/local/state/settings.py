@@ -50,7 +50,7 @@ PORTS = {
     "registry": 10262,
     "registry-borrowed": 5000,
 }
-"""The port of each listener, without the offset."""
+"""The default port of each component, before ``--port-offset`` is added."""
 
 NODES_MAX = 50
 """The largest number of nodes on one host."""
@@ -63,9 +63,9 @@ GRACE_S_MIN = 15.0
 
 @dataclass(frozen=True)
 class Settings:
-    """All settings of this host. Those with a flag come first, in the order of ``ctl up --help``.
+    """The cluster settings of this host. Fields that have a flag come first, in the order of ``ctl up --help``.
 
-    ``ctl up`` refuses a change that gives a running component other flags, and asks for ``ctl down``.
+    A setting that affects a running component can be changed only after ``ctl down``.
     """
 
     node_name: str = setting(
@@ -100,7 +100,7 @@ class Settings:
         "mount=HOST_PATH:NODE_PATH[:ro][:rslave], port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp].",
         type=normalize, multiple=True, metavar="[N:]KEY=VALUE,...", to=(BACKUPS,),
     )  # fmt: skip
-    """The values of the flag, separated by blanks."""
+    """All ``--node-spec`` values, separated by spaces."""
     hollow: int = setting(
         0, "--hollow",
         "Number of additional nodes that run no containers, for tests of schedulers and operators; default none.",
@@ -190,7 +190,7 @@ class Settings:
         None, "--encrypt-secrets/--no-encrypt-secrets", "Encrypt secrets in the store (default off).",
         to=(PLANES, BACKUPS),
     )  # fmt: skip
-    """False: the apiserver no longer encrypts, but it still decrypts."""
+    """Whether Secrets are encrypted. False still decrypts old data, and None means that it was never configured."""
     store: str = setting(
         "", "--store-endpoints",
         "Keep all objects in this existing etcd cluster, instead of the built-in store.",
@@ -208,7 +208,7 @@ class Settings:
     log_files: int = setting(
         5, "--log-max-files", "Number of log files to keep per component; default 5.", type=cli.at_least(1), metavar="N"
     )
-    """The current file counts, too."""
+    """The number of log files to keep per component, including the current file."""
     history: str = setting(
         "", "--history", "Keep the versions of all objects for this time, such as 24h; default 3h.",
         type=age, metavar="TIME",
@@ -221,7 +221,7 @@ class Settings:
         "", "--audit-policy", "Record what this audit Policy selects; default the metadata of all requests.",
         type=policy_text, metavar="FILE", to=(PLANES, BACKUPS),
     )  # fmt: skip
-    """The policy itself, not the name of its file."""
+    """The contents of the audit policy file."""
     kubernetes_dir: str = setting(
         "", "--kubernetes",
         "Run Kubernetes' own API server, controller manager and scheduler: a version to download, such as 1.34, or a "
@@ -248,42 +248,43 @@ class Settings:
         "", "--kube-scheduler-arg", "Additional flag for kube-scheduler; repeatable.",
         type=program_flag, multiple=True, metavar="NAME=VALUE", to=(BACKUPS,),
     )  # fmt: skip
-    """These three hold the flags as a shell would quote them."""
+    """The extra flags for kube-scheduler, as one shell-quoted string."""
 
     kubernetes_version: str = setting("", to=(NODES, BACKUPS))
-    """The version of the programs of ``--kubernetes``, such as 1.34.3; empty with knarr's control plane."""
+    """The upstream Kubernetes version, such as 1.34.3, or an empty string for knarr's own control plane."""
     cluster_name: str = ""
-    """The name of a cluster of ``ctl kind``."""
+    """The cluster's name if it was created by ``ctl kind``, and otherwise empty."""
     docker_socket: str = ""
-    """The socket of the Docker daemon whose containers the nodes of such a cluster reach by name, as registries."""
+    """The Docker socket that a ``ctl kind`` cluster uses to look up registry containers by name."""
     watch_cache: bool = True
-    """Whether kube-apiserver may cache. On an old etcd its cache lags behind, and new watches time out."""
+    """Whether kube-apiserver's watch cache is enabled. With an old etcd, the cache lags and watches time out."""
     card: str = ""
-    """The network interface with ``node_ip``. When the host loses that address, it takes the interface's next one."""
+    """The name of the network interface that has the node's IP address."""
     moved_from: str = ""
     """The former addresses of this host, comma-separated, until all other hosts know the new one."""
     rest_step: int = 0
     api_step: int = 0
-    """The number that is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by
-    1,000 has the usual one. The store's peer port moves with the gRPC API's: other hosts compute one from the
-    other."""
+    """An extra offset for the gRPC API's port, used to avoid a collision with another cluster.
+
+    The store's peer port gets the same offset, because other hosts derive it from the API's port.
+    """
     rest_postponed: bool = False
     """Whether the HTTP API is off only because its port was taken, so that the next start tries again."""
     tokens: bool = setting(False, to=(BACKUPS,))
-    """Whether service accounts get tokens. This is on from the first use of ``rest``, even if ``rest`` is turned off
-    later: pods from that time need tokens to start again."""
+    """Whether service account tokens are issued. Once enabled, this stays on, because existing pods need tokens."""
     joined: str = ""
-    """The API server of the cluster that this host has joined; empty if it has its own. A URL if it is not a knarr
-    cluster, and has only Kubernetes' HTTP API."""
+    """The API servers of the cluster that this host has joined as a worker, or empty on a control plane.
+
+    For a non-knarr cluster, this is an ``https://`` URL.
+    """
     dns: str = ""
-    """The DNS of such a cluster."""
+    """The cluster DNS address, if this host has joined a non-knarr cluster."""
     proxy: bool = True
-    """Whether this host has a proxy. Such a cluster may run its own on each node."""
+    """Whether this host runs knarr's service proxy. It does not if the joined cluster provides kube-proxy."""
     members: str = ""
-    """The control planes when this host joined, as NAME=URL,... with the URLs of their members of the store;
-    empty while there are no others."""
+    """The initial store members as ``NAME=URL,...``. This is empty until more control planes are allowed to join."""
     restored: bool = False
-    """Whether the cluster was restored from a backup. Its nodes have their addresses already."""
+    """Whether the cluster was restored from a backup, in which case its nodes already have pod CIDRs."""
     runtime: str = ""
     """The CRI socket of an external runtime, as a URL; empty for the built-in runtime."""
     has_node: bool = True
@@ -291,7 +292,7 @@ class Settings:
 
     @property
     def control_plane(self) -> ControlPlane:
-        """The control plane of the cluster. A worker does not learn of upgrades, so it does not know the version."""
+        """The kind and version of the cluster's control plane. The version is unknown on worker nodes."""
         is_upstream = bool(self.kubernetes_version) or self.is_guest
         version = "" if self.joined else self.kubernetes_version
         return ControlPlane(is_upstream, version, self.kubernetes_dir)
@@ -303,12 +304,12 @@ class Settings:
 
     @property
     def api_server(self) -> str:
-        """What the clients on this host connect to: the gRPC API, or else the URL of the HTTP API."""
+        """The API endpoint for local clients: the gRPC address if there is one, and otherwise the HTTPS URL."""
         first = self.address("apiserver").partition(",")[0]
         return self.grpc_server or f"https://{first.removeprefix('https://')}"
 
     def port(self, listener: str) -> int:
-        """The port of one listener of ``PORTS``."""
+        """Return the port of a listener, such as "apiserver" or "store", with all offsets applied."""
         if listener == "apiserver" and self.kubernetes_version:  # kube-apiserver has only one
             listener = "rest"
         if listener == "rest" and self.api_port:
@@ -321,24 +322,23 @@ class Settings:
         return PORTS[listener] + self.port_offset + steps.get(listener, 0)
 
     def address(self, listener: str) -> str:
-        """``host:port`` of one listener. It is on loopback, except the kubelet's, which is on the node's address, and
-        the API server of a cluster that this host has joined."""
+        """Return the ``host:port`` at which clients on this host reach a listener, such as "apiserver"."""
         if listener == "apiserver" and self.joined:
             return self.joined
         return self.at(self.node_ip if listener == "kubelet" else "127.0.0.1", listener)
 
     def at(self, host: str, listener: str) -> str:
-        """``host:port`` of one listener on the address ``host``."""
+        """Return ``host:port`` for the given host and listener name."""
         return f"[{host}]:{self.port(listener)}" if ":" in host else f"{host}:{self.port(listener)}"
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses by which the cluster may know this host."""
+        """This host's current IP address, preceded by any old addresses that other hosts may still use."""
         return [address for address in (*self.moved_from.split(","), self.node_ip) if address]
 
     @property
     def wireguard_port(self) -> int:
-        """The UDP port for encrypted traffic: usually WireGuard's, another one for each additional cluster."""
+        """The UDP port for WireGuard traffic, which is different for each cluster on this host."""
         return 51820 + self.network
 
     @property
@@ -354,14 +354,14 @@ class Settings:
 
     @property
     def has_registry(self) -> bool:
-        """Whether this host runs the local registry. Scripts for kind start and announce their own."""
+        """Whether this host runs the local image registry. A ``ctl kind`` cluster runs it only as a mirror."""
         return self.is_founding_host and (not self.cluster_name or bool(self.mirror))
 
     @property
     def borrowed_port(self) -> int:
-        """The port of localhost that leads to the local registry while nothing else uses it; 0 if there is none.
+        """The registry's optional extra port on localhost, usually 5000, or 0 if it is disabled.
 
-        It is for the user's scripts. knarr itself uses ``address("registry")``, which never leads to another registry.
+        Any other program can take this port over, so knarr itself always uses the registry's main port.
         """
         return self.port("registry-borrowed") if self.has_registry and self.has_node else 0
 
@@ -372,8 +372,7 @@ class Settings:
 
     @property
     def store_peer(self) -> str:
-        """The URL at which other members of the store reach this host's. With etcd there is none, and the URL only
-        locates the control plane."""
+        """The peer URL of this host's store member. With an external etcd, the URL only identifies the host."""
         return f"https://{self.at(self.node_ip if self.members else '127.0.0.1', 'store-peer')}"
 
     @property
@@ -392,7 +391,7 @@ class Settings:
         return self.node_range(0)
 
     def node_range(self, index: int) -> str:
-        """Addresses for the pods of a runtime on this host, counted from 0; if negative, from the end."""
+        """Return the /24 pod subnet at the zero-based ``index``. A negative index counts from the end."""
         pods = address_ranges.default_pods(self.network) if self.is_guest else self.cluster_cidr
         return address_ranges.node_range(pods, index % address_ranges.node_count(pods))
 
@@ -402,14 +401,13 @@ class Settings:
 
     @property
     def ip_for_pods(self) -> str:
-        """This host's address for pods. Without a network, it is that of the built-in runtime's bridge."""
+        """The IP address at which pods reach this host. If the host is offline, this is the bridge's address."""
         has_bridge_only = ip_address(self.node_ip).is_loopback and self.has_node and not self.runtime
         return address_ranges.address_in(self.pod_cidr, 1) if has_bridge_only else self.node_ip
 
     @property
     def external_runtime_cidr(self) -> str:
-        """Addresses for pods of a node with an external runtime. They are separate from those of the built-in runtime,
-        which ``ctl image`` and ``ctl container`` start alongside it."""
+        """The pod CIDR for an external runtime. The built-in runtime may run too, so it has a different range."""
         return self.node_range(-1)
 
     @property
@@ -419,7 +417,7 @@ class Settings:
 
     @property
     def service_cidr(self) -> str:
-        """Cluster IPs."""
+        """The CIDR from which Services get their cluster IPs."""
         return self.services or address_ranges.default_services(self.network)
 
     @property
@@ -436,7 +434,7 @@ class Settings:
 
     @property
     def load_balancer_cidr(self) -> str:
-        """Addresses of services of type LoadBalancer. A cluster that does not run knarr assigns them itself."""
+        """The CIDR for LoadBalancer Services, or an empty string if this host has joined a non-knarr cluster."""
         if self.is_guest:
             return ""
         return f"10.98.{self.network}.0/24"
@@ -448,25 +446,25 @@ class Settings:
 
 
 def flag(name: str, **changes: object) -> cli.Parameter:
-    """The option that the setting ``name`` declares. ``changes``: attributes that differ in one command."""
+    """Return the command-line option for the setting ``name``. ``changes`` overrides the option's attributes."""
     declared = Settings.__dataclass_fields__[name].metadata
     return cli.option(declared["flag"], name, **declared["option"] | changes)
 
 
 def flags(first: str, last: str = "") -> Callable[..., Any]:
-    """A decorator that adds the options of the settings from ``first`` to ``last``, by default to the end."""
+    """Return a decorator that adds the options for the ``Settings`` fields from ``first`` to ``last``, inclusive."""
     names = [field.name for field in fields(Settings) if field.metadata.get("flag")]
     return cli.options(*map(flag, names[names.index(first) : names.index(last or names[-1]) + 1]))
 
 
 def settings_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Those of the settings ``values`` that go to ``receiver``. Pure."""
+    """Filter ``values`` to the settings that are copied to ``receiver``: nodes, control planes or backups."""
     names = {field.name for field in fields(Settings) if receiver in field.metadata.get("to", ())}
     return {name: value for name, value in values.items() if name in names}
 
 
 def store_of(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
-    """The URLs at which clients of the store reach it, and their credentials. Pure."""
+    """Return the store's client URLs, and the TLS credentials for connecting to it."""
     if not settings.store:
         return [f"https://{settings.store_client}"], layout.tls(STORE_CLIENT)
     tls = replace(layout.tls(ETCD), go_rules=True) if settings.store.startswith("https:") else None

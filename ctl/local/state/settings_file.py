@@ -1,4 +1,4 @@
-"""Reads and writes X/up.json, in which a cluster's settings are stored. Other releases read this file, too."""
+"""Reads and writes up.json, the cluster's settings file. The format must stay compatible with other releases."""
 
 import json
 from dataclasses import asdict, fields
@@ -10,8 +10,10 @@ from knarr.ctl.local.state.upgrade_notes import mark_current
 from knarr.storage.files import replace_file
 
 UPSTREAM_NODE_NAME = "kubernetes_node_name"
-"""The stored name of ``node_name`` in a cluster of ``--kubernetes``. Releases without that flag ignore unknown
-settings, and would run their own API server on Kubernetes' data, but they refuse a file without ``node_name``."""
+"""The JSON key that replaces ``node_name`` for a cluster created with ``--kubernetes``.
+
+Older releases reject a file without ``node_name``, which keeps them from running their API server on Kubernetes' data.
+"""
 
 
 def read_settings(layout: Layout) -> Settings:

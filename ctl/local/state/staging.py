@@ -25,10 +25,10 @@ JOURNAL = f"{SCRATCH_PREFIX}journal"
 
 @contextmanager
 def staged(layout: Layout) -> Iterator[Layout]:
-    """Yield an empty state directory, whose entries are moved to that of ``layout`` if the block succeeds.
+    """Yield an empty staging directory, and move its contents into the state directory if the block succeeds.
 
-    The caller holds the lock, and the block writes the settings. Entries with ``SCRATCH_PREFIX`` are discarded. Raises
-    LocalClusterError, OSError.
+    The caller must hold the cluster's lock, and the block must write the settings file. Entries named ``.scratch-*``
+    are discarded. Raises LocalClusterError, OSError.
     """
     stage = Layout(layout.state_dir / STAGE)
     make_directory(stage.state_dir, 0o700)
@@ -61,7 +61,7 @@ def _commit(stage: Layout, layout: Layout) -> None:
 
 
 def roll_back(layout: Layout) -> None:
-    """Remove what an incomplete :func:`staged` block has left. The caller holds the lock. Raises OSError."""
+    """Undo a partly applied restore, and remove its staging directory. Requires the cluster's lock. Raises OSError."""
     stage = Layout(layout.state_dir / STAGE)
     if not stage.state_dir.exists():
         return

@@ -61,7 +61,7 @@ def _check_ranges(settings: Settings) -> None:
 
 
 def check_unchanged(before: Settings, after: Settings) -> None:
-    """Raise LocalClusterError if an existing cluster would get other ranges, or its nodes other names. Pure."""
+    """Raise LocalClusterError if the new settings change an existing cluster's CIDRs, node networks or node names."""
     kept_numbers = range(2, min(before.nodes, after.nodes) + 1)
     is_renamed = any(before.spec_of(number).name != after.spec_of(number).name for number in kept_numbers)
     changes = {
@@ -75,8 +75,10 @@ def check_unchanged(before: Settings, after: Settings) -> None:
 
 
 def check_free_ranges(layout: Layout, settings: Settings) -> None:
-    """Raise LocalClusterError if a cluster that is about to start would take addresses from a running one, or if it
-    has ranges of the user's choice that would take addresses from the host."""
+    """Raise LocalClusterError if custom CIDRs conflict with a running cluster or with the host's networks.
+
+    Also check that ports are published only on addresses that this host has.
+    """
     chosen = _chosen(settings)
     devices = {name for _, name in socket.if_nameindex()}
     for directory, other in _other_clusters(layout):

@@ -1,16 +1,13 @@
-"""Records the long commands that change a cluster, so that later commands can report one that was interrupted.
+"""Detects long-running commands that were interrupted, so that later commands can warn about them.
 
-A record is an empty file with the name of an :class:`Operation`, which its command keeps locked:
+While such a command runs, it holds a lock on an empty marker file. An unlocked marker therefore means an interruption.
 
-| the command | its record |
-| --- | --- |
-| is running | is locked, and so is not reported |
-| succeeds | is removed, with the unlocked records that it settles (:func:`settles`) |
-| prints an error, or has undone its work | is removed, unless an earlier attempt had left it |
-| is stopped by a signal, or fails without a terminal | stays, and the kernel unlocks it |
+- If the command succeeds, it removes its marker, and any older markers that are now obsolete.
+- If it reports an error or undoes its work, it removes its marker, unless an earlier attempt was also interrupted.
+- If it is killed, or fails after losing its terminal, the marker stays.
 
-The directory of the records exists only while it has some, so other commands need one system call to find none.
-Recording is best effort, because a full disk must not prevent ``ctl down``.
+The marker directory is removed when empty, so that the usual check takes one system call. Errors in writing a marker
+are ignored, because a full disk must not prevent ``ctl down``.
 """
 
 import fcntl
@@ -28,17 +25,17 @@ from knarr.storage.files import make_directory, sync_directory
 
 @dataclass(frozen=True)
 class Operation:
-    """A long command."""
+    """A long-running command whose interruption is reported to the user later."""
 
     name: str
-    """The file name of its record. It is a stored format."""
+    """The name of the operation's marker file. It must stay the same across releases."""
     command: str
     advice: str
-    """What an interruption may have left, and the remedy."""
+    """A message that explains the effect of an interruption, and how to recover."""
     settled_by: tuple[str, ...]
-    """The names of the other operations after which nothing of an interruption is left."""
+    """The names of other operations that, if they succeed, clear the warning about this operation."""
     advice_without_cluster: str = ""
-    """Replaces ``advice`` if the state directory has no settings, where 'ctl up' would create a new cluster."""
+    """The message to show instead of ``advice`` if no cluster exists in the state directory."""
 
 
 UP = Operation("up", "ctl up", "components may be missing: run it again, or run 'ctl down'", ("down",))
@@ -101,7 +98,7 @@ class Attempt:
     is_resumed: bool
     """Whether an earlier attempt was interrupted."""
     is_undone: bool = False
-    """The command sets this if an interruption leaves nothing to repair."""
+    """Whether the command has rolled back its changes, so that an interruption needs no warning."""
 
 
 def settles(finished: Operation, earlier: Operation) -> bool:
@@ -117,7 +114,7 @@ def keeps_record(attempt: Attempt, failure: BaseException, is_output_lost: bool)
 
 @contextmanager
 def recorded(directory: Path, operation: Operation) -> Iterator[Attempt]:
-    """Record ``operation`` during the block. ``directory`` is a state directory, or that of a lab."""
+    """Mark ``operation`` as in progress in ``directory`` during the block, so that an interruption can be detected."""
     attempt = Attempt(is_resumed=operation in interrupted(directory))
     with ExitStack() as stack:
         with suppress(OSError):
@@ -133,17 +130,17 @@ def recorded(directory: Path, operation: Operation) -> Iterator[Attempt]:
 
 
 def settle(directory: Path, finished: Operation) -> None:
-    """Remove the records that the success of an operation makes obsolete."""
+    """Clear the interruption warnings that no longer apply now that ``finished`` has succeeded."""
     _remove(directory, [earlier for earlier in interrupted(directory) if settles(finished, earlier)])
 
 
 def interrupted(directory: Path) -> list[Operation]:
-    """The operations that have a record, but are no longer running."""
+    """Return the operations that were started in ``directory`` and then interrupted."""
     return [operation for operation in OPERATIONS if _is_abandoned(directory / UNFINISHED / operation.name)]
 
 
 def warnings(directory: Path) -> list[str]:
-    """A line for each interrupted operation."""
+    """Return a warning message for each interrupted operation."""
     lines = []
     for operation in interrupted(directory):
         advice = operation.advice
@@ -154,10 +151,11 @@ def warnings(directory: Path) -> list[str]:
 
 
 def _create(record: Path, stack: ExitStack) -> None:
-    """Create a record that is locked until ``stack`` is closed. It gets its name only then. Raises OSError."""
+    """Create a marker file, and keep it locked until ``stack`` is closed. Raises OSError."""
     make_directory(record.parent, 0o755)
     draft = record.with_name("draft")  # the same for all, so that the next command removes an abandoned one
     file = stack.enter_context(draft.open("wb"))
+    # Lock before the rename, so that no other command sees an unlocked marker.
     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     draft.rename(record)
     sync_directory(record.parent)

@@ -1,7 +1,7 @@
-"""What users must know after an upgrade. docs/upgrading.md has a row with the title of each note.
+"""Prints notes about behavior changes after an upgrade. docs/upgrading.md lists each note by its title.
 
-The state directory records the titles that are no longer due: those of the version that created it, and those that
-were printed or did not apply. So each note appears once, on the hosts that it concerns, and titles must not change.
+A note is shown once, and only on hosts that it affects. The state directory records the handled notes by title, so
+titles must never change.
 """
 
 from collections.abc import Callable, Iterator
@@ -14,7 +14,7 @@ from knarr.storage.files import replace_file
 
 @dataclass(frozen=True)
 class Note:
-    """A visible change. ``applies`` inspects the state directory as the older version left it."""
+    """An upgrade note. ``applies`` checks the state directory to decide whether the note affects this host."""
 
     title: str
     applies: Callable[[Layout], bool]
@@ -22,7 +22,7 @@ class Note:
 
 
 def _has_one_ca(layout: Layout) -> bool:
-    """Whether a control plane of a version in which the store used the cluster's CA ran here."""
+    """Return whether the state directory is from a version in which the store shared the cluster's CA."""
     return (layout.pki / "store.crt").exists()
 
 
@@ -212,13 +212,13 @@ NOTES = (
 
 
 def mark_current(layout: Layout) -> None:
-    """Record that no note of this version is due. Raises OSError."""
+    """Record all current upgrade notes as handled, so that they are not shown later. Raises OSError."""
     replace_file(layout.upgrade_notes, "".join(f"{note.title}\n" for note in NOTES), durable=True)
 
 
 @contextmanager
 def report_after(layout: Layout, report: Callable[[str], None]) -> Iterator[None]:
-    """Report the notes that are due, after the block has started this version. Raises OSError."""
+    """After the block succeeds, report the applicable upgrade notes that have not been shown yet. Raises OSError."""
     past: list[str] = []
     with suppress(FileNotFoundError):
         past = layout.upgrade_notes.read_text(errors="replace").splitlines()

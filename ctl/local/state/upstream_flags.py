@@ -26,7 +26,7 @@ REPLACEMENTS = {
     "advertise-address": "--node-ip",
     "service-cluster-ip-range": "--service-cidr",
 }
-"""The flags of ``ctl up`` that change a fixed flag."""
+"""Maps Kubernetes flags that users may not override to the ``ctl up`` flags to use instead."""
 
 
 def apiserver(cluster: LocalCluster, audit_policy: Path) -> list[str]:

@@ -1,4 +1,4 @@
-"""Finds the NSS databases of the user's browsers. With sudo, the user is the one who has run it."""
+"""Finds the NSS certificate databases of the user's browsers. Under sudo, it searches the invoking user's home."""
 
 import os
 import pwd
@@ -26,26 +26,26 @@ FIREFOX_ROOTS = (
     ".librewolf",
     ".var/app/*/.librewolf",
 )
-"""The directories that have a ``profiles.ini``, and usually the profiles."""
+"""Glob patterns for Firefox's data directories, relative to the user's home."""
 PROFILE_PATH = re.compile(rb"^[ \t]*Path=([^\r\n\0]+)", re.MULTILINE)
-"""A line of ``profiles.ini``. The path is absolute, or relative to that file."""
+"""Matches a ``Path=`` line in Firefox's ``profiles.ini``."""
 
 
 class Databases(NamedTuple):
-    """The directories of the databases, and a sentence for each browser or profile that is left out."""
+    """The browsers' certificate database directories, and a message for each skipped browser or profile."""
 
     directories: list[Path]
     omissions: list[str]
 
 
 def sudo_user() -> int:
-    """The user who has run this process with sudo; otherwise 0."""
+    """Return the UID of the user who ran sudo, or 0 if this process was not started through sudo."""
     user = os.environ.get("SUDO_UID", "")
     return int(user) if user.isdecimal() and not os.geteuid() else 0
 
 
 def find_databases() -> Databases:
-    """The databases of Chromium, and those of all Firefox profiles."""
+    """Find the certificate databases of Chromium and of all Firefox profiles."""
     user = sudo_user()
     home = Path(pwd.getpwuid(user).pw_dir) if user else Path.home()
     firefox = _find_firefox(home)

@@ -1,4 +1,7 @@
-"""The record of what ``ctl trust`` has added. An entry is written before its change, and removed after its undo."""
+"""Records which certificates ``ctl trust`` has installed in which trust stores.
+
+An entry is written before the certificate is installed, and deleted after it is removed, so that undo survives a crash.
+"""
 
 import fcntl
 import json
@@ -20,7 +23,7 @@ SYSTEM = "system"
 
 
 class Entry(NamedTuple):
-    """A certificate in a store. ``is_complete``: the store has accepted it."""
+    """A certificate that was added to a trust store. ``is_complete`` is false until the installation succeeds."""
 
     kind: str
     directory: str
@@ -29,7 +32,7 @@ class Entry(NamedTuple):
 
 
 def fingerprint_of(pem: str) -> str:
-    """The SHA-256 of a certificate; empty if the text is not exactly one. Pure."""
+    """Return a PEM certificate's SHA-256 fingerprint, or "" unless the text contains exactly one certificate."""
     try:
         return sha256(ssl.PEM_cert_to_DER_cert(pem)).hexdigest() if pem.count("-----BEGIN") == 1 else ""
     except ValueError:
@@ -37,13 +40,13 @@ def fingerprint_of(pem: str) -> str:
 
 
 def record_path() -> Path:
-    """The file of the record. It may not exist."""
+    """Return the path of trust.json, which lists the certificates that ``ctl trust`` has installed."""
     return user_directory() / "trust.json"
 
 
 @contextmanager
 def locked_record() -> Iterator[None]:
-    """Wait for other runs of ``ctl trust``, which would overwrite this one's entries. Raises OSError."""
+    """Hold a lock that keeps concurrent ``ctl trust`` commands from overwriting trust.json. Raises OSError."""
     make_directory(user_directory(), 0o700)
     fd = os.open(user_directory(), os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -54,7 +57,7 @@ def locked_record() -> Iterator[None]:
 
 
 def read_record() -> list[Entry]:
-    """The entries. Raises CtlError."""
+    """Read the list of certificates that ``ctl trust`` has installed. Raises CtlError."""
     path = record_path()
     try:
         stored = json.loads(path.read_bytes())
@@ -71,7 +74,7 @@ def read_record() -> list[Entry]:
 
 
 def write_record(entries: Sequence[Entry]) -> None:
-    """Replace the entries. Raises OSError."""
+    """Save the list of installed certificates, or delete the file if the list is empty. Raises OSError."""
     path = record_path()
     if not entries:
         return path.unlink(missing_ok=True)

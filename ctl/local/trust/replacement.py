@@ -24,19 +24,22 @@ REMEDY = "run 'ctl trust' to replace it"
 
 
 def superseded_entries(ca: "LocalCA", entries: Sequence[Entry]) -> list[Entry]:
-    """The entries of the CA that ``ca`` replaces. Those of any other CA may serve another cluster."""
+    """Return the trust store entries for the old CA that ``ca`` replaces."""
     previous = fingerprint_of(ca.previous_pem)
     return [entry for entry in entries if entry.fingerprint == previous]
 
 
 def may_activate(superseded: Sequence[Entry], accepted: Collection[Path], failed: Collection[Path]) -> bool:
-    """Whether servers may switch to the successor: a store has accepted it, and none that trusts the old CA failed."""
+    """Return whether it is safe to switch to the new CA.
+
+    At least one trust store must have accepted it, and no store that trusts the old CA may have failed.
+    """
     would_break = any(entry.is_complete and Path(entry.directory) in failed for entry in superseded)
     return bool(accepted) and not would_break
 
 
 def describe_outdated(ca: "LocalCA", entries: Sequence[Entry]) -> str:
-    """Why the user must run ``ctl trust`` again; empty if there is nothing to replace."""
+    """Return a message if the CA from knarr 0.3 is still in use or still trusted, and otherwise an empty string."""
     if ca.is_legacy:
         return LEGACY
     directories = [entry.directory for entry in superseded_entries(ca, entries) if entry.is_complete]

@@ -1,6 +1,6 @@
-"""Changes the trust stores of this host with their own tools.
+"""Adds certificates to the browser and system trust stores, and removes them again.
 
-A certificate is identified by its fingerprint, never by its name, so no other one can be replaced or removed.
+Certificates are matched by fingerprint rather than by name, so that an unrelated certificate is never removed.
 """
 
 import os
@@ -24,17 +24,17 @@ SYSTEM_LAYOUTS = {
     "/etc/pki/trust/anchors": ("update-ca-certificates",),  # SUSE
     DEBIAN_ANCHORS: ("update-ca-certificates",),
 }
-"""The directory for additional CAs, and the command that rebuilds the bundles from it."""
+"""Maps each distribution's directory for extra CAs to the command that rebuilds its CA bundles."""
 LINKS = Path("/etc/ssl/certs")
-"""Debian's command links each certificate here, and keeps the links to one that is gone."""
+"""The directory in which Debian's update-ca-certificates creates symlinks. It does not remove stale links."""
 HOOKS = Path("/etc/ca-certificates/update.d")
-"""Debian's command reports new certificates to these programs, which fill other stores, but not one that is gone."""
+"""The hooks of Debian's update-ca-certificates, which update other trust stores such as Java's."""
 HOOK_NAME = re.compile(r"[\w-]+", re.ASCII)
-"""run-parts ignores other files, such as backups."""
+"""Matches the file names that run-parts executes."""
 JAVA_KEYSTORE = Path("/etc/ssl/certs/java/cacerts")
 ADMIN_PATH = "/usr/sbin:/sbin"
 NSS_ENTRY = re.compile(r"^(\S.*?) +(\w*),\w*,\w* *$", re.MULTILINE)
-"""A line of ``certutil -L``: the nickname, and the trust for TLS servers."""
+"""Matches a line of ``certutil -L``, and captures the nickname and the TLS trust flags."""
 
 
 def name_of(fingerprint: str) -> str:
@@ -44,17 +44,17 @@ def name_of(fingerprint: str) -> str:
 
 @dataclass(frozen=True)
 class BrowserStore:
-    """An NSS database, as Chromium and each profile of Firefox have one. The methods raise CtlError and OSError."""
+    """The NSS certificate database of Chromium or of a Firefox profile. Methods raise CtlError and OSError."""
 
     directory: Path
     kind: ClassVar[str] = BROWSER
 
     def describe(self, fingerprint: str) -> str:
-        """What ``add`` changes."""
+        """Describe the certificate's entry in this database, for a message to the user."""
         return f"the entry {name_of(fingerprint)} of the browser's database {self.directory}"
 
     def has(self, fingerprint: str) -> bool:
-        """Whether it trusts a certificate, under any name."""
+        """Return whether the database trusts the certificate with this fingerprint."""
         return any(self._holds(name, fingerprint) for name, trust in self._entries() if "C" in trust)
 
     def add(self, file: Path, fingerprint: str) -> None:
@@ -65,7 +65,7 @@ class BrowserStore:
         self._certutil("-A", "-n", name_of(fingerprint), "-t", "C,,", "-a", input=file.read_text())
 
     def remove(self, fingerprint: str) -> None:
-        """Remove a certificate, if it is there. NSS may have kept the name of a copy that it had before."""
+        """Remove the certificate with this fingerprint, whatever its nickname is."""
         for name, trust in self._entries():
             if ("C" in trust or name == name_of(fingerprint)) and self._holds(name, fingerprint):
                 self._certutil("-D", "-n", name)
@@ -83,7 +83,7 @@ class BrowserStore:
         return _run([program, "-d", f"sql:{self.directory}", *arguments], **self._owner(), **options)
 
     def _owner(self) -> dict[str, Any]:
-        """Root acts as the owner of the directory, whose browser must be able to write to the files afterwards."""
+        """Return the subprocess options that make root run as the database's owner, so that files stay writable."""
         if os.geteuid():
             return {}
         status = next(path for path in (self.directory, *self.directory.parents) if path.exists()).stat()
@@ -92,18 +92,18 @@ class BrowserStore:
 
 @dataclass(frozen=True)
 class SystemStore:
-    """A directory of ``SYSTEM_LAYOUTS``, and its command. The methods raise CtlError and OSError."""
+    """The system's directory of trusted CAs, and the command that applies it. Methods raise CtlError and OSError."""
 
     directory: Path
     command: Sequence[str]
     kind: ClassVar[str] = SYSTEM
 
     def describe(self, fingerprint: str) -> str:
-        """What ``add`` changes."""
+        """Describe the certificate's file and the update command, for a message to the user."""
         return f"{self._path(fingerprint)}, followed by {' '.join(self.command)}"
 
     def has(self, fingerprint: str) -> bool:
-        """Whether any of its files is a certificate."""
+        """Return whether the directory contains the certificate with this fingerprint."""
         return any(_is_certificate(path, fingerprint) for path in self.directory.iterdir())
 
     def add(self, file: Path, fingerprint: str) -> None:
@@ -115,7 +115,7 @@ class SystemStore:
         self._update()
 
     def remove(self, fingerprint: str) -> None:
-        """Remove the file of ``add``, unless it has been replaced."""
+        """Remove the certificate from the system's trust store. Fails if its file has been modified."""
         target = self._path(fingerprint)
         if _is_certificate(target, fingerprint):
             _run_as_root(["rm", "-f", "--", str(target)])
@@ -141,7 +141,7 @@ Store = BrowserStore | SystemStore
 
 
 def store_at(kind: str, directory: str) -> Store:
-    """The store of a recorded entry. Raises CtlError."""
+    """Return the browser or system trust store in ``directory``. Raises CtlError if it is unknown."""
     if kind == BROWSER:
         return BrowserStore(Path(directory))
     if directory not in SYSTEM_LAYOUTS:
@@ -150,14 +150,14 @@ def store_at(kind: str, directory: str) -> Store:
 
 
 def find_system_stores() -> list[Store]:
-    """The store of this distribution, if it has a known one."""
+    """Return a list with this Linux distribution's trust store, or an empty list if none is recognized."""
     stores = (SystemStore(Path(directory), command) for directory, command in SYSTEM_LAYOUTS.items())
     found: list[Store] = [store for store in stores if store.directory.is_dir() and _find_program(store.command[0])]
     return found[:1]
 
 
 def is_left_in_java(fingerprint: str) -> bool:
-    """Whether Debian's Java keystore has the copy of a file of ``SystemStore.add``, although that file is gone."""
+    """Return whether Debian's Java keystore still has a certificate that was removed from the system store."""
     if os.path.lexists(f"{DEBIAN_ANCHORS}/{name_of(fingerprint)}.crt"):
         return False
     try:

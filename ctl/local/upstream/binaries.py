@@ -19,7 +19,7 @@ VERSION_TIMEOUT_S = 30
 _ELF_MACHINES = {3: "386", 21: "ppc64le", 22: "s390x", 40: "arm", 62: "amd64", 183: "arm64", 243: "riscv64"}
 _OTHER_SYSTEMS = {b"\xcf\xfa\xed\xfe": "macOS", b"\xca\xfe\xba\xbe": "macOS", b"MZ": "Windows"}
 _SUBDIRECTORIES = ("bin", "server/bin", "kubernetes/server/bin")
-"""Where a conda environment and Kubernetes' server archive have the programs."""
+"""The subdirectories that contain the binaries in a conda environment or a Kubernetes server archive."""
 
 
 class Version(NamedTuple):
@@ -40,7 +40,7 @@ class Version(NamedTuple):
 
 
 class Binaries(NamedTuple):
-    """An absolute directory whose programs run on this host, and their version."""
+    """A verified directory of Kubernetes control plane binaries, and their version."""
 
     directory: Path
     version: Version
@@ -98,7 +98,7 @@ def _require_executable(program: Path) -> None:
 
 
 def _platform_of(header: bytes) -> str | None:
-    """Pure: the platform of a program that begins with ``header``; None if it names none, as a script does."""
+    """Detect an executable's platform from its first bytes. Returns None for scripts and unknown formats."""
     if header.startswith(b"\x7fELF") and len(header) >= 20:
         machine = int.from_bytes(header[18:20], "big" if header[5] == 2 else "little")
         return f"linux/{_ELF_MACHINES.get(machine, 'unknown')}"

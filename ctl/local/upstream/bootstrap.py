@@ -22,16 +22,17 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Service, ServiceAccount
 from knarr.storage.files import replace_file
 
 CHECKSUM = "knarr.dev/checksum"
-"""The annotation of the objects that knarr keeps up to date, with the checksum of what it last wrote."""
+"""The annotation that marks an object as managed by knarr. Its value is a checksum of the desired content."""
 METRICS_API = "v1beta1.metrics.k8s.io"
 POLL_S = 0.1
 SETTLE_S = 60.0
 
 
 async def install(cluster: LocalCluster, report: Reporter) -> None:
-    """Record the version, and create the objects that other components need. Raises LocalClusterError in a new cluster.
+    """Record the Kubernetes version, and create the roles and default objects that the components need.
 
-    An unchanged object is not written, since an admission webhook would have to admit it, and no pod runs yet.
+    A failure raises LocalClusterError in a new cluster, and is a warning otherwise. Unchanged objects are not
+    rewritten, because admission webhooks are not running yet.
     """
     settings = cluster.settings
     replace_file(cluster.layout.data_version, f"{settings.kubernetes_version}\n", durable=True)
@@ -47,7 +48,7 @@ async def install(cluster: LocalCluster, report: Reporter) -> None:
 
 
 async def finish(cluster: LocalCluster, report: Reporter) -> None:
-    """Register the metrics API, and wait for what pods and clients need. Raises LocalClusterError."""
+    """Register the metrics API, and wait for it and for the default service account. Raises LocalClusterError."""
     deadline = asyncio.get_running_loop().time() + SETTLE_S
     async with client_of(cluster, field_manager="knarr") as client:
         for obj in _metrics_objects(cluster):
@@ -62,8 +63,9 @@ async def finish(cluster: LocalCluster, report: Reporter) -> None:
 
 
 def _metrics_objects(cluster: LocalCluster) -> Iterator[Any]:
-    """An ExternalName Service lets the API server reach a port on loopback, which an endpoint cannot name."""
+    """Yield the Service and the APIService that register knarr's metrics API."""
     service = {"name": METRICS_SERVICE, "namespace": "kube-system"}
+    # Endpoints cannot have a loopback address, but an ExternalName Service can.
     yield Service(metadata=service, spec={"type": "ExternalName", "externalName": "127.0.0.1"})
     version, _, group = METRICS_API.partition(".")
     spec = {
@@ -89,7 +91,7 @@ async def _ensure(cluster: LocalCluster, client: Client, desired: Any, report: R
 
 
 async def _write(client: Client, desired: Any) -> None:
-    """Create an object, or replace an earlier version of it. An object without the annotation is the user's."""
+    """Create an object, or update it if knarr created an older version. Objects created by the user are kept."""
     checksum = f"{zlib.crc32(json.dumps(encode(desired), sort_keys=True).encode()):08x}"
     desired.metadata.annotations[CHECKSUM] = checksum
     try:
@@ -108,7 +110,7 @@ def _is_other_server(obj: Any) -> bool:
 
 
 async def _pending(client: Client) -> str:
-    """What the cluster still lacks; empty if nothing."""
+    """Return the reason why the cluster is not ready for pods yet, or an empty string if it is ready."""
     try:
         # Without the account a pod is rejected, and without the ConfigMap its token volume cannot be mounted.
         await client.get(ServiceAccount, "default", "default")
