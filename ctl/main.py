@@ -130,10 +130,11 @@ SECTIONS = {
         "help": ("knarr.ctl.help:help_", "Show the help of a command"),
     },
 }
-"""The help text of ``ctl``: below each heading the commands, with their location and a one-line description.
+"""All commands, grouped by their heading in ``ctl --help``, each with its import path and a summary.
 
-The first screen must be enough for a user's first day, so add rarer commands further down. A location is a
-string, because importing all commands would make ``ctl --help`` eight times slower."""
+Put the most common commands first. Commands are imported lazily, because importing them all would make ``ctl --help``
+eight times slower.
+"""
 
 # fmt: off
 HOST_COMMANDS = {
@@ -142,7 +143,7 @@ HOST_COMMANDS = {
     "envtest", "test-cluster", "pytest-path", "trust", "kind", "clusters",
 }
 # fmt: on
-"""The commands that work on this host, and not as a user of the selected context's cluster."""
+"""The commands that act on this host, regardless of the selected kubeconfig context."""
 PORTABLE_HOST_COMMANDS = {
     "example",
     "kustomize",
@@ -206,7 +207,7 @@ FLAGS = (
 
 class _Root(Group):
     def find(self, name: str) -> Command | Group | None:
-        """Outside Linux, raises CtlError for ``LINUX_COMMANDS``, whose modules cannot even be imported there."""
+        """Look up a top-level command. Raises CtlError if the command needs Linux and this is another system."""
         if name in LINUX_COMMANDS and sys.platform != "linux":
             from knarr.ctl.lib.errors import CtlError
             from knarr.installation.portable import needs_linux
@@ -226,7 +227,7 @@ ROOT = _Root(
 
 
 def run(words: Sequence[str]) -> Any:
-    """Run a command line and return the result of its command. Raises every error."""
+    """Run a command line, and return the command's result. Errors propagate to the caller."""
     if "_CTL_COMPLETE" in os.environ:
         from knarr.ctl.completion.legacy import complete_legacy
 
@@ -260,7 +261,7 @@ def run(words: Sequence[str]) -> Any:
 
 
 def _select_cluster(context: Context, name: str) -> None:
-    """Replace the state directory by that of a named cluster. Raises CtlError."""
+    """Point the context at the state directory of the cluster called ``name``. Raises CtlError."""
     from knarr.ctl.local.state.named_clusters import state_dir_of
 
     if "state_dir" in context.given_flags:
@@ -296,9 +297,9 @@ def main() -> None:
 
 
 def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
-    """Run a command line, print its error if it fails, and flush the output.
+    """Run a command line, print any error, and return the exit code.
 
-    ``warm_directory``: where to find a warm process that may run it instead.
+    If ``warm_directory`` is set, first try to run the command in the preloaded background process found there.
     """
     from knarr.ctl.lib.errors import report
 

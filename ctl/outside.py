@@ -16,7 +16,7 @@ from knarr.processes import process
 
 
 def main(keeper_pid: int, report: Path) -> None:
-    """Enter the user namespace of ``keeper_pid``, but stay in the host's network namespace, and forward."""
+    """Run the port forwarder in the user namespace of ``keeper_pid``, while staying in the host's network."""
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
     os.chdir("/")
     process.configure_logging("outside")

@@ -17,7 +17,7 @@ PREFIX = "kubectl-"
 
 
 def find_plugin(words: Sequence[str]) -> list[str]:
-    """The command line of the plugin that the first words name, the longest name first; empty if there is none."""
+    """Return the command line of the kubectl plugin with the longest matching name, or [] if none matches."""
     from shutil import which
 
     names = [*words]
@@ -33,7 +33,7 @@ def find_plugin(words: Sequence[str]) -> list[str]:
 
 
 def exec_plugin(command: Sequence[str]) -> None:
-    """Replace this process with a plugin. Its kubectl uses ctl's cluster, unless $KUBECONFIG is set."""
+    """Replace this process with a kubectl plugin. ``$KUBECONFIG`` defaults to the local cluster's kubeconfig."""
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}
     if not environment and os.environ.get("KNARR_STATE_DIR") and not os.environ.get("KUBECONFIG"):

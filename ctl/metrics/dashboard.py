@@ -1,4 +1,4 @@
-"""The dashboard for Grafana. It asks for its data source when it is opened. Pure."""
+"""Builds a Grafana dashboard for the cluster's metrics. This module is pure (it does no I/O)."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ def quantile(metric: str, by: str = "") -> str:
 
 
 def rate(metric: str, by: str) -> str:
-    """How fast a counter grows, by a label."""
+    """Return the PromQL query for a counter's rate, summed by the labels ``by``."""
     return f"sum by ({by}) (rate({metric}[$__rate_interval]))"
 
 
@@ -52,7 +52,7 @@ PANELS = (
     ("CPU used by components", "short", rate("process_cpu_seconds_total", "job"), "{{job}}"),
     ("Memory used by components", "bytes", "sum by (job) (process_resident_memory_bytes)", "{{job}}"),
 )
-"""Title, unit, query and legend."""
+"""The dashboard's panels, as (title, unit, query, legend) tuples."""
 
 
 def dashboard() -> dict[str, Any]:

@@ -1,5 +1,7 @@
-"""Start the supervisor: ``python -I -S .../ctl/supervisor/__main__.py RUN LOG``. ``site`` would take a fifth of its
-memory."""
+"""Starts the supervisor: ``python -I -S .../ctl/supervisor/__main__.py RUN LOG``.
+
+The ``-S`` flag skips the ``site`` module, which saves a fifth of the process's memory.
+"""
 
 import os
 import sys

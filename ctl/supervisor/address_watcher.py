@@ -15,11 +15,15 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S = 3.0
 RETRY_S_MIN, RETRY_S_MAX = 5.0, 120.0
-"""The pause before the program runs again for the same change. It doubles each time."""
+"""The minimum and maximum backoff between attempts to apply an address change."""
 
 
 class AddressWatcher:
-    """``check`` is due at ``check_at``. ``reap(pid, then)`` calls ``then`` when a child process has exited."""
+    """Watches the host's IP address and a settings file, and runs a command when either changes.
+
+    The owner must call ``check`` at the time ``check_at``. ``reap(pid, callback)`` registers a callback for a child's
+    exit.
+    """
 
     def __init__(self, reap: Callable[[int, Callable[[], None]], None]) -> None:
         self._reap = reap
@@ -27,22 +31,23 @@ class AddressWatcher:
         self._expected: Mapping[str, Any] = {}
         self._seen = ("", "")
         self._is_due = False
-        """Whether the program has work left. Only ``expect`` marks it as done."""
+        """Whether a change still has to be applied. Only ``expect`` clears this flag."""
         self._pid = 0
         self._runs_at = 0.0
         self._pause_s = RETRY_S_MIN
 
     def expect(self, expected: Mapping[str, Any]) -> None:
-        """Record what the components run with: the host's ``address``, and the ``content`` of a ``file``.
+        """Set the expected state, which consists of the host's ``address`` and the ``content`` of a ``file``.
 
-        ``argv`` and ``env`` are those of the program, and ``is_due`` is whether it has work left.
+        The keys ``argv`` and ``env`` describe the command to run on a change. ``is_due`` requests a run even without a
+        change.
         """
         self._expected = expected
         self._is_due = expected["is_due"]
         self.check_at = 0.0 if expected["argv"] else float("inf")
 
     def check(self, now: float) -> None:
-        """Start the program if something has changed. Raises OSError."""
+        """Run the update command if the host's address or the watched file has changed. Raises OSError."""
         self.check_at = now + until_tick(CHECK_INTERVAL_S, now)
         if self._pid:
             self._runs_at = max(self._runs_at, now + self._pause_s / 2)
@@ -62,13 +67,13 @@ class AddressWatcher:
             self._reap(self._pid, lambda: setattr(self, "_pid", 0))
 
     def interrupt(self) -> None:
-        """Kill the program, which may wait for other hosts for minutes. It runs again if it is still needed."""
+        """Kill the update command if it is running. It is retried later if it is still needed."""
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)  # a child that is not reaped yet, so the pid is still its own
 
 
 def _source_for(address: str) -> str:
-    """``address`` while this host has it. Otherwise the source address for reaching it; empty without one."""
+    """Return ``address`` if it is local. Otherwise return the source address for reaching it, or "" without a route."""
     return address if can_bind(address) else source_address(address, ipv6=":" in address)
 
 

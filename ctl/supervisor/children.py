@@ -18,7 +18,7 @@ LINE_CHARS_MAX = 160
 
 
 def writable_log(log: str) -> str:
-    """``log``, if it can be opened or created, else /dev/null. A process without a log is better than none."""
+    """Return the path ``log`` if it is writable, and otherwise /dev/null, so that the component can still start."""
     try:
         os.close(os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644))
     except OSError:
@@ -48,7 +48,7 @@ def write_pid(path: str, pid: int) -> None:
 
 
 def started_ticks(pid: int) -> int:
-    """When a process started, in clock ticks since boot; 0 when there is none."""
+    """Return a process's start time in clock ticks since boot, or 0 if the process does not exist."""
     try:
         return procfs.Stat(pid).started_ticks
     except OSError:

@@ -22,10 +22,10 @@ RESPONSE_BYTES_MAX = 1 << 12
 
 
 class ForkServer:
-    """A fork server. Every method also works after it has exited; it then starts nothing."""
+    """A handle to a fork server process. The methods remain safe to call after that process has exited."""
 
     def __init__(self, argv: list[str], env: Mapping[str, str]) -> None:
-        """Start the server. It can be used once ``is_ready``. Raises OSError."""
+        """Start the fork server without waiting for it to become ready. Raises OSError."""
         self.argv = argv
         self.env = env
         self._on_loaded: list[Callable[[], None]] = []
@@ -45,17 +45,17 @@ class ForkServer:
         return self.is_ready
 
     def load(self, modules: Sequence[str], then: Callable[[], None]) -> None:
-        """Have a ready server import more modules, without waiting. ``then`` is called when it is done or gone."""
+        """Ask the server to import more modules. ``then`` is called when the imports finish or the server exits."""
         self._on_loaded.append(then)
         with suppress(OSError):
             self.connection.send(json.dumps({"load": modules}).encode())
 
     def is_compatible(self, argv: Sequence[str], env: Mapping[str, str]) -> bool:
-        """Whether a new interpreter with this command line and environment would start in the same way."""
+        """Return whether the server is ready, and has the same interpreter, options and environment as the command."""
         return self.is_ready and argv[:3] == self.argv[:3] and env == self.env
 
     def start(self, part: ComponentSpec) -> int:
-        """Start a component. Returns its pid; 0 if that is not possible here."""
+        """Fork a component, and return its pid. Returns 0 if this server cannot start the component."""
         if not self.is_compatible(part.argv, part.env):
             return 0
         response = self._request({"argv": part.argv, "log": writable_log(part.log)})

@@ -14,17 +14,17 @@ import os
 from contextlib import suppress
 
 BLOCK_BYTES = 4096
-"""Files are cut at multiples of this."""
+"""The file system block size. fallocate(2) can remove only whole blocks from a file."""
 LINE_BYTES_MAX = 1 << 20
-"""A longer line may be cut in two."""
+"""How far back to search for a line break when rotating. A longer line may be split between two files."""
 CHUNK_BYTES = 1 << 20
 COLLAPSE_RANGE = 8
 
 
 def rotate(path: str, max_bytes: int, files: int) -> bool:
-    """Rotate the log ``path`` if it is larger than ``max_bytes``; ``files`` are kept, including the current one.
+    """Rotate a log that exceeds ``max_bytes``, keeping ``files`` files in total. Returns whether it was rotated.
 
-    Returns whether it did. Raises OSError; then no line is lost, but some may be in two files.
+    If this raises OSError, some lines may be duplicated, but none are lost.
     """
     lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)  # every reader could lock the log
     try:
@@ -69,7 +69,7 @@ def _rotate(path: str, max_bytes: int, files: int) -> bool:
 
 
 def _last_line(log: int, size: int) -> tuple[int, int]:
-    """Where to cut the file: the last boundary of blocks after which a line ends, and where that line ends."""
+    """Return the block-aligned offset at which to cut the log, and the end of the line that spans that offset."""
     last = at = (size - 1) // BLOCK_BYTES * BLOCK_BYTES
     while at >= BLOCK_BYTES and at > last - LINE_BYTES_MAX:
         newline = os.pread(log, BLOCK_BYTES + 1, at - 1).find(b"\n")
@@ -108,7 +108,7 @@ def _shift_old_logs(path: str, files: int) -> None:
 
 
 def _copy(log: int, path: str, start: int, end: int | None) -> None:
-    """Append ``[start, end)`` of the log to ``path``; without ``end``, up to the log's end at that moment."""
+    """Append the log's bytes from ``start`` to ``end`` to the file ``path``. If ``end`` is None, copy until EOF."""
     copy = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, os.fstat(log).st_mode & 0o777)
     try:
         while chunk := os.pread(log, CHUNK_BYTES if end is None else min(CHUNK_BYTES, end - start), start):

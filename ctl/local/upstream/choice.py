@@ -1,12 +1,8 @@
-"""Turns ``--kubernetes`` and its related flags into settings, and refuses changes that would endanger the data.
+"""Converts ``--kubernetes`` and related flags to settings, and refuses changes that would endanger the data.
 
-| the objects were last served by | may start on them |
-| --- | --- |
-| nothing yet | either control plane |
-| knarr's API server | only that |
-| Kubernetes 1.N.P | 1.N.P, a later patch of 1.N, or 1.(N+1) |
-
-``Layout.data_version`` is written as soon as kube-apiserver is ready, since it may have written objects by then.
+A new cluster may use either control plane, but cannot switch later. A cluster that last ran Kubernetes 1.N may move to
+a later patch release or to 1.(N+1), and can never be downgraded. The version is recorded as soon as kube-apiserver is
+ready, because it may have written objects by then.
 """
 
 import os
@@ -33,15 +29,15 @@ from knarr.ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Versi
 
 SWITCHES = ("feature_gates", "runtime_config")
 ARGS = ("apiserver_args", "controller_manager_args", "scheduler_args")
-"""In the order of ``PROGRAMS``."""
+"""The settings with extra flags for kube-apiserver, kube-controller-manager and kube-scheduler, in that order."""
 RELEASE = ("kubernetes_dir", "kubernetes_version")
 NEW_CLUSTER = "choose another --state-dir, or delete this cluster with all its data ('ctl down --purge')"
 
 
 def choose(layout: Layout, requested: Mapping[str, Any]) -> dict[str, Any]:
-    """The values of the flags of ``ctl up``, with those for the control plane checked and turned into settings.
+    """Validate the control plane flags of ``ctl up``, and return ``requested`` with them converted to settings.
 
-    It may download the programs, but changes nothing in the cluster. Raises CtlError.
+    This may download Kubernetes, but does not change the cluster. Raises CtlError.
     """
     others = {name: value for name, value in requested.items() if name not in (*SWITCHES, *ARGS, *RELEASE)}
     if os.access(layout.settings, os.F_OK) and os.geteuid() not in (0, layout.settings.stat().st_uid):
@@ -75,7 +71,7 @@ def choose(layout: Layout, requested: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def version_conflict(before: Version, after: Version) -> str:
-    """Why ``after`` must not start on the objects of ``before``; empty if it may. Pure."""
+    """Return an error message if the version change is a downgrade or skips a minor version, and otherwise ""."""
     if after < before:
         return (
             f"this cluster has data of Kubernetes {before}, and a downgrade to {after} is not supported: "
@@ -91,7 +87,7 @@ def version_conflict(before: Version, after: Version) -> str:
 
 @contextmanager
 def saved_on_success(layout: Layout) -> Iterator[None]:
-    """If the start in the block fails, restore the previous choice. The caller holds the lock."""
+    """Restore the previous Kubernetes version and flags if the block fails. Requires the cluster's lock."""
     before = _stored(layout)
     is_new = not _has_objects(layout)
     try:
@@ -138,7 +134,7 @@ def _recorded_version(layout: Layout) -> str:
 
 
 def _served_by(layout: Layout, stored: Settings) -> Version | None:
-    """The version of Kubernetes whose objects the cluster has. A restored cluster has it only in its settings."""
+    """Return the Kubernetes version that last used the cluster's data, or None if no upstream version has."""
     if not _has_objects(layout):
         return None
     return Version.parse(_recorded_version(layout)) or Version.parse(stored.kubernetes_version)
@@ -159,7 +155,10 @@ def _check_switch(layout: Layout, served_by: Version | None, value: str) -> None
 
 
 def _release(value: str | None, stored: Settings, served_by: Version | None) -> dict[str, str]:
-    """The settings for the programs of ``value``, or for the saved ones, which may have been replaced since."""
+    """Locate and verify the Kubernetes binaries, and return their directory and version as settings.
+
+    If ``value`` is None, the previously stored directory is checked again.
+    """
     if value is not None:
         from knarr.ctl.local.upstream.download import resolve_binaries
 
@@ -176,7 +175,7 @@ def _release(value: str | None, stored: Settings, served_by: Version | None) -> 
 
 
 def _check_flags(cluster: LocalCluster) -> None:
-    """Have each program parse the user's flags. With ``--version``, it exits before it uses them."""
+    """Validate the user's extra flags by running each Kubernetes binary with those flags and ``--version``."""
     control_plane(cluster)  # refuses the flags that are fixed
     settings = cluster.settings
     gates = [f"--feature-gates={settings.feature_gates}"] if settings.feature_gates else []
@@ -194,7 +193,7 @@ def _check_flags(cluster: LocalCluster) -> None:
 
 
 def _cause(output: str) -> str:
-    """The error in a program's output, without its usage. Pure."""
+    """Extract the error message from a Kubernetes binary's output, leaving out the usage text."""
     if logged := re.search(r'"command failed" err="(.*)"', output):
         return logged[1].replace('\\"', '"')
     lines = output.strip().splitlines()

@@ -50,9 +50,9 @@ _REQUESTED_VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})(\.\d{1,4}(?:-(?:alpha|b
 
 
 def resolve_binaries(value: str) -> Binaries:
-    """The checked programs for a directory, or for a version such as ``1.33`` or ``v1.33.2``. Raises CtlError.
+    """Return verified Kubernetes binaries for a directory or a version, downloading them if needed.
 
-    A minor version means its newest cached release, so only its first use needs the network.
+    A version such as ``1.33`` selects the newest cached patch release, if there is one. Raises CtlError.
     """
     if not portable.LINUX:
         raise CtlError(portable.needs_linux("Kubernetes' own control plane"))
@@ -77,7 +77,7 @@ def resolve_binaries(value: str) -> Binaries:
 
 
 def resolve_programs(kubernetes: str | os.PathLike[str] | None) -> tuple[str, str]:
-    """The directory and the version for an argument of the Python API; both empty for knarr's control plane."""
+    """Resolve the Python API's ``kubernetes`` argument to a directory and a version, or ("", "") if it is unset."""
     if not kubernetes:
         return "", ""
     if not isinstance(kubernetes, str | os.PathLike):
@@ -87,9 +87,9 @@ def resolve_programs(kubernetes: str | os.PathLike[str] | None) -> tuple[str, st
 
 
 def nearest_version(requested: Version | None) -> str:
-    """The supported minor version in the cache that is nearest to ``requested``, or else the nearest supported one.
+    """Return the supported minor version closest to ``requested``, preferring versions that are already cached.
 
-    None stands for the newest.
+    If ``requested`` is None, aim for the newest supported version.
     """
     target = NEWEST[1] if requested is None else requested.minor
     numbers = sorted(range(OLDEST[1], NEWEST[1] + 1), key=lambda number: abs(number - target))
@@ -123,7 +123,7 @@ def _release_url(path: str) -> str:
 
 
 def _download_release(directory: Path) -> None:
-    """Create ``directory``, whose name is the tag of a release."""
+    """Download and verify a Kubernetes release into ``directory``, whose name is the release tag."""
     tag = directory.name
     url = _release_url(f"{tag}/bin/linux/{architecture()}")
     with _lock(directory.parent):
@@ -160,7 +160,7 @@ def _lock(cache: Path) -> Iterator[None]:
 
 
 def programs_to_download(published: Mapping[str, str], present: Mapping[str, str]) -> list[str]:
-    """The programs that an interrupted download has not left intact. The arguments map names to checksums. Pure."""
+    """Return the names of the binaries that are missing or corrupt. Both arguments map names to checksums."""
     return [name for name, checksum in published.items() if present.get(name) != checksum]
 
 
@@ -196,7 +196,7 @@ def _fetch_checksum(url: str) -> str:
 
 
 def _fetch_word(url: str) -> str:
-    """The first word of a small text file. A checksum may be followed by a file name."""
+    """Download a small text file, and return its first word."""
     with closing(_fetch(url)) as chunks:
         start, _ = next(chunks, (b"", 0))
     return next(iter(start.decode("utf-8-sig", "replace").split()), "")

@@ -1,7 +1,7 @@
-"""Warns about enabled feature gates that knarr's nodes may not implement. Pure.
+"""Warns about enabled feature gates that knarr's kubelet and proxy may not implement.
 
-Gates reach only Kubernetes' three programs: knarr's kubelet and proxy have none. A gate that is in none of these tables
-gets a warning too.
+Feature gates are passed only to the upstream control plane. An unknown gate also causes a warning. This module is pure
+(it does no I/O).
 """
 
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ InPlacePodVerticalScaling PodLevelResources PodLifecycleSleepAction PodLogsQuery
 RecursiveReadOnlyMounts RestartAllContainersOnContainerExits SidecarContainers SupplementalGroupsPolicy
 UserNamespacesSupport
 """
-"""The kubelet always has these features."""
+"""The feature gates whose behavior knarr's kubelet always provides."""
 MISSING = {
     "ClusterTrustBundleProjection": "a pod with a clusterTrustBundle volume does not start",
     "PodCertificateRequest": "a pod with a podCertificate volume does not start",
@@ -41,7 +41,7 @@ MISSING = {
 
 
 def gate_warnings(gates: str) -> Iterator[str]:
-    """The warnings for a value of ``Settings.feature_gates``. As in Kubernetes, the last value of a gate counts."""
+    """Yield a warning for each enabled gate in a ``--feature-gates`` value that knarr's nodes may not support."""
     values = dict(pair.partition("=")[::2] for pair in gates.split(","))
     supported = {*CONTROL_PLANE_ONLY.split(), *IMPLEMENTED.split()}
     for name in (name for name, value in values.items() if value == "true" and name not in supported):

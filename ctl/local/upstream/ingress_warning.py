@@ -11,7 +11,7 @@ NAME = "ingress-class.knarr.dev"
 
 
 def objects() -> Iterator[Any]:
-    """The policy and its binding. They never deny a request."""
+    """Yield a ValidatingAdmissionPolicy and its binding, which warn about an Ingress with an unknown class."""
     ingresses = {"apiGroups": ["networking.k8s.io"], "apiVersions": ["v1"], "resources": ["ingresses"]}
     writes = {"ruleWithOperations": {"operations": ["CREATE", "UPDATE"], "rule": ingresses}}
     annotation = f"object.metadata.?annotations[?'{LEGACY_CLASS}'].orValue('')"

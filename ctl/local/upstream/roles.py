@@ -63,7 +63,7 @@ PROVISIONER = (
     rule("create delete", "", "persistentvolumes"),
     rule("get", "storage.k8s.io", "storageclasses"),
 )
-"""Each kubelet provisions the volumes on its disk. ``_volume_policy`` limits it to those."""
+"""The RBAC rules that let a kubelet provision local volumes. An admission policy limits them to its own node."""
 
 _IS_OWN_VOLUME = f"""\
 has(variables.volume.spec.local)
@@ -74,7 +74,7 @@ has(variables.volume.spec.local)
 
 
 def objects(has_hollow_nodes: bool) -> Iterator[Any]:
-    """The roles, their bindings, and the admission policy that restricts one of them."""
+    """Yield the RBAC objects and the admission policy that knarr's components need on kube-apiserver."""
     # The policy is created before the permission that it restricts, in case the start fails in between.
     yield from _volume_policy()
     yield from _grant("knarr:node-disk", PROVISIONER, NODES)
@@ -109,7 +109,7 @@ def _bind(name: str, role: str, *subjects: rbac.Subject) -> rbac.ClusterRoleBind
 
 
 def _volume_policy() -> Iterator[Any]:
-    """NodeRestriction ignores volumes, since Kubernetes' nodes never write them."""
+    """Yield an admission policy that lets a node write only its own volumes, which NodeRestriction does not cover."""
     name = "node-disk.knarr.dev"
     volumes = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["persistentvolumes"]}
     writes = {"ruleWithOperations": {"operations": ["CREATE", "DELETE"], "rule": volumes}}
