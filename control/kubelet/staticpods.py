@@ -49,8 +49,9 @@ class Mirror:
     def stop(self) -> None:
         """Stop the pod as if it had been deleted, with its grace period."""
         metadata = self.pod.metadata
-        metadata.deletionTimestamp.seconds = int(time.time())
         metadata.deletionGracePeriodSeconds = self.pod.spec.terminationGracePeriodSeconds
+        # As in the API, deletionTimestamp marks the end of the grace period.
+        metadata.deletionTimestamp.seconds = int(time.time()) + metadata.deletionGracePeriodSeconds
         if self.worker is not None:
             self.worker.update(meta.copy_of(self.pod))
 
