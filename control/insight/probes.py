@@ -32,7 +32,8 @@ def probe_event(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> co
 def killing_probe(pod: core.Pod, name: str, last: core.ContainerStateTerminated, cluster: ClusterView) -> str:
     """Return "liveness" or "startup" if that probe caused the container's termination, or else ""."""
     event = cluster.last_event(pod, "Killing")
-    match = re.search(f"{name} failed (liveness|startup) probe", event.message) if event is not None else None
+    pattern = f"(?:^| ){name} failed (liveness|startup) probe"
+    match = re.search(pattern, event.message) if event is not None else None
     return match[1] if event and match and abs(event.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S else ""
 
 
