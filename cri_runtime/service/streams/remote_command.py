@@ -41,6 +41,7 @@ class Output:
     channel: int
     moved: int = 0
     reading: bool = False  # waiting for the process, not for the client
+    at_eof: bool = False
 
     async def copy(self, channels: Channels) -> None:
         """Copy until EOF. Once the client has disconnected, discard the output: the process may still read input."""
@@ -51,6 +52,7 @@ class Output:
                 self.reading = True
                 return await discard(self.fd)
             self.moved += len(data)
+        self.at_eof = True
         return None
 
     async def _read(self) -> bytes:
@@ -147,6 +149,7 @@ async def _drain(outputs: list[Output], copies: set[asyncio.Task[None]]) -> None
         done, copies = await asyncio.wait(copies, timeout=LINGER_S)
         for task in done:
             task.result()
-        silent = all(output.reading for output in outputs) and sum(output.moved for output in outputs) == before
+        is_idle = all(output.reading or output.at_eof for output in outputs)
+        silent = is_idle and sum(output.moved for output in outputs) == before
         if not done and silent:
             return
