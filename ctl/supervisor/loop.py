@@ -37,10 +37,10 @@ LOGS_INTERVAL_S = 10.0
 PROBE_INTERVAL_S = 120.0
 BACKUP_CHECK_INTERVAL_S = 900.0
 EVENT_DELAY_S = 5.0
-"""How long to wait before restarts are recorded as events: more may follow, and the host may become less busy."""
+"""How long to wait before reporting restarts as Kubernetes Events, so that several can be sent together."""
 NEVER = float("inf")
 NEEDS_INTERVAL_S = 0.2
-"""How often to check whether the components that another one needs are listening."""
+"""How often to check whether a component's dependencies accept connections."""
 REQUEST_BYTES_MAX = 1 << 22
 RETRY_S = 1.0
 """The pause after an unexpected failure, whose cause may persist."""
@@ -63,12 +63,15 @@ def call_safely(work: Callable[[], None]) -> None:
 
 
 def reap(pid: int) -> int:
-    """The wait status of a child process."""
+    """Wait for a child process to exit, and return its wait status."""
     return os.waitpid(pid, 0)[1]
 
 
 class Supervisor:
-    """The state and the handlers of the event loop. A request ``{"do": NAME}`` is handled by ``do_NAME``."""
+    """The supervisor's event loop and state.
+
+    A request ``{"do": NAME}`` is handled by the method ``do_NAME``, which returns True to keep the connection open.
+    """
 
     def __init__(self, run: str, log: str) -> None:
         self.run = run
@@ -88,18 +91,18 @@ class Supervisor:
         self.events_env: Mapping[str, str] = {}
         self.events_at = NEVER
         self.events_argv: list[str] = []
-        """The program that records them."""
+        """The command that reports component restarts as Kubernetes Events."""
         self.backup = Job()
-        """The program that adds a backup; none on a host without a store."""
+        """The periodic backup job. Its command is empty on worker nodes."""
         self.backup_at = time.monotonic() + BACKUP_CHECK_INTERVAL_S
         self.probe_check_at = NEVER
         """When to check for responses to probes."""
         self.address_watcher = AddressWatcher(self.reap)
         self.renewer = Renewer(self.wait, lambda text: write_log("ERROR", text))
         self.slowness = 1.0
-        """See ``policy.slowness``."""
+        """How many times slower this host's CPU is than a typical CPU."""
         self.forks: ForkServer | None = None
-        """Starts components faster, and with less memory, if there is one."""
+        """The fork server, if any, which starts components faster and lets them share memory."""
 
     def serve(self, path: str) -> None:
         """Listen at ``path``, and handle events until killed."""
@@ -131,7 +134,7 @@ class Supervisor:
     # -- timers ----------------------------------------------------------------------------------------------------
 
     def due_times(self) -> list[float]:
-        """The times at which something is due."""
+        """Return the deadlines of all timers."""
         return [
             self.logs_at,
             self.probe_at,
@@ -144,7 +147,7 @@ class Supervisor:
         ]
 
     def run_timers(self, now: float) -> None:
-        """Restart components, rotate logs, record events, back up, renew certificates, probe: whatever is due."""
+        """Run the timers that are due, such as component restarts, log rotation, backups and liveness probes."""
         for child in self.children.values():
             if child.starts_at is not None and child.starts_at <= now:
                 if all(self.listens(name) for name in child.part.needs):
@@ -172,7 +175,7 @@ class Supervisor:
             self.check_probes(now)
 
     def listens(self, name: str) -> bool:
-        """Whether a component accepts connections. One that the supervisor does not know counts as listening."""
+        """Return whether a component accepts connections. Unsupervised components are assumed to do so."""
         child = self.children.get(name)
         if child is None:
             return True
@@ -223,11 +226,11 @@ class Supervisor:
             os._exit(0)
 
     def reap(self, pid: int, then: Callable[[], None] = lambda: None) -> None:
-        """Wait for a helper process to exit, without blocking."""
+        """Register ``then`` to be called when the child process ``pid`` exits."""
         self.wait(pid, lambda status: then())
 
     def wait(self, pid: int, then: Callable[[int], None]) -> None:
-        """Like ``reap``, but ``then`` gets the wait status."""
+        """Register ``then`` to be called with the wait status when the child process ``pid`` exits."""
         pidfd = compat.pidfd_open(pid)
 
         def on_exit() -> None:
@@ -293,7 +296,7 @@ class Supervisor:
             self.events_at = time.monotonic() + EVENT_DELAY_S
 
     def handle_exit(self, child: Child) -> None:
-        """Respond to the request that waits for a component's exit, or schedule its next start."""
+        """Handle a component's exit by notifying any waiting client, or by scheduling a restart."""
         self.off(child.pidfd)
         os.close(child.pidfd)
         self.cancel_probe(child)
@@ -359,7 +362,7 @@ class Supervisor:
                     compat.pidfd_send_signal(child.pidfd, signal.SIGKILL)
 
     def cancel_probe(self, child: Child) -> None:
-        """Stop waiting for a component's response."""
+        """Cancel the component's pending liveness probe, if any."""
         if child.pending_probe is not None:
             child.pending_probe.close()
             child.pending_probe = None
@@ -375,8 +378,7 @@ class Supervisor:
         self.on(fd, lambda: self.receive(request))
 
     def receive(self, request: Request) -> None:
-        """Read a part of a request. Handle it when it is complete, and close the connection when nothing more is to
-        come."""
+        """Read from a client connection, and dispatch the request once a full line has arrived."""
         try:
             data = request.connection.recv(1 << 16)
         except OSError:
@@ -401,8 +403,7 @@ class Supervisor:
                     self.schedule_start(child)
 
     def do_warm(self, request: Request, message: dict[str, Any]) -> bool:
-        """Start a fork server with this command line and environment, unless it is running. Respond when it is ready,
-        or has exited."""
+        """Start the requested fork server unless it is running, and respond once it is ready or has exited."""
         argv = message["argv"]
         env = message["env"]
         if self.forks is not None:
@@ -433,7 +434,7 @@ class Supervisor:
         return True
 
     def do_start(self, request: Request, message: dict[str, Any]) -> bool:
-        """Start a component now, unless it is running, and report its exit."""
+        """Start a component unless it is running. Respond with its pid now, and again when it exits."""
         part = ComponentSpec(message["part"])
         child = self.children.setdefault(part.name, Child(part))
         if not child.pid:
@@ -448,7 +449,7 @@ class Supervisor:
         return True
 
     def do_keep(self, request: Request, message: dict[str, Any]) -> bool:
-        """Keep these components running, and no others."""
+        """Replace the set of supervised components, and update the supervisor's settings."""
         self.restart = message["restart"]
         self.log_bytes_max = message["log_bytes_max"]
         self.log_files = message["log_files"]
@@ -489,7 +490,7 @@ class Supervisor:
         child.log_size = children.size_of(child.part.log)
 
     def do_expect(self, request: Request, message: dict[str, Any]) -> bool:
-        """Watch for changes of this address and this file from now on."""
+        """Update the IP address and the settings file that the supervisor watches for changes."""
         self.address_watcher.expect(message)
         request.respond({})
         return False
@@ -501,12 +502,12 @@ class Supervisor:
         return False
 
     def do_renewal(self, request: Request, message: dict[str, Any]) -> bool:
-        """Report why certificates cannot be renewed."""
+        """Respond with the error from the last certificate renewal, if it failed."""
         request.respond({"failure": self.renewer.failure})
         return False
 
     def do_status(self, request: Request, message: dict[str, Any]) -> bool:
-        """Report what happened to each component."""
+        """Respond with each component's restart count, last exit and remaining backoff."""
         now = time.monotonic()
         request.respond(
             {
@@ -523,7 +524,7 @@ class Supervisor:
 
 
 def main(run: str, log: str) -> None:
-    """Supervise the cluster whose sockets are in ``run``; ``log`` gets the supervisor's own output."""
+    """Run the supervisor. ``run`` is the cluster's socket directory, and ``log`` is the supervisor's log file."""
     os.makedirs(run, mode=0o755, exist_ok=True)  # noqa: PTH103
     lock = os.open(f"{run}/supervisor.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

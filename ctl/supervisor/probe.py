@@ -1,8 +1,7 @@
-"""The liveness probe: checks that a component responds, and measures how long it could have responded but did not.
+"""A cheap liveness probe, which checks that a component's event loop is still running.
 
-A probe is the first bytes of a connection. The component's event loop responds to them at once, and without a TLS
-handshake: a server with TLS is sent a close_notify alert, and closes the connection. So neither side needs much CPU
-time, even on a slow host.
+The probe opens a connection and sends a few bytes, and any reaction counts as success. A TLS server is sent a
+close_notify alert, so that no handshake is needed.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_S = 5.0
 """How often to check for responses while some are missing."""
 HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
-"""The start of an HTTP/2 connection: the preface, and SETTINGS without a setting."""
+"""The HTTP/2 connection preface, followed by an empty SETTINGS frame."""
 TLS_CLOSE = bytes((21, 3, 1, 0, 2, 1, 0))
 """A TLS record with the alert close_notify."""
 
@@ -36,12 +35,11 @@ class LivenessProbe:
         self._cpu_s, _ = children.activity(pid)
         self.sent_at = self._checked_at = time.monotonic()
         self.effective_s = 0.0
-        """How long the component could have responded: see ``policy.effective_wait_s``."""
+        """How long the probe has gone unanswered, adjusted for the host's load and speed."""
         self.has_response()
 
     def has_response(self) -> bool:
-        """Whether the component has responded in any way, even by closing the connection. If it is not listening yet,
-        send the probe again."""
+        """Return whether the component has replied or closed the connection. Reconnects first if necessary."""
         try:
             if self._connection is None:
                 self._connection, self._unsent = _connect(self._part.address), _payload(self._part)
@@ -60,7 +58,7 @@ class LivenessProbe:
         return True
 
     def count(self, slowness: float) -> None:
-        """Add the time since the last check to ``effective_s``, as far as the component could have used it."""
+        """Update how long the probe has gone unanswered, discounting time that the component waited for CPU or disk."""
         now = time.monotonic()
         cpu_s, is_waiting = children.activity(self._pid)
         elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too
@@ -96,7 +94,7 @@ def _connect(address: str) -> _socket.socket:
 
 
 def _payload(part: ComponentSpec) -> bytes:
-    """The bytes to send to a component."""
+    """Return the liveness probe's bytes for the component's protocol: HTTP/1.1, TLS or HTTP/2."""
     if part.probe == "http":
         return f"GET /v2/ HTTP/1.1\r\nHost: {part.address}\r\nConnection: close\r\n\r\n".encode()
     return TLS_CLOSE if part.tls else HTTP2

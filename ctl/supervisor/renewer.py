@@ -21,7 +21,11 @@ MESSAGE_CHARS_MAX = 400
 
 
 class Renewer:
-    """``check`` is due at ``check_at``. ``wait(pid, then)`` calls ``then`` with the wait status of a child process."""
+    """Periodically runs the command that renews certificates.
+
+    The owner must call ``check`` at the time ``check_at``. ``wait(pid, callback)`` registers a callback for a child's
+    exit.
+    """
 
     def __init__(self, wait: Callable[[int, Callable[[int], None]], None], log: Callable[[str], None]) -> None:
         self._wait = wait
@@ -35,10 +39,10 @@ class Renewer:
         self._retry_s = RETRY_S_MIN
         self.check_at = float("inf")
         self.failure = ""
-        """Why the last run failed; empty if it succeeded."""
+        """The error from the last renewal, or an empty string if it succeeded."""
 
     def configure(self, argv: list[str], env: Mapping[str, str], now: float) -> None:
-        """Set the program. The caller may have removed the cause of a failure, so the next run decides about that."""
+        """Set the renewal command. If the last run failed, clear the error and retry soon."""
         self._argv = argv
         self._env = env
         self._runs_at = min(self._runs_at, now if self.failure else now + INTERVAL_S)
@@ -46,7 +50,7 @@ class Renewer:
         self.failure = ""
 
     def check(self, now: float) -> None:
-        """Start the program if it is due."""
+        """Start the renewal command if it is due, and kill a run that has timed out."""
         self.check_at = now + until_tick(POLL_S, now)
         if self._clock.has_jumped():
             self._runs_at = now

@@ -21,7 +21,7 @@ class ComponentSpec:
     __slots__ = ("address", "argv", "backoff_max_s", "env", "log", "name", "needs", "pid_file", "probe", "tls")
 
     def __init__(self, fields: Mapping[str, Any]) -> None:
-        """Raises KeyError when something is missing."""
+        """Build the spec from a decoded request. Raises KeyError if a field is missing."""
         self.name: str = fields["name"]
         self.argv: list[str] = fields["argv"]
         self.env: Mapping[str, str] = fields["env"]
@@ -29,15 +29,15 @@ class ComponentSpec:
         self.pid_file: str = fields["pid_file"]
         self.address: str = fields["address"]
         self.probe: str = fields["probe"]
-        """``grpc`` or ``http``."""
+        """The protocol of the liveness probe, either ``grpc`` or ``http``."""
         self.tls: Sequence[str] = fields["tls"]
-        """Certificate, key and CA for the probe; none for plain text."""
+        """The paths of a client certificate, key and CA, or an empty list if the component does not use TLS."""
         self.needs: Sequence[str] = fields["needs"]
         self.backoff_max_s: float = fields.get("backoff_max_s", BACKOFF_MAX_S)
 
 
 class Job:
-    """A program that the supervisor runs now and then. Without ``argv`` there is nothing to run."""
+    """A command that the supervisor runs periodically. An empty ``argv`` disables the job."""
 
     __slots__ = ("argv", "directory", "env")
 
@@ -45,21 +45,21 @@ class Job:
         self.argv = list(argv)
         self.env = env or {}
         self.directory = directory
-        """Where it stores its results."""
+        """The directory in which the job stores its results."""
 
     def fields(self) -> dict[str, Any]:
-        """The job in a message."""
+        """Serialize the job as a dict."""
         return {"argv": self.argv, "env": self.env, "directory": self.directory}
 
 
 def write_jobs(backup: Job, renewal: Job) -> dict[str, Any]:
-    """The jobs in a request. It also has the lists that a running supervisor of an earlier release expects."""
+    """Serialize the backup and renewal jobs, both in the current format and in the format of older supervisors."""
     released = {"backups": [backup.directory, backup.argv, backup.env], "renewal": [renewal.argv, renewal.env]}
     return {"jobs": {"backup": backup.fields(), "renewal": renewal.fields()}, **released}
 
 
 def read_jobs(message: Mapping[str, Any]) -> dict[str, Job]:
-    """The jobs ``backup`` and ``renewal`` of a request, which a ``ctl`` of an earlier release may have sent."""
+    """Parse the backup and renewal jobs from a request, in either the current or the older format."""
     if "jobs" in message:
         return {name: Job(job["argv"], job["env"], job["directory"]) for name, job in message["jobs"].items()}
     directory, argv, env = message.get("backups", ("", [], {}))
@@ -71,7 +71,7 @@ INTENTIONAL_EXIT_CODES = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)
 
 
 def describe_exit(code: int) -> str:
-    """How a process exited; ``code`` is negative for a signal."""
+    """Describe an exit code, such as "exited with code 1". A negative code is a signal number."""
     if code >= 0:
         return f"exited with code {code}"
     try:
@@ -81,5 +81,5 @@ def describe_exit(code: int) -> str:
 
 
 def exit_reason(outcome: str, code: int | None, last_line: str) -> str:
-    """Why a process exited, with its last line of output unless it was stopped. ``code`` is None if it is unknown."""
+    """Append a process's last log line to ``outcome``, unless the exit code shows a deliberate stop."""
     return outcome if code in INTENTIONAL_EXIT_CODES or not last_line else f"{outcome}; its last line: {last_line}"

@@ -15,40 +15,40 @@ if TYPE_CHECKING:
 
 
 def unknown_status(pid: int) -> None:
-    """The wait status of a process that this one has not started."""
+    """Return None, because the wait status of a process that is not our child cannot be read."""
 
 
 class Child:
-    """A component: its process, if it runs, and what happened to it before."""
+    """The supervisor's state for one component, including its process and its restart history."""
 
     def __init__(self, part: ComponentSpec) -> None:
         self.part = part
         self.pid = 0
-        """0 if it is not running."""
+        """The component's pid, or 0 if it is not running."""
         self.pidfd = -1
         self.reap: Callable[[int], int | None] = unknown_status
-        """Returns the wait status of its process, once that has exited."""
+        """A function that returns the process's wait status after it has exited."""
         self.should_restart = False
-        """Whether to restart it whenever it exits."""
+        """Whether the component is restarted whenever it exits."""
         self.is_removed = False
-        """Whether ``ctl`` removed it from the supervised components while it was running."""
+        """Whether ``ctl`` has asked the supervisor to stop supervising this component."""
         self.watcher: Request | None = None
-        """The request that started it and waits for its exit. While there is one, the component is not restarted."""
+        """The client connection that started the component. Automatic restarts are suspended while it is open."""
         self.started_at = 0.0
         self.log_size = 0
         self.starts_at: float | None = None
-        """When to start it again."""
+        """The monotonic time of the next scheduled restart, if any."""
         self.failures = self.restarts = self.hangs = 0
         self.reason = ""
-        """How it last exited."""
+        """A description of how the component last exited."""
         self.ended_at = 0.0
-        """When it exited, by the wall clock."""
+        """The Unix time of the component's last exit."""
         self.kill_reason = ""
-        """Why the supervisor killed it."""
+        """The reason why the supervisor killed the component, or an empty string."""
         self.pending_probe: probe.LivenessProbe | None = None
-        """The probe that it has not responded to yet."""
+        """The liveness probe that the component has not answered yet, if any."""
         self.has_responded = False
-        """Whether it has responded to a probe since it was started."""
+        """Whether the component has answered a liveness probe since it was started."""
 
 
 class Request:

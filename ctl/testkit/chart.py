@@ -1,7 +1,7 @@
-"""Deploys a chart with helm for ``Namespace.apply``, in a child process.
+"""Deploys a Helm chart for ``Namespace.apply``, in a child process.
 
-Arguments: ``KUBECONFIG NAMESPACE CHART RELEASE HAS_RUNTIME IS_UPSTREAM TIMEOUT [FLAG...]``.
-It prints the release's objects as JSON, as they are stored and without hooks.
+The only argument is a JSON object with the parameters of ``main``. The deployed objects, without hooks, are printed as
+JSON.
 """
 
 import json
@@ -62,7 +62,7 @@ async def deploy(client: Client, release: Release, preview: charts.Preview, time
 
 
 async def _follow_hooks(client: Client, helm: Helm, hooks: Sequence[Document], old_uids: Collection[str]) -> None:
-    """Wait for helm. Raises CtlError with the cause as soon as a hook cannot complete, which helm would not notice."""
+    """Wait for helm to exit, but raise CtlError early if a hook's pod or Job cannot complete."""
     progress = Progress(time.monotonic())
     has_exited = False
     while not has_exited:
@@ -76,7 +76,10 @@ async def _follow_hooks(client: Client, helm: Helm, hooks: Sequence[Document], o
 
 
 async def _prepare(history: History, previews: Sequence[Document]) -> None:
-    """Remove the obstacles that an earlier call has left, in this test or in another. Raises CtlError for others."""
+    """Adopt or remove the leftovers of earlier tests that would block a Helm release.
+
+    Raises CtlError if a conflicting object was not created by a test's chart.
+    """
     events = charts.UPGRADE_EVENTS if history.deployed else charts.INSTALL_EVENTS
     hooks = [item for item in previews if charts.hook_events(item) & events]
     ordinary = [item for item in previews if not charts.hook_events(item)]
@@ -103,7 +106,7 @@ async def _prepare(history: History, previews: Sequence[Document]) -> None:
 
 
 async def _require_own(history: History, lives: Sequence[Any]) -> None:
-    """Raise CtlError unless each object comes from the fixture, or from the release that the test has named."""
+    """Raise CtlError unless every object belongs to this Helm release or to a chart that a test installed."""
     receipts = await ownership.read_receipts(history.client)
     receipts.add(ownership.release_receipt(history.namespace, history.name))
     for revision in history.revisions:
@@ -154,7 +157,7 @@ async def main(
     is_upstream: bool,
     timeout_s: float,
 ) -> None:
-    """Print the result of ``deploy``."""
+    """Deploy the chart, and print the deployed objects as JSON."""
     context = Context(config=config, state_dir=os.environ["KNARR_STATE_DIR"])
     release = charts.with_name(Release(Path(config), namespace, name, flags, str(Path(chart).absolute())))
     preview = charts.preview(release)

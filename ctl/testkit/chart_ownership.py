@@ -1,8 +1,8 @@
-"""Proves that the fixture has installed an object of a chart.
+"""Tracks which Helm releases and hooks the test fixture has installed, so that later tests may take them over.
 
-A release's revisions are deleted with the namespace of its test, but its cluster-scoped objects remain. So the fixture
-stores a *receipt* for each release that it installs and each hook that it runs, as a ConfigMap in kube-system. It does
-so before helm runs, because a parallel test may find the objects at once.
+A release's history is deleted with its test's namespace, but its cluster-scoped objects remain. So the fixture records
+each release and hook in a kube-system ConfigMap, called a *receipt*. The receipt is written before helm runs, because a
+parallel test may see the objects immediately.
 """
 
 from collections.abc import Collection
@@ -22,30 +22,30 @@ LABEL = "knarr.dev/chart-receipt"
 
 
 def release_receipt(namespace: str, name: str) -> str:
-    """The receipt for the ordinary objects of a release. Pure."""
+    """Return the string that records that the test fixture has installed a Helm release."""
     return f"release {namespace}/{name}"
 
 
 def hook_receipt(key: Key) -> str:
-    """The receipt for a hook, whose object does not name its release. Pure."""
+    """Return the string that records that the test fixture has run a Helm hook."""
     return f"hook {key.kind} {key.namespace}/{key.name}"
 
 
 def is_from_fixture(live: ApiObject, receipts: Collection[str]) -> bool:
-    """Whether helm has created an object for the fixture. Pure."""
+    """Return whether the object belongs to a Helm release or hook that the test fixture has installed."""
     if HOOK in live.metadata.annotations:
         return hook_receipt(key_of_object(live)) in receipts
     return release_receipt(*release_of(live)) in receipts
 
 
 async def read_receipts(client: Client) -> set[str]:
-    """All receipts of the cluster. Raises ApiError."""
+    """Return the records of all Helm releases and hooks that the test fixture has installed. Raises ApiError."""
     page = await client.list(ConfigMap, NAMESPACE, LABEL)
     return {item.data["receipt"] for item in page.items}
 
 
 async def store_receipt(client: Client, receipt: str) -> None:
-    """Store a receipt, unless it exists. Raises ApiError."""
+    """Record in a ConfigMap that the test fixture has installed a Helm release or hook. Raises ApiError."""
     digest = sha256(receipt.encode()).hexdigest()[:32]
     metadata = {"name": f"knarr-chart-{digest}", "namespace": NAMESPACE, "labels": {LABEL: "v1"}}
     with suppress(errors.AlreadyExists):

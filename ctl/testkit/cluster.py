@@ -77,7 +77,10 @@ class TemporaryCluster:
         self._reported: set[str] = set()  # the UIDs of events
         self._keeper = Keeper.temporary()
         self.project_dir: Path | None = None
-        """Where the helpers look for a relative path that the working directory lacks. pytest sets its rootdir."""
+        """The directory in which relative paths are looked up if the working directory does not contain them.
+
+        Under pytest, this is the rootdir.
+        """
         self.namespaces: list[Namespace] = []
         """The namespaces whose :meth:`namespace` block is active."""
 
@@ -150,7 +153,7 @@ class TemporaryCluster:
 
     @classmethod
     def remove(cls, directory: str | os.PathLike[str]) -> None:
-        """Remove a cluster that was kept, given the directory that :meth:`keep` has named. Raises CtlError."""
+        """Remove a cluster that was preserved with :meth:`keep`, given its directory. Raises CtlError."""
         keeper = Keeper(Path(directory).absolute(), os.getpid())
         if not (keeper.directory.name.startswith(PREFIX) and keeper.log.exists()):
             raise CtlError(f"there is no test cluster in {directory}")
@@ -210,7 +213,7 @@ class TemporaryCluster:
 
     @staticmethod
     def _wait_for_defaults(api: RestClient, name: str) -> None:
-        """Kubernetes refuses the pods of a new namespace until a controller has created its service account."""
+        """Wait until a new namespace has its default service account and CA ConfigMap, which pods need."""
         deadline = time.monotonic() + TIMEOUT_S
         for path in ("serviceaccounts/default", "configmaps/kube-root-ca.crt"):
             while api.request("GET", f"/api/v1/namespaces/{name}/{path}") is None:
@@ -220,7 +223,7 @@ class TemporaryCluster:
 
     @staticmethod
     def _delete_namespace(api: RestClient, name: str) -> None:
-        """Release host names and ports for the next test at once. Finalizers may delay the rest."""
+        """Delete a namespace, and also its Ingresses, Services and pods, to free host names and ports quickly."""
         if api.request("GET", f"/api/v1/namespaces/{name}") is None:
             return
         with suppress(CtlError):  # a test's webhook may deny this; the objects are then removed with the cluster

@@ -1,10 +1,9 @@
-"""Runs a cluster without containers: ordinary processes on loopback ports, which need no privileges.
+"""Runs a test cluster without containers, as unprivileged processes that listen on loopback.
 
-``hollow.py`` lists the components. Kubernetes' programs exit if what they need is missing, so they start in stages.
-knarr's components retry, so they start all at once. Most of their start time is spent on imports, so on Linux they are
-forks of one process, which imports their common modules while the certificates are created.
+The upstream Kubernetes binaries are started in stages, because they exit if a dependency is missing. knarr's components
+retry, so they start together, and on Linux they are forked from one process to save import time.
 
-This module imports in functions whatever can load while the fork server or the components start.
+Many imports here are inside functions, so that they overlap with the start of those processes.
 """
 
 from __future__ import annotations
@@ -108,7 +107,7 @@ class _Processes:
         self._stack.close()
 
     def reserve_port(self, host: str) -> int:
-        """A free port. The kernel assigns a bound port to no other socket, but lets a server listen on it."""
+        """Reserve a free port by binding it with SO_REUSEADDR, which still lets a server listen on that port."""
         reservation = self._reservations.enter_context(socket.socket())
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reservation.bind((host, 0))
@@ -168,7 +167,7 @@ def _fork(forks: ForkServer, component: Component, log: Path) -> Iterator[int]:
 
 @contextmanager
 def _spawn(environment: dict[str, str], component: Component, log: Path) -> Iterator[int]:
-    """As :func:`_fork`, as a new program."""
+    """Run a component as a subprocess during the block, and yield its pid."""
     from subprocess import Popen
 
     with log.open("ab") as output, Popen(component.argv, stdout=output, stderr=output, env=environment) as child:
@@ -239,6 +238,6 @@ def _are_nodes_ready(api: RestClient, count: int) -> bool:
 
 
 def _is_ready(node: dict[str, Any]) -> bool:
-    """Whether the node has reported that it is ready. A snapshot's nodes have no heartbeat until they do."""
+    """Return whether the node is Ready and has sent a heartbeat, which rules out a status restored from a snapshot."""
     conditions = (item for item in node["status"].get("conditions", ()) if item.get("lastHeartbeatTime"))
     return any(item["type"] == "Ready" and item["status"] == "True" for item in conditions)

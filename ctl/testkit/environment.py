@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 KUBERNETES_MODULES = tuple(
     f"{package}.config{module}" for package in ("kubernetes", "kubernetes_asyncio") for module in ("", ".kube_config")
 )
-"""They read $KUBECONFIG when they are imported, so without a patch they would use the user's own cluster."""
+"""The Kubernetes client modules that read $KUBECONFIG at import time, and so must be patched for tests."""
 DEFAULT_LOCATION = "KUBE_CONFIG_DEFAULT_LOCATION"
 
 
@@ -35,7 +35,7 @@ def client_environment(variables: Mapping[str, str | None]) -> Iterator[None]:
 
 
 def _configure_testcontainers(stack: ExitStack) -> None:
-    """It reads its variables and ~/.testcontainers.properties once, when it is imported."""
+    """Patch Testcontainers' configuration if it is already imported, because it reads its settings only once."""
     if (module := sys.modules.get("testcontainers.core.config")) is None:
         return
     config = module.testcontainers_config

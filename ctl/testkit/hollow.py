@@ -1,4 +1,4 @@
-"""The settings and components of a cluster without containers: those of ``ctl up``, with only hollow nodes."""
+"""Defines the settings and components of a test cluster whose nodes are simulated and run no containers."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,7 +18,7 @@ STORE_URL = "store-url"
 
 @dataclass(frozen=True)
 class HollowSettings(Settings):
-    """Settings with arbitrary ports. Port offsets would limit the number of clusters, and only Linux reserves them."""
+    """Cluster settings with individually chosen ports, because port offsets are few and can be reserved only on Linux."""
 
     ports: Mapping[str, int] = field(default_factory=dict)
 
@@ -30,7 +30,7 @@ class HollowSettings(Settings):
 
 
 def settings(nodes: int, kubernetes_dir: str, kubernetes_version: str) -> HollowSettings:
-    """The settings of the cluster, without its ports. They are not stored."""
+    """Return the settings for a test cluster without containers. The caller fills in the ports."""
     return HollowSettings(
         "control-plane",
         LOOPBACK,
@@ -44,7 +44,7 @@ def settings(nodes: int, kubernetes_dir: str, kubernetes_version: str) -> Hollow
 
 
 def stages(cluster: LocalCluster, node_specs: Sequence[str]) -> tuple[Component, Component, list[Component]]:
-    """The store, the API server, and the API server's clients. Pure."""
+    """Return the components in three start-up stages: the store, the API server, and all others."""
     store = components.store(cluster)
     apiserver, *clients = components.control_plane(cluster)
     numbers = range(1, cluster.settings.hollow + 1) if node_specs else ()
@@ -62,7 +62,7 @@ def _with_flags(component: Component, *flags: str) -> Component:
 
 
 def _in_one_process(first: Component, *others: Component) -> Component:
-    """Components of ``knarr.control`` as one, which has the name of the first. It imports their modules only once."""
+    """Merge several ``knarr.control`` components into one process, so that their modules are imported only once."""
     argv = list(first.argv)
     for component in others:
         start = component.argv.index("knarr.control") + 1

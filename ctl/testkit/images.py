@@ -1,12 +1,10 @@
-"""Gives a temporary cluster the images of the user and of a snapshot.
+"""Copies the user's images and a snapshot's images into a temporary cluster.
 
-If a name has different images in the two, the user's images at the time of the snapshot decide:
+If the two have different images with the same name, the side that has changed the image wins:
 
-| the user's image of that name | the cluster gets |
-| --- | --- |
-| was the snapshot's, and has been replaced since | the user's |
-| is unchanged, so the saved cluster has replaced it | the snapshot's |
-| has changed too, or the snapshot has no record of it | the one that was created last, with a warning |
+- If only the user has rebuilt the image since the snapshot, the user's image is used.
+- If only the saved cluster has rebuilt it, the snapshot's image is used.
+- If both have, or this is unknown, the newer image is used, with a warning.
 """
 
 import json
@@ -22,7 +20,7 @@ from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.backup.images import blob_path, read_catalog, share_images
 
 USER_IMAGES = "user-images.json"
-"""The file beside a temporary cluster's state directory with the result of :func:`add_user_images`."""
+"""The name of the file that records which of the user's images a temporary cluster started with."""
 
 
 def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str], None]) -> dict[str, Digest]:
@@ -42,7 +40,10 @@ def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str
 def add_snapshot_images(
     directory: Path, recorded: Mapping[str, str], targets: Sequence[Path], warn: Callable[[str], None]
 ) -> None:
-    """Add a snapshot's images to the user's. ``recorded`` is ``Snapshot.user_images``. Raises CtlError, OSError."""
+    """Copy a snapshot's images to the nodes in ``targets``. Raises CtlError, OSError.
+
+    ``recorded`` holds the user's image IDs from when the saved cluster started, and is used to resolve name conflicts.
+    """
     current = _ids_by_name(targets[0])
     saved = _ids_by_name(directory)
     kept = set()
