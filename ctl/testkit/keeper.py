@@ -45,19 +45,19 @@ READY = "ready"
 STOP = "stop"
 KEEP = "keep"
 STATE = "state"
-"""The name of the cluster's state directory in DIRECTORY."""
+"""The name of the cluster's state directory inside the test cluster's temporary directory."""
 WARNINGS = "warnings"
-"""The file in DIRECTORY with the warnings of a successful start, a line each."""
+"""The name of the file that lists the warnings from a successful start, one per line."""
 CHECKED = "checked"
-"""The file in DIRECTORY that exists once the options have proved valid."""
+"""The name of the marker file that is created once the test cluster's options have been validated."""
 POLL_S = 0.05
 
 
 class Keeper:
-    """Starts and stops the keeper of a directory. Several processes may each have an instance for the same one."""
+    """A handle to the background process that starts and removes a test cluster. Several processes may share one."""
 
     def __init__(self, directory: Path, owner: int) -> None:
-        """``owner`` is the ID of the process at whose exit the cluster is removed."""
+        """Create a handle. The cluster will be removed when the process with the pid ``owner`` exits."""
         self.directory = directory
         self.log = directory / "keeper.log"
         self.state_dir = directory / STATE
@@ -66,7 +66,7 @@ class Keeper:
 
     @classmethod
     def temporary(cls, key: str = "", owner: int = 0) -> Self:
-        """The keeper of a directory that is named after ``key``. By default it is new, and this process owns it."""
+        """Create a handle for a temporary directory named after ``key``, or for a random one if ``key`` is empty."""
         parent = tempfile.gettempdir()
         if len(parent) > TEMP_PATH_MAX and os.access("/tmp", os.W_OK):
             parent = "/tmp"
@@ -74,11 +74,14 @@ class Keeper:
         return cls(Path(parent, name), owner or os.getpid())
 
     def start(self, options: Options, images: Path) -> None:
-        """Start a cluster with the images of a state directory, unless it runs, and wait for it. Raises CtlError."""
+        """Start the cluster if needed, with the images from the state directory ``images``, and wait.
+
+        Raises CtlError.
+        """
         self._run({"options": asdict(options), "images": str(images)})
 
     def adopt(self, state_dir: Path, machines: int) -> None:
-        """Take over the removal of a ``Cluster`` and its whole directory. The caller starts it. Raises CtlError."""
+        """Arrange for a ``Cluster`` that the caller starts to be removed when the caller exits. Raises CtlError."""
         self.state_dir = state_dir
         self._run({"adopted": str(state_dir), "machines": machines})
 
@@ -96,7 +99,7 @@ class Keeper:
             raise CtlError(f"the test cluster did not start: {text}")
 
     def _spawn(self, status: int, arguments: Mapping[str, object]) -> None:
-        """Start the process, which inherits the locks on its output files."""
+        """Start the background process, passing it the locked status and log files as stdout and stderr."""
         argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.keeper", str(self.directory), json.dumps(arguments)]
         with self.log.open("ab") as log:
             fcntl.flock(log, fcntl.LOCK_EX)
@@ -138,7 +141,7 @@ class Keeper:
 
 
 def main(directory: Path, arguments: Mapping[str, Any]) -> None:
-    """Keep a cluster as long as its owner runs."""
+    """Start or adopt a test cluster, and remove it on request or when the owning process exits."""
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda received, _: signals.append(received))
@@ -191,7 +194,7 @@ def _remove_adopted(state_dir: Path, machines: int) -> None:
 
 
 def _check_node_specs(options: Options) -> Options:
-    """The options with normalized node specs. The owner cannot do this, because it must not import ``control``."""
+    """Validate and normalize the node specs. This runs here because the test process must not import ``control``."""
     from knarr.ctl.local.state.node_specs import check_numbers, normalize, spec_of
 
     try:

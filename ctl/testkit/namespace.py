@@ -1,7 +1,7 @@
-"""``knarr.Namespace``: what a test does in its namespace. This is the value of the pytest fixture ``knarr``.
+"""Defines ``knarr.Namespace``, the object that the pytest fixture ``knarr`` provides.
 
-The methods run ``ctl`` in a child process. So they behave like its commands, work in async tests too, and load nothing
-into the test's process that could conflict with the packages of the project under test.
+Its methods run ``ctl`` in a child process. They therefore work in async tests too, and import nothing that could
+conflict with the dependencies of the project under test.
 """
 
 import json
@@ -33,12 +33,12 @@ if TYPE_CHECKING:
 Manifest = str | os.PathLike[str] | Mapping[str, Any]
 POLL_S = 0.1
 CHART = "--chart"
-"""Marks the path of a chart among the flags of ``_inputs``."""
+"""An internal pseudo-flag that marks a path as a Helm chart rather than a manifest."""
 RUNTIME_COMMANDS = ("image", "container", "compose", "cri")
 
 
 class _Cluster(Protocol):
-    """What a namespace needs of its ``TemporaryCluster``."""
+    """The parts of ``TemporaryCluster`` that a ``Namespace`` uses."""
 
     containers: bool
     kubernetes_version: str
@@ -59,7 +59,7 @@ class Namespace:
     """
 
     CtlError = CtlError
-    """In a test, the name ``knarr`` is this object instead of the package."""
+    """An alias that keeps ``knarr.CtlError`` working in tests, where the fixture ``knarr`` shadows the package."""
 
     def __init__(self, cluster: _Cluster, name: str) -> None:
         self._cluster = cluster
@@ -78,7 +78,7 @@ class Namespace:
         self._cleanup.close()
 
     def in_namespace(self, name: str) -> "Namespace":
-        """The same helpers for another namespace, such as one that a manifest names. It is not created or deleted."""
+        """Return a ``Namespace`` object for another namespace, without creating or deleting that namespace."""
         if name != self.namespace and name not in self._others:
             self._others[name] = other = Namespace(self._cluster, name)
             self._cleanup.callback(other.close)
@@ -408,13 +408,13 @@ def _flags(**values: object) -> list[str]:
 
 
 def _base_of(paths: Sequence[Path], project_dir: Path | None) -> Path:
-    """The working directory, unless only the project's directory has one of ``paths``."""
+    """Return the working directory, or ``project_dir`` if some of ``paths`` exist there and none exist here."""
     bases = [Path(), *([project_dir] if project_dir else [])]
     return next((base for base in bases if any((base / path).exists() for path in paths)), Path())
 
 
 def _join(base: Path, path: str | os.PathLike[str]) -> str:
-    """Unlike ``/``, this leaves a URL intact."""
+    """Join ``path`` to ``base``. If ``base`` is ".", return ``path`` unchanged, so that a URL stays intact."""
     return os.fspath(path if base == Path() else base / path)
 
 

@@ -1,4 +1,4 @@
-"""What kind of temporary cluster to start. The program that asks for one sends this to its keeper."""
+"""Defines and validates the options for starting a temporary cluster."""
 
 import os
 from collections.abc import Sequence
@@ -29,7 +29,7 @@ def resolve_options(
     snapshot: str | os.PathLike[str] | None,
     kubernetes: str | os.PathLike[str] | None = None,
 ) -> Options:
-    """The options of a cluster. A snapshot replaces the defaults, one node and containers. Raises CtlError."""
+    """Validate the arguments of ``TemporaryCluster``, and fill in defaults from the snapshot. Raises CtlError."""
     specs = [node_specs] if isinstance(node_specs, str) else list(node_specs)
     if nodes < 1:
         raise CtlError(f"a cluster needs at least one node, not {nodes}")
@@ -46,7 +46,7 @@ def resolve_options(
 
 
 def _programs_for(saved: Snapshot, snapshot: Path, kubernetes: str | os.PathLike[str] | None) -> tuple[str, str]:
-    """The programs for a copy of a snapshot: by default those of the original, or else a download of their version."""
+    """Return the directory and version of the Kubernetes binaries for a snapshot, downloading them if needed."""
     has_original = Path(saved.kubernetes_dir).is_dir()
     programs = resolve_programs(kubernetes or (saved.kubernetes_dir if has_original else saved.kubernetes_version))
     if programs[1] != saved.kubernetes_version:

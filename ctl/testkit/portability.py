@@ -1,4 +1,4 @@
-"""Reports what has worked in a test only because knarr is more lenient than Kubernetes."""
+"""Collects warnings about things that work in knarr, but would fail on a real Kubernetes cluster."""
 
 import re
 from collections.abc import Iterator
@@ -9,16 +9,19 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.testkit.rest import RestClient
 
 TEST_NAMESPACE = re.compile(r".+-[0-9a-f]{8}")
-"""The names that ``TemporaryCluster.namespace`` generates."""
+"""Matches the namespace names that ``TemporaryCluster.namespace`` generates."""
 
 
 def printed_leniencies(stderr: str) -> list[str]:
-    """Those that a command of ``ctl`` has warned of."""
+    """Extract the portability warnings from a ``ctl`` command's stderr."""
     return [line.removeprefix(WARNING) for line in stderr.splitlines() if line.startswith(WARNING)]
 
 
 def recorded_leniencies(api: RestClient, reported: set[str], namespace: str = "") -> list[str]:
-    """Those in events whose UIDs are not in ``reported`` yet. With a ``namespace``, other tests' events are omitted."""
+    """Return new portability warnings from the cluster's Events, and add their UIDs to ``reported``.
+
+    If ``namespace`` is given, Events in other tests' namespaces are skipped.
+    """
     by_message: dict[str, str] = {}  # all replicas of a workload have the same message
     for event in _events(api):
         uid = event["metadata"]["uid"]

@@ -1,8 +1,7 @@
-"""Makes pods run the image that a test has built, also with the tag ``latest`` or ``imagePullPolicy: Always``.
+"""Makes pods use an image that a test has built, even with the tag ``latest`` or ``imagePullPolicy: Always``.
 
-Otherwise they would fail to pull it, or run a registry's image of that name instead. An admission policy changes the
-pods, so it does not matter whether a manifest, a chart or an operator creates them.
-Kubernetes has such policies only from 1.36, so with its control plane the kubelets read a list of these images instead.
+A MutatingAdmissionPolicy changes the pods' pull policy, no matter who creates the pods. Upstream Kubernetes has such
+policies only from 1.36, so with that control plane the kubelets read the images from a ConfigMap instead.
 """
 
 import json
@@ -13,7 +12,7 @@ FIELDS = ("initContainers", "containers")
 
 
 def spellings(tag: str) -> list[str]:
-    """The names by which a pod may refer to an image."""
+    """Return all equivalent names of an image, such as ``web`` and ``docker.io/library/web:latest``."""
     name = tag.removeprefix("docker.io/")
     name = name.removeprefix("library/") if name.count("/") == 1 else name
     first, slash, _ = name.partition("/")
@@ -27,7 +26,8 @@ def spellings(tag: str) -> list[str]:
 
 
 def apply_arguments(tag: str, is_upstream: bool) -> tuple[list[str], list[dict[str, Any]]]:
-    """The flags and objects of the ``ctl apply`` for an image. Server-side, for parallel workers."""
+    """Return the ``ctl apply`` flags and objects that keep pods from pulling a locally built image."""
+    # Server-side apply lets parallel test workers do this at the same time.
     if not is_upstream:
         return ["--server-side"], policy_objects(tag)
     key = sha256(tag.encode()).hexdigest()[:12]

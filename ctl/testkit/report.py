@@ -12,7 +12,7 @@ CONCURRENCY = 4
 
 
 def diagnose(run: Run, namespace: str, has_logs: bool) -> str:
-    """The output of the commands that explain a failure, each below its command line. ``run`` runs ``ctl``."""
+    """Run ``ctl why``, ``get pods``, ``events`` and ``logs`` through ``run``, and return a transcript."""
 
     def section(words: list[str]) -> str:
         result = run("--request-timeout=20s", *words)

@@ -1,4 +1,4 @@
-"""Single requests to a temporary cluster's HTTP API, where starting ``ctl`` would take longer than the request."""
+"""A minimal client for a temporary cluster's HTTP API, for requests that are too small to justify running ``ctl``."""
 
 import json
 import ssl
@@ -13,7 +13,7 @@ TIMEOUT_S = 60.0
 
 
 class RestClient:
-    """The administrator's access to the cluster of a state directory."""
+    """Sends HTTP requests to a local cluster with the administrator's credentials."""
 
     def __init__(self, layout: Layout) -> None:
         server = json.loads(layout.kubeconfig.read_text())["clusters"][0]["cluster"]["server"]

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 POLL_S = 0.1
 SILENCE_S = 2.0
-"""A connection that stays open for this long was accepted."""
+"""How long a test connection must stay open without an error to count as accepted."""
 
 
 class NotListening(CtlError):
@@ -52,7 +52,7 @@ class NotListening(CtlError):
 
 
 def main(context: Context, target: str, port: int | str, timeout_s: float) -> None:
-    """Print the URL of ``target``. ``port`` is "" for the first one."""
+    """Wait until ``target`` accepts connections, and print its URL. An empty ``port`` selects the first port."""
     if "/" not in target:
         raise CtlError(f"name the object with its type, such as service/{target}")
     with KindDiscovery(context):
@@ -120,7 +120,10 @@ async def _retry(check: Callable[[], Awaitable[tuple[int, str]]], name: str, tim
 
 
 async def _check_pods(client: Client, obj: ApiObject, requested: int | str) -> tuple[int, str]:
-    """The number and the protocol of the port, if all ready pods listen on it. Raises NotListening, CtlError."""
+    """Check that all ready pods listen on the port, and return its number and protocol.
+
+    Raises NotListening, CtlError.
+    """
     if isinstance(obj, core.Pod):
         pods = [await client.get(core.Pod, obj.metadata.name, obj.metadata.namespace)]
     else:
@@ -150,7 +153,7 @@ def _tcp_ports(pod: core.Pod, service: core.Service | None) -> dict[int, str]:
 
 
 async def _is_listening(client: Client, pod: core.Pod, port: int) -> bool:
-    """Connect and disconnect, like a TCP probe."""
+    """Return whether a pod accepts TCP connections on ``port``, by connecting through a port forward."""
     call = client.port_forward()
     start = stream.PortForwardStart(namespace=pod.metadata.namespace, pod=pod.metadata.name, port=port)
     try:

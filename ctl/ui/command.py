@@ -88,7 +88,7 @@ def _show_link(
 
 
 def engine_proof(layout: Layout, secret: str) -> str:
-    """The proof that this user may open the Docker engine's socket; empty if they may not."""
+    """Return a token that proves to the web UI that this user may access the Docker engine, or "" without access."""
     try:
         return proof_of(key_file(layout.engine_socket).read_bytes(), secret)
     except OSError:
@@ -96,7 +96,7 @@ def engine_proof(layout: Layout, secret: str) -> str:
 
 
 def _published_addresses(layout: Layout | None) -> dict[str, str]:
-    """The host's ``ADDRESS:PORT`` for each of a rootless cluster that is forwarded."""
+    """Map each forwarded ``ADDRESS:PORT`` of a rootless cluster to its address on the host."""
     ports = forwarded_ports(layout.logs) if layout and os.geteuid() != 0 else []
     ports.sort(key=lambda port: not port["machine"].startswith("127.0.0.1:"))  # load balancers compete for localhost
     return {port["cluster"]: port["machine"] for port in ports if not port["problem"]}

@@ -1,4 +1,4 @@
-"""Shows the view of ``text.py`` in the terminal, and redraws it when the cluster changes."""
+"""Shows a live overview of the cluster in the terminal, for ``ctl ui --text``."""
 
 import asyncio
 import contextlib
@@ -20,13 +20,13 @@ PAUSE_S = 0.25
 """The shortest time between two redraws, since a large cluster changes all the time."""
 
 ENTER, LEAVE = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
-"""Switch to the terminal's alternate screen, without a cursor, and back."""
+"""The escape sequences that enter and leave the terminal's alternate screen, hiding the cursor in between."""
 
 
 async def show(client: Client, namespace: str, published: Callable[[], Mapping[str, str]]) -> None:
     """Draw the cluster until Ctrl-C, or once if the output is not a terminal. Raises Forbidden.
 
-    ``published`` returns the current value of ``Objects.published``.
+    ``published`` returns a mapping from cluster addresses to their forwarded addresses on the host.
     """
     namespaces = {core.Node: "", core.Pod: namespace, core.Service: namespace, EndpointSlice: namespace}
     for kind, scope in namespaces.items():

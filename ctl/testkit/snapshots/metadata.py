@@ -17,7 +17,7 @@ from knarr.ctl.local.backup.checksums import Checksum, is_checksums
 from knarr.ctl.local.backup.scratch import content_of, recover
 
 FORMAT = 2
-"""Format 2 adds Kubernetes' control plane. Other snapshots are written as format 1, which earlier releases read."""
+"""The newest snapshot format, used only with upstream Kubernetes. Other clusters still write format 1."""
 METADATA = "snapshot.json"
 BACKUP = "backup.tar"
 VOLUMES = "volumes"
@@ -25,13 +25,13 @@ VOLUMES = "volumes"
 
 @dataclass(frozen=True)
 class Snapshot:
-    """What the saved cluster was like."""
+    """The metadata of a saved test cluster."""
 
     containers: bool
     nodes: int
     node_specs: list[str] = field(default_factory=list)
     ready: list[str] = field(default_factory=list)
-    """What was ready, and what a copy therefore waits for: see ``readiness.py``."""
+    """The pods, workloads and endpoints that were ready when saved. A restored cluster waits for them."""
     volumes: list[str] = field(default_factory=list)
     """The names of the volumes that have an archive."""
     node_ports: list[int] = field(default_factory=list)
@@ -39,10 +39,10 @@ class Snapshot:
     user_images: dict[str, str] = field(default_factory=dict)
     """The IDs of the user's images when the saved cluster started, by name: see ``knarr.ctl.testkit.images``."""
     files: dict[str, Checksum] = field(default_factory=dict)
-    """All other files of the snapshot. Earlier releases wrote neither this field nor ``user_images``."""
+    """The checksums of the snapshot's files, by relative path. This is empty in snapshots from earlier releases."""
     kubernetes_dir: str = ""
     kubernetes_version: str = ""
-    """The programs of Kubernetes that it ran; empty for knarr's control plane."""
+    """The upstream Kubernetes version of the saved cluster, or an empty string for knarr's control plane."""
 
 
 def write_metadata(directory: Path, snapshot: Snapshot) -> None:

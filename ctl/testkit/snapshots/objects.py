@@ -1,10 +1,8 @@
-"""Adapts the stored objects of a snapshot to a new cluster. Pure.
+"""Rewrites the objects in a snapshot so that they fit a new cluster.
 
-Clusters that run at the same time have different address ranges. An address keeps its position in its range, so no two
-objects get the same one. Node ports belong to the host, so each copy gets others, unless a manifest has set them.
-
-Whatever describes the processes of the original is reset. Otherwise a test would see pods that are ready before they
-run, and an operator would wait for the lease of its former self to expire.
+IP addresses are moved to the same positions in the new cluster's ranges. Node ports are reassigned, unless a manifest
+has set them. Pod statuses and held Leases are reset, so that pods do not look ready before they run, and operators do
+not wait for their old Lease to expire.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -25,25 +23,23 @@ from knarr.protos.k8s.networking_v1_pb2 import Ingress, IPAddress, ServiceCIDR
 DISCARDED = (b"/registry/events/", b"/registry/masterleases/")
 ADDRESSES = by_name("ipaddresses").registry_prefix.encode()
 ALLOCATIONS = (b"/registry/ranges/", ADDRESSES, b"/registry/servicecidrs/kubernetes")
-"""Kubernetes' API server rebuilds these at its start, from its flags and the Services. Their formats vary."""
+"""The store keys for IP and port allocations. They are dropped, because kube-apiserver rebuilds them at startup."""
 NODE_PORTS = range(30000, 32768)
 
 
 def move_ports(used: Collection[int], random: Random) -> dict[int, int]:
-    """An unused node port for each of ``used``, as far as there are enough."""
+    """Map each node port in ``used`` to a random unused node port, as long as enough are free."""
     free = sorted(set(NODE_PORTS).difference(used))
     return dict(zip(used, random.sample(free, min(len(used), len(free))), strict=False))
 
 
 class Adaptation:
-    """An edit of the store for a cluster with the settings ``new``, whose snapshot has ``old``.
-
-    The function for each kind changes an object in place, and returns whether to keep it.
-    """
+    """A restore callback that rewrites stored objects from a cluster with ``old`` settings for one with ``new``."""
 
     def __init__(self, old: Settings, new: Settings, ports: Mapping[int, int]) -> None:
         self._ports = ports
         self._ranges = [*zip(map(IPv4Network, old.ranges), map(IPv4Network, new.ranges), strict=True)]
+        # Each function changes an object in place, and returns whether to keep it.
         edits: dict[str, Callable[[Any], bool]] = {
             "services": self._service,
             "servicecidrs": self._service_cidr,
@@ -65,7 +61,7 @@ class Adaptation:
         self._edits = {by_name(name).registry_prefix.encode(): edit for name, edit in edits.items()}
 
     def __call__(self, key: bytes, value: bytes) -> tuple[bytes, bytes] | None:
-        """See ``knarr.raftstore.snapshot.Edit``. Raises DecodeError."""
+        """Return the rewritten key and value, or None to drop the object. Raises DecodeError."""
         if key.startswith(self._discarded):
             return None
         if key.startswith(ADDRESSES):
@@ -78,7 +74,7 @@ class Adaptation:
         return key, value
 
     def translate(self, text: str) -> str:
-        """The new form of an address or a CIDR. Anything outside the cluster's ranges stays."""
+        """Move an IP address or CIDR from the old cluster's ranges to the new cluster's. Other values are unchanged."""
         host, slash, length = text.partition("/")
         try:
             address = IPv4Address(host)

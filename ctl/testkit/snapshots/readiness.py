@@ -1,7 +1,7 @@
-"""Records what is ready in a cluster, and waits until the same is ready again.
+"""Records which objects are ready when a snapshot is saved, and waits for them after a restore.
 
-Without this, the first test would fail on a webhook or a database of the snapshot that is still starting. The names are
-``pods/NAMESPACE/NAME``, the same for workloads, and ``endpoints/NAMESPACE/SERVICE/POD``.
+Otherwise the first test could fail because a webhook or a database is still starting. Objects are identified by strings
+such as ``pods/NAMESPACE/NAME`` and ``endpoints/NAMESPACE/SERVICE/POD``.
 """
 
 import time
@@ -17,7 +17,7 @@ WORKLOADS = ("deployments", "statefulsets", "daemonsets")
 
 
 def ready_names(api: RestClient) -> list[str]:
-    """The names of all that is ready. Raises CtlError."""
+    """Return the names of all pods, workloads and endpoints that are ready. Raises CtlError."""
     states = {**_pods(api), **_endpoints(api), **_workloads(api)}
     return sorted(name for name, problem in states.items() if not problem)
 
@@ -63,7 +63,7 @@ def _list(api: RestClient, group: str, plural: str) -> Iterator[tuple[str, Any]]
 
 
 def _pods(api: RestClient, stopped: Collection[str] = ()) -> dict[str, str]:
-    """Why each pod that has not finished is not ready; empty if it is."""
+    """Map each unfinished pod to the reason why it is not ready, or to an empty string if it is ready."""
     states = {}
     for name, pod in _list(api, "/api/v1", "pods"):
         status = pod["status"]

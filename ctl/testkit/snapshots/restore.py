@@ -19,9 +19,10 @@ from knarr.ctl.testkit.snapshots.objects import Adaptation, move_ports
 def restore_objects(
     directory: Path, snapshot: Snapshot, layout: Layout, choose: Callable[[Settings], Settings]
 ) -> tuple[Settings, dict[Path, Path]]:
-    """Create the keys and the store. ``choose`` gets the settings of the original, and returns those of the copy.
+    """Restore the keys and the store from a snapshot. ``choose`` converts the saved settings to the new settings.
 
-    Returns these settings, and the archive to unpack for the directory of each volume. Raises CtlError, OSError.
+    Returns the new settings, and a dict that maps volume directories to the archives to unpack. Raises CtlError,
+    OSError.
     """
     with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
         original = Settings(**saved_settings(unpack(directory / BACKUP, Path(scratch))), node_ip="")

@@ -1,7 +1,7 @@
 """Saves a temporary cluster: ``python -m knarr.ctl.testkit.snapshots.save STATE_DIR DESTINATION OPTIONS``.
 
-The objects are saved while the cluster runs. If it has volumes, it is then stopped, so that each database shuts down in
-order and its files no longer change. The snapshot gets its name only when it is complete.
+The objects are saved while the cluster runs. If there are volumes, the cluster is then stopped, so that databases shut
+down cleanly before their files are copied. The snapshot appears at the destination only when it is complete.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ STOP_TIMEOUT_S = 900.0
 
 
 def save(layout: Layout, destination: Path, snapshot: Snapshot, resume: bool) -> None:
-    """Save the cluster that ``snapshot`` describes. ``resume``: it is used afterwards. Raises CtlError, OSError."""
+    """Save a test cluster to ``destination``. Unless ``resume``, it may be left stopped. Raises CtlError, OSError."""
     check_destination(destination)
     with partial_directory(destination) as partial:
         api = RestClient(layout)

@@ -1,8 +1,7 @@
-"""Checks a snapshot before a cluster starts from it.
+"""Verifies a snapshot's checksums before a cluster starts from it.
 
-A snapshot has the checksums of its files. If an earlier release has saved it without them, the images are checked
-against their digests, the store against its own checksum, and the volumes for being complete. A change within a file of
-such a volume goes unnoticed.
+Snapshots from earlier releases have no checksums. Their images and store are still verified, but their volume archives
+are only checked for completeness.
 """
 
 import os
@@ -31,7 +30,7 @@ def verify_snapshot(directory: Path, snapshot: Snapshot, user_dir: Path) -> None
 
 
 def _check_without_checksums(directory: Path, snapshot: Snapshot) -> dict[str, Checksum]:
-    """Check the volumes and the catalog, and return the checksums that the images have. Raises Damaged."""
+    """Check an old snapshot's volumes and image catalog, and return the blobs' expected checksums. Raises Damaged."""
     if not snapshot.containers:
         return {}
     from knarr.ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
