@@ -1,18 +1,15 @@
-"""The warm process: it keeps the modules of ``ctl`` loaded, and runs each command in a fork, as Mercurial's chg does.
+"""The warm process, which speeds up ``ctl`` by keeping its modules loaded and running each command in a fork.
 
-``python -m knarr.ctl.warm RUN_DIRECTORY [PID]`` is started by the first command that could use it
-(``ctl/client/warm.py``). It exits with the cluster's supervisor, after a while without commands, and when a source
-file changes. It also exits with PID, the leader of that command's session, because logind keeps a login open for as
-long as it has a process.
+The design follows Mercurial's chg. The first suitable command starts ``python -m knarr.ctl.warm RUN_DIRECTORY [PID]``
+(see ``ctl/client/warm.py``). The process exits when the cluster's supervisor exits, when it has been idle, or when a
+source file changes. It also exits with the session leader PID, because it would otherwise keep a login session open.
 
-A fork runs the same code as ``ctl``. It declines unless it can do exactly what the client could: then the client runs
-the command itself.
+A fork must behave exactly as the client would. Otherwise it declines, and the client runs the command itself:
 
-    state of the client                                     the fork
-    descriptors, directory, umask, most variables           adopts it
-    privileges, namespaces, cgroups, limits, scheduling,    declines if it differs, and stops the warm process, so that
-    installation, variables that are read at startup        the next command starts one that matches
-    closed streams, terminal input, a config in a pipe      declines, or is not asked
+- The fork adopts the client's file descriptors, working directory, umask and environment.
+- If privileges, namespaces, cgroups, limits, scheduling, the installation or start-up variables differ, the fork
+  declines and stops the warm process, so that the next command starts a matching one.
+- Commands with closed streams, terminal input or a config in a pipe always run in the client.
 """
 
 import ctypes
@@ -58,17 +55,17 @@ MODULES = (
     "knarr.protos.k8s.apps_v1_pb2",
     "knarr.protos.k8s.core_v1_pb2",
 )
-"""The modules of the commands, and what most of them import only when they run."""
+"""The modules to preload: the commands themselves, and the modules that they import lazily."""
 INHERITED_FIELDS = ("Uid", "Gid", "Groups", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed", "Mems_allowed")
-"""Prefixes of fields in /proc/PID/status."""
+"""Prefixes of the /proc/PID/status fields that must be equal in the client and in this process."""
 IOPRIO_GET = {"x86_64": 252, "aarch64": 31}
-"""The number of a system call that libc does not wrap."""
+"""The number of the ioprio_get system call on each architecture. libc has no wrapper for it."""
 IOPRIO_WHO_PROCESS = 1
 LIBC = ctypes.CDLL(None)
 
 
 def main(directory: Path, *leaders: int) -> None:
-    """Serve, unless the cluster is down or has a warm process."""
+    """Serve ``ctl`` commands, unless the cluster is down or another process is already serving them."""
     os.closerange(3, max(warm.open_descriptors()) + 1)  # the first client's locks and pipes
     os.chdir("/")
     with (directory / warm.SUPERVISOR).open("rb") as lock:
@@ -112,7 +109,7 @@ def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
 
 
 def _run(connection: socket.socket, server: int) -> None:
-    """In a fork: run the client's command, or decline by returning early or raising."""
+    """Run the client's command in this forked process. An early return or exception makes the client run it instead."""
     client, _, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, SO_PEERCRED, 12))
     status = procfs.status(client)
     if _inherited_state(client, status) != _inherited_state(os.getpid(), procfs.status(os.getpid())):
@@ -147,13 +144,13 @@ def _run(connection: socket.socket, server: int) -> None:
 
 
 def _make_way(server: int) -> None:
-    """End the warm process, so that the next command starts one that suits it."""
+    """Kill the parent server, so that the next command starts a new server with matching settings."""
     if os.getppid() == server:
         os.kill(server, signal.SIGKILL)
 
 
 def _follow(connection: socket.socket) -> None:
-    """Interrupt the command when its client is interrupted, and end it when its client ends."""
+    """Pass the client's Ctrl-C on to the running command, and exit when the client disconnects."""
     try:
         while connection.recv(1) == warm.INTERRUPT:
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
@@ -162,7 +159,7 @@ def _follow(connection: socket.socket) -> None:
 
 
 def _inherited_state(pid: int, status: Mapping[str, str]) -> list[object]:
-    """What decides which files and addresses a process may use, and which resources it gets."""
+    """Return a process's credentials, namespaces, limits and scheduling settings, as a value for comparison."""
     process = Path(f"/proc/{pid}")
     places = [path.stat() for path in (process / "root", *sorted((process / "ns").iterdir()))]
     try:
@@ -180,9 +177,9 @@ def _inherited_state(pid: int, status: Mapping[str, str]) -> list[object]:
 
 
 def _can_run(words: Sequence[str], is_terminal: bool) -> bool:
-    """Whether the command is for the local cluster, and needs no controlling terminal, which a fork lacks.
+    """Return whether a command can run in the background server instead of in the client.
 
-    Credential plugins, editors and kustomize's git may prompt there, and only the foreground job should read from it.
+    The command must target the local cluster, and must not need the terminal, as editors and credential plugins may.
     """
 
     _, context, values = read(ROOT, words, Context)
@@ -200,9 +197,9 @@ def _can_run(words: Sequence[str], is_terminal: bool) -> bool:
 
 
 def _adopt_descriptors(received: Mapping[int, int], connection: socket.socket) -> socket.socket:
-    """Give the client's descriptors their numbers in the client, because a link or a config may lead to /dev/fd/N.
+    """Renumber the received file descriptors to match the client's, so that paths such as /dev/fd/N work.
 
-    Returns the connection, which is moved above them.
+    Returns the connection, which is moved to a higher descriptor number.
     """
 
     def move_up(descriptor: int) -> int:

@@ -1,7 +1,6 @@
-"""Serves the web UI from ``ctl ui`` itself, for a cluster whose API server has none.
+"""Serves the web UI from the ``ctl ui`` process, for clusters that run the upstream kube-apiserver.
 
-The listener and its sessions are those of knarr's API server. The requests of a signed-in browser are passed on with
-the user's credentials, and explanations are computed here.
+The browser's API requests are proxied with the user's credentials. The ``why`` and ``tree`` views are computed locally.
 """
 
 import asyncio
@@ -38,7 +37,7 @@ from knarr.rpc.blocking_client import run_blocking
 from knarr.streams import bearer
 
 BODY_BYTES_MAX = 3 << 20
-"""The limit of Kubernetes' API server."""
+"""The maximum size of a request body, which is the same as in kube-apiserver."""
 
 Socket = web.WebSocketResponse | aiohttp.ClientWebSocketResponse
 Invite = Callable[[int | None], Awaitable[tuple[str, str]]]
@@ -46,7 +45,7 @@ Invite = Callable[[int | None], Awaitable[tuple[str, str]]]
 
 @asynccontextmanager
 async def serving(context: Context, layout: Layout | None) -> AsyncIterator[Invite]:
-    """Serve during the block. Yields ``WebUI.invite`` for the user. ``layout`` is that of a cluster on this host."""
+    """Serve the web UI during the block, and yield a function that creates a sign-in link for the user."""
     target = context.target()
     host = Host()
     assert target.login is not None
@@ -60,17 +59,16 @@ async def serving(context: Context, layout: Layout | None) -> AsyncIterator[Invi
 
 
 def upstream_call(method: str, target: str, headers: Mapping[str, str], body: bytes, act_as: ActAs) -> Call:
-    """The request to the API server for a request of the browser. Pure.
+    """Convert a browser's request into a request to the API server, impersonating ``act_as`` if that is set.
 
-    It is sent with the credentials of the user who ran ``ctl ui``, so without ``act_as`` it would have all of that
-    user's permissions. Of the browser's headers, only the media types are passed on.
+    Only the browser's Content-Type and Accept headers are passed on.
     """
     content_type, accept = (headers.get(name, JSON) for name in ("Content-Type", "Accept"))
     return Call(method, target, (), body, content_type, accept, act_as.headers())
 
 
 class Relay:
-    """The ``HttpApi`` of the web UI. ``client`` blocks."""
+    """Proxies the web UI's requests to the API server. ``client`` must be a blocking client."""
 
     def __init__(self, check: Authenticate, transport: AsyncTransport, client: Client, act_as: ActAs) -> None:
         self._authenticate = check
@@ -79,7 +77,7 @@ class Relay:
         self._act_as = act_as
 
     def application(self, before: Middleware | None = None) -> web.Application:
-        """See ``HttpApi``."""
+        """Return the aiohttp application, with the optional middleware ``before``."""
         app = web.Application(middlewares=[_report_errors, *filter(None, [before])], client_max_size=BODY_BYTES_MAX)
         app.router.add_route("*", "/{path:.*}", self._handle)
         return app

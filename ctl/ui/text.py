@@ -23,7 +23,7 @@ SYMBOLS = {
     "done": ("✓", "2"),
     "ready": ("■", "32"),
 }
-"""By state, the worst first: the symbol of a pod, and its color as an ANSI code."""
+"""The symbol and ANSI color for each pod state, ordered from worst to best."""
 
 BAR = 12
 """The width of a node's load bar, in characters."""
@@ -42,7 +42,7 @@ class Objects:
 
 
 def state_of(pod: core.Pod, now: float) -> str:
-    """The state of a pod, one of ``SYMBOLS``."""
+    """Classify a pod as failing, waiting, starting, stopping, done or ready."""
     if pod.status.phase == "Succeeded":
         return "done"
     if pod.metadata.HasField("deletionTimestamp"):
@@ -69,7 +69,7 @@ def application(pod: core.Pod) -> str:
 
 
 def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
-    """The lines of the view. ``colors``: with ANSI color codes."""
+    """Render the cluster overview as lines of text, with ANSI colors if ``colors`` is true."""
 
     def paint(text: str, color: str) -> str:
         return f"\x1b[{color}m{text}\x1b[0m" if colors and text else text
@@ -102,7 +102,7 @@ def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
 
 
 def summary(objects: Objects, states: dict[str, str]) -> str:
-    """The summary line of the view."""
+    """Return a summary such as "2 of 3 pods are ready, on 1 node." """
     counts = Counter(states.values())
     not_ready = sum(not condition_is(node.status.conditions, "Ready") for node in objects.nodes)
     up = len(objects.nodes) - not_ready
@@ -143,7 +143,7 @@ def _groups(pods: Iterable[core.Pod], states: dict[str, str]) -> dict[str, list[
 
 
 def _wrap(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[tuple[str, list[Any]]]]:
-    """The groups in rows that fit. A group that is longer than a row is continued in the next one."""
+    """Wrap named groups of pod symbols into rows of the given width, splitting groups that are too long."""
     rows: list[list[tuple[str, list[Any]]]] = []
     left = 0
     for name, signs in groups:

@@ -14,7 +14,10 @@ from knarr.protos.k8s.core_v1_pb2 import Service
 
 
 def select_names(services: Iterable[Service], name: str) -> list[DevName]:
-    """The names of the Service that has this name, or a hostname that begins so. Pure. Raises CtlError for several."""
+    """Return the HTTPS host names of the Service that matches ``name``, either by its name or by a host name prefix.
+
+    Raises CtlError if several Services match.
+    """
     found = []
     for service in services:
         names = names_of(service)
