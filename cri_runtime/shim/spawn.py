@@ -1,5 +1,7 @@
-"""The supervisor's side of a container's start: open what the first process needs, fork it, and watch it until it
-waits for the start request. ``init.py`` is what that process does."""
+"""Forks a container's first process and monitors it until it is ready for the start request.
+
+This code runs in the supervisor. The forked process runs ``init.py``.
+"""
 
 import errno
 import fcntl
@@ -27,20 +29,22 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.spec import Spec
 
     SharedPidNamespace = tuple[int, volumes.ProcMount] | tuple[()]
-    """An existing process namespace and the source of its ``/proc``; empty for none."""
+    """A PID namespace to join and the source of its ``/proc``, or an empty tuple if there is none to join."""
 
 SETUP_TIMEOUT_S = 10
-"""How long a first process may take to reach its wait. The supervisor can do nothing else meanwhile."""
+"""The timeout for a container's first process to finish setup. The supervisor is blocked during this time."""
 STARVED_TIMEOUT_S = 100
-"""The same for a process that only lacks CPU time, as that of a BestEffort pod does beside busy pods."""
+"""The longer setup timeout for a process that is starved of CPU, such as a BestEffort pod on a busy node."""
 POLL_INTERVAL_US = 100_000
-"""How often the supervisor checks meanwhile whether another process has stopped it."""
+"""How often the supervisor checks whether a signal has stopped the process during setup."""
 STOPPED = "a signal stopped the first process before its program ran"
 
 
 def read_spec(directory: str, process: "Message | None" = None, tty: bool = False) -> "Spec":
-    """The specification in a container's directory. For an exec, ``process`` has the fields that differ, and further
-    variables. Raises OSError, ValueError."""
+    """Read ``spec.json`` from a container's directory. Raises OSError or ValueError.
+
+    For an exec, ``process`` overrides fields of the container's process and adds environment variables.
+    """
     with open(f"{directory}/spec.json", "rb", 0) as file:
         spec = json.loads(file.read().decode())
     if process is not None:
@@ -51,8 +55,10 @@ def read_spec(directory: str, process: "Message | None" = None, tty: bool = Fals
 
 
 def fork(spec: "Spec", fds: init.InitDescriptors, flags: int = 0) -> tuple[int, int]:
-    """Start a process that runs ``init.py``, in the container's cgroup if that is of v2, and in new namespaces for each
-    ``CLONE_NEW*`` in ``flags``. Returns its pid and pidfd. Raises OSError."""
+    """Fork a process that runs ``init.py``, and return its pid and pidfd. Raises OSError.
+
+    ``flags`` selects the namespaces to create. With cgroup v2, the process starts in the container's cgroup.
+    """
     directory = spec["cgroup"]["directory"]
     with Held(os.open(directory or "/", os.O_RDONLY | os.O_DIRECTORY)) as cgroup:
         pid, pidfd = clone3(flags, cgroup if directory else -1)
@@ -143,14 +149,14 @@ class InitProcess:
 
 
 def status_socket() -> tuple[socket.socket, socket.socket]:
-    """A socket pair: the supervisor's end, which reports the sender of each message, and the new process's end."""
+    """Create a socket pair and return (supervisor end, child end). The supervisor end receives sender pids."""
     supervisor_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     supervisor_end.setsockopt(socket.SOL_SOCKET, SO_PASSCRED, 1)
     return supervisor_end, child_end
 
 
 class HostNamespaces:
-    """The namespaces in which this object was created."""
+    """Holds descriptors of the host's namespaces, so that a process can return to them from a pod."""
 
     def __init__(self) -> None:
         self.mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY)
@@ -162,7 +168,6 @@ class HostNamespaces:
             setns(fd)
 
     def close(self) -> None:
-        """Close the descriptors."""
         for fd in (self.mounts, *self._others):
             os.close(fd)
 
@@ -174,10 +179,9 @@ def spawn_init(
     others: "SharedPidNamespace" = (),
     emulator: int = -1,
 ) -> InitProcess:
-    """Start the first process of a container, which then continues by itself until it waits for the start request.
+    """Fork a container's first process, which sets itself up and waits for the start request. Raises Failure.
 
-    ``others``: for a container that joins an existing process namespace, that namespace and its ``/proc``.
-    ``emulator``: see :class:`init.InitDescriptors`. Raises Failure.
+    ``others`` is the existing PID namespace to join, if any. For ``emulator``, see :class:`init.InitDescriptors`.
     """
     step = Steps()
     process = InitProcess()
@@ -229,7 +233,7 @@ def spawn_init(
 
 
 def require_null() -> None:
-    """Check the node's /dev/null, which is mounted over masked files. Raises OSError if it is another file."""
+    """Raise OSError unless the node's /dev/null, which is used to mask files, really is the null device."""
     if os.stat("/dev/null").st_rdev != os.makedev(1, 3):
         raise OSError(errno.ENODEV, "the node's is another device", "/dev/null")
 
@@ -243,7 +247,7 @@ def kill(pid: int, send: Callable[[int, int], None] = os.kill, number: int = sig
 
 
 def open_process(pid: int, ticks: int, step: str = "find the process") -> Held:
-    """A pidfd of the process that started at ``ticks``. Raises Failure."""
+    """Open a pidfd for a process, checking its start time (``ticks``) to detect pid reuse. Raises Failure."""
     pidfd = -1
     try:
         pidfd = compat.pidfd_open(pid)
@@ -264,7 +268,7 @@ def _is_runnable(pid: int) -> bool:
 
 
 def was_stopped(pid: int) -> bool:
-    """Whether this child, or another child in its process group, was stopped. It may be running again by now."""
+    """Return whether a signal has stopped a child or another child in its group, even if it has since resumed."""
     options = os.WSTOPPED | os.WCONTINUED | os.WNOHANG | os.WNOWAIT
     for id_type in (os.P_PID, os.P_PGID):
         try:
@@ -276,7 +280,7 @@ def was_stopped(pid: int) -> bool:
 
 
 def _pipes(process: InitProcess, child_ends: list[int], stdin: bool) -> None:
-    """Create pipes for the streams; ``child_ends`` gets the container's stdin, stdout, stderr. Raises OSError."""
+    """Create the stdin, stdout and stderr pipes, and append the container's ends to ``child_ends``."""
     for number in range(3):
         if number == 0 and not stdin:
             child_ends.append(os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC))
@@ -288,8 +292,7 @@ def _pipes(process: InitProcess, child_ends: list[int], stdin: bool) -> None:
 
 
 def _terminal(process: InitProcess, child_ends: list[int], operations: list[volumes.Tree]) -> None:
-    """Create a terminal for the streams: from the container's own devpts, or from the node's if a volume of the
-    container replaces ``/dev/pts``. Raises OSError."""
+    """Create the container's terminal, using the node's devpts if a volume replaces ``/dev/pts``."""
     own = next((operation for operation in operations if isinstance(operation, volumes.DevptsMount)), None)
     if own is not None:
         multiplexer = os.open("ptmx", O_PATH | os.O_CLOEXEC, dir_fd=own.tree)
@@ -310,8 +313,7 @@ def set_size(terminal: int, size: Sequence[int] | None) -> None:
 
 
 def open_terminal(multiplexer: int) -> tuple[int, int]:
-    """Open a new terminal, (master, slave), from the devpts whose ``ptmx`` the descriptor (O_PATH) refers to. Raises
-    OSError."""
+    """Open a new terminal and return (master, slave). ``multiplexer`` is an O_PATH descriptor of ``ptmx``."""
     if os.stat(multiplexer).st_rdev != os.makedev(5, 2):
         raise OSError(errno.ENOTTY, "not a terminal multiplexer", "/dev/pts/ptmx")
     master = os.open(f"/proc/self/fd/{multiplexer}", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
@@ -324,5 +326,5 @@ def open_terminal(multiplexer: int) -> tuple[int, int]:
 
 
 def open_slave(master: int) -> int:
-    """Open the other side of a terminal. Raises OSError."""
+    """Open the slave side of a terminal. Raises OSError."""
     return fcntl.ioctl(master, TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)

@@ -10,14 +10,14 @@ if TYPE_CHECKING:
     from knarr.containers.stop_plan import StopPlan
 
 PidMode = Literal["container", "pod", "host", "target"]
-"""The processes that a container sees: its own, all of the pod's, the node's, those of another container."""
+"""Which PID namespace a container uses: its own, the pod's, the node's or another container's."""
 Propagation = Literal["private", "slave", "shared"]
 Device = tuple[str, str, int, int, int, int, int]
-"""(path below /dev, "b" or "c", major, minor, mode, uid, gid)."""
+"""A device node, as (path under /dev, "b" or "c", major, minor, mode, uid, gid)."""
 
 
 class UserNamespace(TypedDict):
-    """Which ids of the node stand for the pod's ids from 0 on: the first, and how many."""
+    """The ranges of host user and group IDs that a pod's IDs map to, each given as a first ID and a count."""
 
     uid: int
     uids: int
@@ -31,14 +31,14 @@ class Mount(TypedDict):
     source: str
     target: str
     readonly: Literal["", "ro", "rro"]
-    """``rro``: with all mounts below it."""
+    """The read-only mode. ``rro`` also makes all submounts read-only."""
     propagation: Propagation
     recursive: NotRequired[bool]
-    """False: omit the mounts below the source."""
+    """Whether to include the source's submounts. Defaults to True."""
     idmap: NotRequired[bool]
-    """Map the ids of the files to those of the pod's user namespace."""
+    """Whether to map file ownership into the pod's user namespace."""
     lower: NotRequired[list[str]]
-    """For an image: its layers, topmost first. ``source`` is then a directory to merge them in."""
+    """The layers of an image volume, topmost first. They are merged in the directory ``source``."""
     sub_path: NotRequired[str]
     """The part of the image to mount."""
 
@@ -52,41 +52,41 @@ class Cgroup(TypedDict):
 
 
 class IdFilters(TypedDict):
-    """The BPF programs of ID emulation as hex, empty for none; see ``id_emulation.py``."""
+    """The hex-encoded BPF programs for ID emulation (see ``id_emulation.py``). An unused filter is empty."""
 
     faked: str
-    """Makes calls succeed without any effect."""
+    """The filter that makes system calls succeed without doing anything."""
     notified: str
-    """Passes calls to the supervisor."""
+    """The filter that forwards system calls to the supervisor."""
 
 
 class Process(TypedDict):
-    """A program of the container, and what it may do."""
+    """The command, user and security settings of a process in a container."""
 
     args: list[str]
     env: list[str]
-    """``NAME=value``."""
+    """Environment variables, as ``NAME=value``."""
     cwd: str
     uid: int
     gid: int
     groups: list[int]
     bounding: int
-    """This and the four below: masks of capabilities(7)."""
+    """The bounding capability set. This field and the next four are bit masks; see capabilities(7)."""
     effective: int
     permitted: int
     inheritable: int
     ambient: int
     no_new_privs: bool
     seccomp: str
-    """The BPF program as hex; empty for none."""
+    """The hex-encoded seccomp filter, or "" for no filter."""
     rlimits: list[tuple[str, int, int]]
-    """(name as in the module resource, soft, hard)."""
+    """Resource limits, as (name in the ``resource`` module, soft limit, hard limit)."""
     apparmor: NotRequired[str]
-    """The name of the profile; empty for none."""
+    """The AppArmor profile name, or "" for no profile."""
     stays_out: NotRequired[bool]
-    """Do not create ``cwd``."""
+    """If true, a missing working directory is not created."""
     id_filters: NotRequired[IdFilters]
-    """They apply only to a process that starts as root."""
+    """The ID emulation filters, which only apply to a process that starts as root."""
 
 
 class Hook(TypedDict):
@@ -103,34 +103,34 @@ class Stop(TypedDict):
     """How the supervisor stops the container after SIGTERM; see ``termination.py``."""
 
     name: str
-    """The container's name in the plans of the pod's other containers."""
+    """The name by which other containers' stop plans refer to this container."""
     signal: int
     plan: "StopPlan"
 
 
 class Spec(TypedDict):
-    """A container."""
+    """Everything that the shim needs to run a container."""
 
     container: str
-    """Its id."""
+    """The container ID."""
     pid: PidMode
     target: str
-    """The id of the container whose processes it sees, if ``pid`` is ``target``."""
+    """The ID of the container whose PID namespace to join, if ``pid`` is ``target``."""
     target_process: NotRequired[tuple[int, int]]
-    """The pid and start time of that container's first process, if it is in another pod."""
+    """The pid and start time of the target container's first process, if the target is in another pod."""
     oom_score_adj: int | None
-    """None: leave it."""
+    """The OOM score adjustment, or None to keep the inherited value."""
     privileged: bool
     cgroupns: NotRequired[Literal["private", "host"]]
-    """Whether it has a cgroup namespace of its own. If absent, it has one unless it is privileged."""
+    """The cgroup namespace mode. Defaults to "host" for a privileged container and "private" otherwise."""
     lower: list[str]
-    """The layers of its image, topmost first."""
+    """The image layers, topmost first."""
     upper: str
-    """The directory of its writable layer."""
+    """The directory of the writable layer."""
     work: str
     """The work directory of overlayfs."""
     durable: NotRequired[bool]
-    """Its writable layer outlives a reboot, so fsync must work in it."""
+    """Whether the writable layer must survive a reboot, and therefore needs a working fsync."""
     mounts: list[Mount]
     volumes: list[str]
     """Paths that the image declares as volumes."""
@@ -138,36 +138,36 @@ class Spec(TypedDict):
     """Device nodes, besides those that every container has."""
     userns: UserNamespace | None
     swapped_ids: NotRequired[tuple[int, int]]
-    """With keep-id, the user and the group that trade places with root in a user namespace of its own."""
+    """The user and group IDs that keep-id swaps with root in the container's user namespace."""
     bind_user: NotRequired[int]
-    """The user that keep-id applies to, even if it is off. Only for the diagnosis."""
+    """The user that keep-id would apply to if enabled. Only used for diagnostics."""
     id_warnings: NotRequired[list[str]]
-    """What its creator should report about keep-id and its volumes."""
+    """Warnings about keep-id and volumes, to be shown when the container is created."""
     shm: str
     """The directory to mount on /dev/shm."""
     cgroup_mounts: list[tuple[str, str, str]]
-    """(file system type, options, directory below /sys/fs/cgroup)."""
+    """The cgroup file systems to mount, as (type, options, directory under /sys/fs/cgroup)."""
     writable_cgroups: NotRequired[bool]
-    """If absent, they are writable if the container is privileged."""
+    """Whether the cgroup mounts are writable. Defaults to the value of ``privileged``."""
     masked: list[str]
     readonly: list[str]
     readonly_rootfs: bool
     mtab: NotRequired[bool]
-    """/etc/mtab is created as a link to /proc/mounts if it is absent."""
+    """Whether to create a missing /etc/mtab as a symlink to /proc/mounts."""
     tty: bool
     stdin: bool
     stdin_once: bool
     """Close stdin when the first client that attached to it disconnects."""
     init: bool
-    """Run ``reaper.py`` as its first process."""
+    """Whether to run ``reaper.py`` as the container's first process."""
     stand_in: NotRequired[bool]
-    """Run the stand-in of ``interception.py`` instead of its program. Only the supervisor sets this, in memory."""
+    """Whether to run the placeholder from ``interception.py`` instead of the command. Never stored on disk."""
     log_path: str
-    """Empty for no log."""
+    """The path of the log file, or "" to disable logging."""
     log_limits: NotRequired[list[int]]
-    """[bytes per file, files], or empty."""
+    """The log rotation limits as [bytes per file, number of files], or empty for no rotation."""
     log_exact: NotRequired[bool]
-    """Keep a carriage return at the end of a line."""
+    """Whether the log keeps carriage returns at the ends of lines."""
     hooks: NotRequired[list[Hook]]
     stop: NotRequired[Stop]
     cgroup: Cgroup

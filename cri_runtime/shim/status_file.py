@@ -1,7 +1,7 @@
-"""The status file of a container, in its directory: for a daemon that starts after the supervisor has exited.
+"""Stores a container's status on disk, so that the daemon can read it after the supervisor has exited.
 
-The space for the last record is reserved when the container is created. So its exit is recorded even on a full disk,
-which the container itself may have filled.
+Space for the final status is reserved when the container is created, so the exit is recorded even if the container has
+filled the disk.
 """
 
 import json
@@ -26,14 +26,14 @@ def reserve_space(directory: str) -> None:
 
 
 def write(directory: str, report: "Message") -> None:
-    """Replace the record atomically. Raises OSError."""
+    """Replace the status file atomically. Raises OSError."""
     temporary = f"{directory}/{FILE}.new"
     os.close(_fill(temporary, report))
     os.rename(temporary, f"{directory}/{FILE}")
 
 
 def write_last(directory: str, report: "Message") -> None:
-    """Replace the record atomically and durably, in the reserved space. Raises OSError."""
+    """Write the final status atomically and durably, using the reserved space. Raises OSError."""
     temporary = f"{directory}/{LAST}"
     fd = _fill(temporary, report)
     os.fdatasync(fd)
@@ -45,7 +45,7 @@ def write_last(directory: str, report: "Message") -> None:
 
 
 def _fill(path: str, report: "Message") -> int:
-    """Overwrite the file in place: its space may be all that is left."""
+    """Overwrite a file in place, which works even on a full disk, and return its open descriptor."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         os.truncate(fd, os.write(fd, json.dumps(report).encode()))
@@ -56,7 +56,7 @@ def _fill(path: str, report: "Message") -> int:
 
 
 def read(directory: str) -> "Message | None":
-    """The newest record; None when there is none, or it is not complete."""
+    """Return the stored status, or None if the file is missing or incomplete."""
     try:
         with open(f"{directory}/{FILE}", "rb") as file:
             report: Message = json.load(file)

@@ -59,7 +59,7 @@ class StatusPipe:
             self.error = {name: str(message["error"][name]) for name in ("step", "path", "text")}
 
     def finish(self) -> None:
-        """The process has exited: read what is left, but nothing that other processes may still send."""
+        """Read the remaining reports after the process has exited, and refuse further data from other processes."""
         if self._socket.fileno() >= 0:
             self._socket.shutdown(socket.SHUT_RD)
             self.read_reports()

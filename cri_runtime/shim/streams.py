@@ -1,4 +1,4 @@
-"""A container's output: read without blocking, framed into its log, copied to attached clients."""
+"""Copies a container's output to its log and to attached clients, without blocking."""
 
 import errno
 import fcntl
@@ -11,16 +11,18 @@ from knarr.linux.constants import F_GETPIPE_SZ, F_SETPIPE_SZ
 
 CHUNK_BYTES = 64 << 10
 ATTACH_BACKLOG_BYTES = 1 << 20
-"""How far an attached client may lag before it is dropped. For one attached before the start, the container waits
-instead."""
+"""How far an attached client may fall behind before it is dropped. See ``Output.attach`` for the exception."""
 
 
 class Output:
     """One stream (``stdout``, ``stderr``) of one container."""
 
     def __init__(self, loop: Loop, framer: Framer, fd: int, log: "LogFile | None", keep: bool = False) -> None:
-        """``keep``: the first client to attach also gets the output before that, unless that exceeds
-        ATTACH_BACKLOG_BYTES or the client is patient."""
+        """Start reading from ``fd``.
+
+        With ``keep``, early output is replayed to the first client that attaches, unless it exceeds
+        ATTACH_BACKLOG_BYTES or the client attaches with ``patient``.
+        """
         self._loop = loop
         self._fd = fd
         self._log = log
@@ -33,9 +35,9 @@ class Output:
         loop.watch(fd, self._pump)
 
     def attach(self, fd: int, patient: bool = False) -> None:
-        """Copy further output to the pipe ``fd``. It is closed at EOF, or when its reader disconnects or lags.
+        """Copy future output to the pipe ``fd``, closing it at EOF or when its reader disconnects or lags.
 
-        A ``patient`` one gets every byte: while it lags, the container waits.
+        With ``patient``, a slow reader blocks the container instead of being dropped.
         """
         os.set_blocking(fd, False)
         if patient:
@@ -60,7 +62,7 @@ class Output:
         self._close()
 
     def _pump(self) -> int:
-        """Handle one chunk; its length, or 0 when there was none."""
+        """Read and forward one chunk of output. Return its length, or 0 if nothing was available."""
         try:
             data = os.read(self._fd, CHUNK_BYTES)
         except BlockingIOError:
@@ -95,7 +97,7 @@ class Output:
             self._drop(fd)
 
     def _hold(self, fd: int, rest: bytes) -> None:
-        """Read no more until ``fd`` has taken ``rest``."""
+        """Pause reading the container's output until ``rest`` has been written to ``fd``."""
         self._held[fd] = rest
         self._loop.forget(self._fd)
         self._loop.watch(fd, lambda: self._resume(fd), WRITE)
@@ -133,7 +135,7 @@ class Output:
 
 
 def _capacity(fd: int) -> int:
-    """How much a pipe can hold. For a terminal, more than it holds."""
+    """Return the capacity of a pipe in bytes, or an upper bound for a terminal."""
     if fd < 0:
         return 0
     try:
@@ -143,7 +145,7 @@ def _capacity(fd: int) -> int:
 
 
 def _write(fd: int, data: bytes) -> "bytes | None":
-    """The bytes that could not be written yet; None when the reader is gone."""
+    """Write without blocking. Return the unwritten bytes, or None if the reader has disconnected."""
     try:
         return data[os.write(fd, data) :]
     except BlockingIOError:

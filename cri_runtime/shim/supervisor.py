@@ -110,8 +110,7 @@ class Supervisor:
     # --- the pod
 
     def make_namespaces(self, kind: "Message", step: Steps) -> None:
-        """Create everything that can exist before the pod is known. The kernel removes it when this process exits.
-        Raises OSError."""
+        """Create the namespaces before a pod is assigned. They disappear when this process exits. Raises OSError."""
         set_name(SPARE)
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         step("make namespaces")
@@ -170,7 +169,7 @@ class Supervisor:
         self._pod_pid_namespace = os.open(f"/proc/{self._pod_init}/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
 
     def tear_down(self) -> None:
-        """Undo what would outlive this process: the mounts. Idempotent."""
+        """Kill the pod's init process and remove the mounts that would outlive the supervisor. Idempotent."""
         if self._pod_init > 0:
             os.kill(self._pod_init, signal.SIGKILL)
             # The event loop does not reap now, so do it here. Process 1 is the last of its namespace to exit.
@@ -194,7 +193,7 @@ class Supervisor:
         self._loop.watch(self._wake, self._on_signals)
 
     def serve(self, connection: socket.socket, listener: socket.socket, pod_seq: int) -> None:
-        """Respond to the request ``pod_seq``, which brought the pod, and serve until a quit request."""
+        """Acknowledge the request that assigned the pod (``pod_seq``), then serve requests until told to quit."""
         self._listener = listener
         self._loop.watch(listener.fileno(), self._accept)
         self._adopt(connection)
@@ -206,8 +205,7 @@ class Supervisor:
         self._adopt(connection)
 
     def _adopt(self, connection: socket.socket) -> None:
-        """Talk to the newest connection, which is the daemon's. If there is an older one, its daemon hung and is
-        dead."""
+        """Switch to a new daemon connection, closing any connection left over from a previous daemon."""
         if self._channel:
             self._channel.close()
             self._channel = None
@@ -222,8 +220,7 @@ class Supervisor:
             self._loop.stopping = True
 
     def _kill_execs(self) -> None:
-        """Kill the commands that run in containers: only the daemon that is gone knew their deadlines and awaited their
-        exits."""
+        """Kill exec processes after the daemon disconnects, because nothing would enforce their timeouts."""
         for running in self._execs:
             if not running.stays:
                 running.kill(signal.SIGKILL)
@@ -305,8 +302,7 @@ class Supervisor:
         self._containers[name] = container
 
     def _shared_pid_namespace(self, spec: "Spec") -> "SharedPidNamespace":
-        """The process namespace that the container joins, and the source of its ``/proc``; empty if it joins none.
-        Raises Failure."""
+        """Return the PID namespace that a container joins and its ``/proc``, or an empty tuple. Raises Failure."""
         if spec["pid"] == "pod":
             if self._pod_proc < 0:
                 _, (self._pod_proc,), _, _ = socket.recv_fds(self._pause_socket, 1, 1)

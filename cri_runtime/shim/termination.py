@@ -36,7 +36,10 @@ INTERVAL_S = 0.05
 
 
 class Termination:
-    """Stops one container. ``execs``: the supervisor's list of commands, from which it removes those that exit."""
+    """Stops one container gracefully.
+
+    ``execs`` is the supervisor's list of running exec processes, which is used to track a preStop command.
+    """
 
     def __init__(self, loop: Loop, container: Container, execs: list[Exec]) -> None:
         self._container = container
@@ -62,7 +65,7 @@ class Termination:
         return self._container.pid < 0
 
     def advance(self, running: set[str]) -> None:
-        """Take the next step, if it is due. ``running``: the names of the containers that have not exited."""
+        """Send the stop signal or SIGKILL if it is due. ``running`` names the containers that have not exited."""
         now = time.monotonic()
         pid = self._container.pid
         if self._kill_at is None:

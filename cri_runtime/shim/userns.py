@@ -1,7 +1,7 @@
-"""The user namespace of a pod, or of a container with keep-id. Each process enters it after all other namespaces.
+"""Creates user namespaces for pods and for containers with keep-id; see user_namespaces(7).
 
-The node's root user builds the root file systems before that. So the mounts and devices of a pod belong to the node,
-and the pod's processes can do to them what an unprivileged user can. Source: user_namespaces(7).
+A process enters its user namespace last, after the node's root user has built the root file system. Mounts and devices
+therefore belong to the node, and the pod only has unprivileged access to them.
 """
 
 import os
@@ -16,8 +16,10 @@ if TYPE_CHECKING:
 
 
 def create_namespace(ids: "UserNamespace", flags: int) -> int:
-    """Create the user namespace, and the pod's other new namespaces (``flags``), which it owns. Join the others, and
-    return a descriptor of the user namespace. A child creates them all, and is killed afterwards. Raises OSError."""
+    """Create a pod's user namespace and return its descriptor. Raises OSError.
+
+    Also create and join the namespaces in ``flags``, which are owned by the new user namespace.
+    """
     maps = {"uid": f"0 {ids['uid']} {ids['uids']}\n", "gid": f"0 {ids['gid']} {ids['gids']}\n"}
     return create_user_namespace(maps, flags)
 

@@ -52,26 +52,25 @@ if TYPE_CHECKING:
 
 PROPAGATION = {"private": MS_PRIVATE, "slave": MS_SLAVE, "shared": MS_SHARED}
 LXCFS = tuple(f"/proc/{name}" for name in ("cpuinfo", "diskstats", "loadavg", "meminfo", "stat", "swaps", "uptime"))
-"""The files of /proc that LXCFS may replace, to show a container its own share of the node."""
+"""The files in /proc that LXCFS may replace so that a container sees its own resource limits."""
 
 
 def taken_by(mounts: "list[Mount]") -> "Callable[[str], bool]":
-    """Returns ``taken(path)``: whether ``path`` is the target of one of the mounts, or below it."""
+    """Return a function that tests whether a path is at or under the target of any of the mounts."""
     targets = [mount["target"].rstrip("/") for mount in mounts]
     return lambda path: any(path == target or path.startswith(target + "/") for target in targets)
 
 
 def devpts_options(spec: "Spec") -> dict[str, str]:
-    """The options of a container's own devpts."""
+    """Return the mount options for a container's devpts."""
     _, tty = PRIVILEGES.owner(0, 5 + (spec["userns"]["gid"] if spec["userns"] else 0))
     return {"ptmxmode": "0666", "mode": "0620", "gid": str(tty)}
 
 
 def refuse_proc(root: int, target: int, source: str) -> None:
-    """Refuse to cover the kernel's ``/proc``: what the runtime and others write there must not land in a volume.
+    """Raise PermissionError if a volume would be mounted in ``/proc``, where it could intercept kernel settings.
 
-    Allowed are sources from the node's own /proc, and a file over one of those that LXCFS replaces. Raises
-    PermissionError.
+    Mounts from the node's /proc, and mounts over the files that LXCFS replaces, are allowed.
     """
     top, place = (os.readlink(f"/proc/self/fd/{fd}") for fd in (root, target))
     inside = place[len(top) :] if top != "/" else place
@@ -82,7 +81,7 @@ def refuse_proc(root: int, target: int, source: str) -> None:
 
 
 def refuse_other_type(target: int, is_file: bool) -> None:
-    """Refuse a file on a directory, and the reverse, of which the kernel only says EINVAL. Raises OSError."""
+    """Raise a descriptive OSError if a file is mounted on a directory or vice versa. The kernel only gives EINVAL."""
     is_on_directory = stat.S_ISDIR(os.stat(target).st_mode)
     if is_file and is_on_directory:
         raise OSError(errno.ENOTDIR, "a file cannot be mounted on a directory: choose the path of a file as the target")
@@ -100,15 +99,17 @@ class Tree:
     """Whether the target may be below a volume that is shared with the host."""
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
+        """Describe this mount operation for error messages."""
         raise NotImplementedError
 
     def prepare(self, user_namespace: int) -> None:
-        """Open the source, while this process is in the node's mount namespace. ``user_namespace``: the pod's, or -1.
-        Raises OSError."""
+        """Open the mount source while still in the node's mount namespace. Raises OSError.
+
+        ``user_namespace`` is a descriptor of the pod's user namespace, or -1.
+        """
 
     def execute(self, root: int) -> None:
-        """Mount it beneath ``root``. Raises OSError."""
+        """Perform the mount under the container's ``root``. Raises OSError."""
         self.attach(root)
 
     def attach(self, root: int, is_file: bool = False) -> None:
@@ -120,7 +121,7 @@ class Tree:
                 move_mount(self.tree, target, self.target)
 
     def check(self, root: int, target: int) -> None:
-        """Refuse a target that is not allowed. Raises OSError."""
+        """Raise OSError if mounting on the target is not allowed."""
 
     def close(self) -> None:
         """Close the descriptor. A mount that was not attached is destroyed with it. Idempotent."""
@@ -130,8 +131,7 @@ class Tree:
 
 
 class DevptsMount(Tree):
-    """``/dev/pts`` of a container with a terminal. It is created before the first process, whose terminal comes from
-    it."""
+    """The ``/dev/pts`` mount of a container with a terminal, created early to allocate that terminal."""
 
     target = "/dev/pts"
 
@@ -139,18 +139,18 @@ class DevptsMount(Tree):
         self.options = options
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
         return f"mount devpts on {self.target}"
 
     def prepare(self, user_namespace: int) -> None:
-        """Create the mount. Raises OSError."""
         self.tree = create_detached("devpts", self.options, MOUNT_ATTR_NOSUID | MOUNT_ATTR_NOEXEC)
 
 
 class ProcMount(Tree):
-    """``/proc`` of a container that joins an existing process namespace. Only a process in that namespace can create
-    such a mount, so copy one: from ``path`` in the mount ``namespace``, a descriptor of it or the pidfd of a process
-    in it."""
+    """The ``/proc`` mount of a container that joins an existing PID namespace.
+
+    Only a process inside that PID namespace can create the mount, so it is copied from ``path`` in another mount
+    namespace. ``namespace`` is a descriptor of that mount namespace, or the pidfd of a process in it.
+    """
 
     target = "/proc"
 
@@ -159,7 +159,6 @@ class ProcMount(Tree):
         self._namespace = namespace
 
     def prepare(self, user_namespace: int) -> None:
-        """Copy the mount. Raises OSError."""
         with Held(os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)) as current:
             setns(self._namespace, CLONE_NEWNS)
             try:
@@ -171,11 +170,9 @@ class ProcMount(Tree):
             raise PermissionError(errno.EPERM, "the target has not its own processes there", self._path)
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
         return "mount the others' processes on /proc"
 
     def execute(self, root: int) -> None:
-        """Mount it beneath ``root``. Raises OSError."""
         self.attach(root)
         # Make it private, whatever the original is: neither side may get the other's mounts, and masks are mounts too.
         mount("", f"/proc/self/fd/{self.tree}", "", MS_PRIVATE)
@@ -194,11 +191,9 @@ class Console(Tree):
         self.tree = open_tree(self.terminal, recursive=False)
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
         return "mount the terminal on /dev/console"
 
     def execute(self, root: int) -> None:
-        """Mount it beneath ``root``. Raises OSError."""
         if self.tree < 0:  # the terminal comes from the container's own devpts, and is standard input by now
             self.tree = open_tree(0, recursive=False)
         with Held(openat2(root, "/dev", O_PATH | os.O_DIRECTORY)) as dev:
@@ -231,7 +226,6 @@ class Bind(Tree):
         self.propagation = propagation
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
         mode = {"": "rw", "ro": "ro", "rro": "recursively ro"}[self.readonly]
         return f"bind {self.source} on {self.target}, {mode}, {self.propagation}"
 
@@ -250,7 +244,6 @@ class Bind(Tree):
             mount_setattr(self.tree, MOUNT_ATTR_IDMAP, recursive=True, userns=user_namespace, subject=self.source)
 
     def execute(self, root: int) -> None:
-        """Mount it beneath ``root``. Raises OSError."""
         self.attach(root, not stat.S_ISDIR(os.stat(self.tree).st_mode))
         path = f"/proc/self/fd/{self.tree}"
         mount("", path, "", MS_REC | PROPAGATION[self.propagation])
@@ -260,7 +253,6 @@ class Bind(Tree):
             make_all_readonly(self.tree)
 
     def check(self, root: int, target: int) -> None:
-        """See Tree."""
         refuse_proc(root, target, self.source)
 
 
@@ -279,7 +271,6 @@ class ImageVolume(Tree):
         self.user_namespace = user_namespace
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
         return f"mount an image of {len(self.lower)} layers on {self.target}"
 
     def execute(self, root: int) -> None:
@@ -311,7 +302,6 @@ class ImageVolume(Tree):
         self.attach(root, is_file)
 
     def check(self, root: int, target: int) -> None:
-        """See Tree."""
         refuse_proc(root, target, "")
 
 
@@ -324,7 +314,6 @@ class Volume(Tree):
         self.owner = owner
 
     def describe(self) -> str:
-        """The name of this step in an error message."""
         return f"make the image's volume {self.target}"
 
     def execute(self, root: int) -> None:
@@ -341,8 +330,7 @@ class Volume(Tree):
 
 
 def map_ids(lower: list[str], scratch: str, user_namespace: int) -> list[str]:
-    """Mount the layers again, with the node's ids mapped to the container's, in this mount namespace only; the new
-    paths. Raises OSError."""
+    """Create ID-mapped mounts of the layers in the current mount namespace and return their paths. Raises OSError."""
     if PRIVILEGES.is_confined:  # the kernel refuses it; the daemon has copied the layers of the root instead
         return lower
     os.makedirs(scratch, 0o700, exist_ok=True)
@@ -361,8 +349,7 @@ def map_ids(lower: list[str], scratch: str, user_namespace: int) -> list[str]:
 
 
 def plan(spec: "Spec", processes: "ProcMount | None" = None) -> list[Tree]:
-    """Pure: the mounts of a container, in order. A mount that the user asked for replaces the default ones at and below
-    its target."""
+    """Return a container's mounts in order. A user's mount replaces any default mounts at or under its target."""
     taken = taken_by(spec["mounts"])
     volumes: list[Tree] = [processes] if processes else []
     volumes += [DevptsMount(devpts_options(spec))] if spec["tty"] else []

@@ -32,13 +32,12 @@ CALLS = [
 
 @functools.cache
 def executable() -> int:
-    """The program's descriptor. The zygote creates it before it forks, so that all pods share its page. Raises
-    OSError."""
+    """Return a memfd with the watchdog program. The zygote creates it once, and all pods share it. Raises OSError."""
     return sealed_memfd("watchdog", program(CALLS, os.uname().machine))
 
 
 class Watchdog:
-    """The watchdog of the process ``pidfd``, which is in the v2 cgroup ``cgroup`` unless that is empty."""
+    """Kills the process ``pidfd`` if the supervisor dies. ``cgroup`` is the process's cgroup v2 path, or ""."""
 
     def __init__(self, pidfd: int, cgroup: str) -> None:
         """Start the process. Raises OSError."""

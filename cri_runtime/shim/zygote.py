@@ -1,5 +1,4 @@
-"""The zygote: a process that has imported everything and does nothing else, so that a pod's supervisor is one fork
-away."""
+"""The zygote process, which preloads all modules so that starting a pod's supervisor only takes a fork."""
 
 import gc
 import os
