@@ -257,7 +257,7 @@ def _describe_match(host: str, match: Json) -> str:
 
 
 def name_from(obj: ApiObject, target: Reference) -> str:
-    """Format a reference as "Kind name", adding the namespace if the target is in a different namespace from ``obj``."""
+    """Format a reference as "Kind name", adding the namespace if it differs from the namespace of ``obj``."""
     return f"{target.kind} {target.name if target.namespace == obj.metadata.namespace else target.key}"
 
 

@@ -20,7 +20,7 @@ PLACEHOLDER_STEP = ("ctl dev", "build and start it; run this in the project's di
 
 
 def is_placeholder(image: str) -> bool:
-    """Return whether an image is the idle placeholder that ``ctl dev --local`` uses instead of building the real image."""
+    """Return whether an image is the idle placeholder that ``ctl dev --local`` uses to skip a build."""
     return image.removeprefix("docker.io/").startswith(f"{interception.PLACEHOLDER}/")
 
 

@@ -67,7 +67,7 @@ class BorrowedPort:
 
 
 class Dispatcher(asyncio.Protocol):
-    """Routes each new connection either to the registry's HTTP handler or to another program that has bound the port."""
+    """Routes each new connection to the registry's HTTP handler or to another program that has bound the port."""
 
     def __init__(self, port: BorrowedPort, handler: Callable[[], asyncio.Protocol]) -> None:
         self._port = port

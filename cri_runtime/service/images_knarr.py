@@ -245,7 +245,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             scratch.unlink(missing_ok=True)
 
     def _with_shell(self, request: BuildRequest, offer: Offer) -> BuildRequest:
-        """Return a build request that opens a debug shell when a step fails, and sends the shell's URL to the client."""
+        """Return a build request that opens a debug shell when a step fails and sends the shell's URL to the client."""
         streaming = self._streaming
         if streaming is None:
             raise ImageInputError("this runtime serves images only: it cannot open shells")

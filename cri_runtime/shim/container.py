@@ -101,7 +101,7 @@ class Container:
         return self._prepared is not None
 
     def discard_outdated(self) -> None:
-        """Kill a prepared process if the AppArmor profiles have changed, because its program might then run unconfined."""
+        """Kill a prepared process if the AppArmor profiles have changed, because it might then run unconfined."""
         if self.waiting and self.spec["process"].get("apparmor") and self._policy != apparmor.revision():
             self.discard()
 

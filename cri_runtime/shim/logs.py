@@ -61,7 +61,7 @@ class LogFile:
     # Invariant: the file ends with a complete entry.
 
     def __init__(self, path: str, bytes_max: int = 0, files_max: int = 1) -> None:
-        """Open the log. If ``bytes_max`` is nonzero, the log is rotated at that size, and ``files_max`` files are kept."""
+        """Open the log. If ``bytes_max`` is nonzero, rotate it at that size and keep ``files_max`` files."""
         self._path = path
         self._bytes_max = bytes_max
         self._files_max = files_max

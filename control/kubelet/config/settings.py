@@ -49,7 +49,7 @@ class LogPolicy:
 
 @dataclass(frozen=True)
 class ImagePolicy:
-    """Settings for image garbage collection, which starts at ``high_percent`` disk usage and stops at ``low_percent``."""
+    """Configures image garbage collection, which starts at ``high_percent`` disk usage and stops at ``low_percent``."""
 
     high_percent: int = 85
     low_percent: int = 80
@@ -380,7 +380,7 @@ def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: 
 
 
 def _cap_for_shared_disk(threshold: Threshold) -> Threshold:
-    """Cap a hard disk space threshold at 1 GiB, because a percentage means little on a disk that other programs fill."""
+    """Cap a hard disk space threshold at 1 GiB, because a percentage means little on a shared disk."""
     if not threshold.is_hard or threshold.signal not in ("nodefs.available", "imagefs.available"):
         return threshold
     return replace(threshold, amount=replace(threshold.amount, most=SHARED_EVICTION_BYTES))

@@ -126,7 +126,7 @@ def _profile(profile: core.SeccompProfile | core.AppArmorProfile, unset: int, ro
 
 
 def _apparmor_profile(pod: core.Pod, spec: core.Container) -> core.AppArmorProfile:
-    """Return a container's AppArmor profile, falling back to the deprecated annotation and then to the pod's profile."""
+    """Return a container's AppArmor profile, falling back to the deprecated annotation and then the pod's profile."""
     if spec.securityContext.HasField("appArmorProfile"):
         return spec.securityContext.appArmorProfile
     return annotated_profile(pod.metadata.annotations, spec.name) or pod.spec.securityContext.appArmorProfile

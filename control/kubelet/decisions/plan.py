@@ -289,7 +289,7 @@ class _Planner:
         return True
 
     def _current(self, name: str) -> Container | None:
-        """Return a container's newest instance, unless it predates the current sandbox or a restart of all containers."""
+        """Return a container's newest instance, unless it predates the sandbox or a restart of all containers."""
         container = self.runtime.in_sandbox(name)
         return None if container is None or self.restarts.is_superseded(container) else container
 
