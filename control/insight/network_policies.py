@@ -42,7 +42,7 @@ def _has_own_address(pod: core.Pod) -> bool:
     return serves(pod) and "." in pod.status.podIP and not pod.spec.hostNetwork
 
 
-def _explain_denial(
+def _denied_clients(
     clients: Sequence[core.Pod], target: core.Pod, protocol: str, port: int, isolation: Isolation
 ) -> list[core.Pod]:
     denied = isolation.denied_clients(ranges.number(target.status.podIP), protocol, port)
@@ -80,7 +80,7 @@ def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, cluster
     isolation = cluster.cached(_isolation, client.metadata.namespace)
     if isolation is None or not _has_own_address(target):
         return None
-    if not _explain_denial([client], target, protocol, port, isolation):
+    if not _denied_clients([client], target, protocol, port, isolation):
         return None
     source = ranges.number(client.status.podIP)
     destination = ranges.number(target.status.podIP)
@@ -122,7 +122,7 @@ def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod]
         protocol = port.protocol or "TCP"
         number = target_port(port, backends[0]) or 0
         for backend in backends:
-            denied = _explain_denial(denied, backend, protocol, target_port(port, backend) or 0, isolation)
+            denied = _denied_clients(denied, backend, protocol, target_port(port, backend) or 0, isolation)
         client = next((pod for pod in denied[:CLIENTS_MAX] if _refers_to(pod, service, port.port, cluster)), None)
         openings = isolation.ingress_openings(ranges.number(backends[0].status.podIP))
         if client is not None and (finding := denial(client, backends[0], protocol, number, cluster)):

@@ -131,7 +131,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_housekeeping_flags(parser)
 
 
-def _tunnel(args: argparse.Namespace) -> str:
+def _wireguard_key_and_port(args: argparse.Namespace) -> str:
     """Return this host's WireGuard public key and port as ``KEY:PORT``, or "" if no key is configured.
 
     Raises OSError or ValueError.
@@ -153,7 +153,7 @@ async def serve(args: argparse.Namespace) -> None:
         identity = Identity(
             args.node_name, args.node_ip, int(args.listen.rpartition(":")[2]), labels=_labels(args.node_labels),
             pods_max=args.max_pods, pod_cidr=args.pod_cidr, machine_ip=args.machine_ip, release=release(),
-            tunnel=_tunnel(args), taints=_taints(args.register_with_taints),
+            tunnel=_wireguard_key_and_port(args), taints=_taints(args.register_with_taints),
         )  # fmt: skip
         machine = with_capacity(read_machine(args.root_dir), args.capacity)
         network = PodNetwork(shared.runtime, args.root_dir.absolute() / "addresses") if args.shared_runtime else None

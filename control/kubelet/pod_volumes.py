@@ -64,7 +64,7 @@ class PodVolumes:
             volumes = used_volumes(pod, specs)
             stale = set()
             if update:
-                stale = {volume.name for volume in volumes if _changes(pod, volume) or _is_created(volume)}
+                stale = {volume.name for volume in volumes if _needs_updates(pod, volume) or _is_auto_created(volume)}
             due = [volume for volume in volumes if volume.name not in paths or volume.name in stale]
             failures = {}
             if due and not self._is_closed:
@@ -107,7 +107,7 @@ class PodVolumes:
             paths = self._subject.volume_paths
             if pod is None or meta.is_deleting(pod) or is_terminal(pod) or self._is_closed:
                 return
-            volumes = [volume for volume in used_volumes(pod, containers_of(pod.spec)) if _changes(pod, volume)]
+            volumes = [volume for volume in used_volumes(pod, containers_of(pod.spec)) if _needs_updates(pod, volume)]
             if not self._is_running():  # otherwise an earlier kubelet may have set them up
                 volumes = [volume for volume in volumes if volume.name in paths]
             await self._set_up_all(pod, volumes)
@@ -190,12 +190,12 @@ class PodVolumes:
         return self._services.volumes.pod_dir(self._subject.uid)
 
 
-def _changes(pod: core.Pod, volume: core.Volume) -> bool:
+def _needs_updates(pod: core.Pod, volume: core.Volume) -> bool:
     """Return whether a volume needs periodic updates, for example for new file contents, tokens or expansion."""
     return is_projected(volume) or volume.volumeSource.HasField("csi") or bool(claims.name_for(pod, volume))
 
 
-def _is_created(volume: core.Volume) -> bool:
+def _is_auto_created(volume: core.Volume) -> bool:
     """Return whether a volume is a hostPath of a type that is created when missing."""
     source = volume.volumeSource
     return source.HasField("hostPath") and source.hostPath.type in ("", "DirectoryOrCreate", "FileOrCreate")

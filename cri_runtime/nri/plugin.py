@@ -29,7 +29,7 @@ METHODS = {
     nri.STOP_CONTAINER: "StopContainer",
     nri.REMOVE_CONTAINER: "RemoveContainer",
 }
-PAGE = 200
+PAGE_ITEMS_MAX = 200
 """The maximum number of pods, and of containers, in one Synchronize message."""
 
 
@@ -71,10 +71,10 @@ class Plugin:
     ) -> list[nri.ContainerUpdate]:
         """Send the existing pods and containers to the plugin, and return the updates that it requests. Raises
         CallFailed, PluginDisconnected."""
-        pages = range(0, max(len(pods), len(containers), 1), PAGE)
+        pages = range(0, max(len(pods), len(containers), 1), PAGE_ITEMS_MAX)
         updates: list[nri.ContainerUpdate] = []
         for start in pages:
-            page = slice(start, start + PAGE)
+            page = slice(start, start + PAGE_ITEMS_MAX)
             more = start != pages[-1]
             request = nri.SynchronizeRequest(pods=pods[page], containers=containers[page], more=more)
             updates += nri.SynchronizeResponse.FromString(await self._call("Synchronize", request)).update

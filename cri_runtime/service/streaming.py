@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 __all__ = ["Dialer", "Opener", "Session", "StreamRefused", "StreamingServer", "TooManyPending"]
 
 TOKEN_TTL_S = 60.0
-PENDING = 1000
+PENDING_MAX = 1000
 HEAD_TIMEOUT_S = 30.0
 
 
@@ -52,8 +52,8 @@ class Tokens:
     def add(self, kind: str, target: Target) -> str:
         """Create a token for ``target``. Raises TooManyPending."""
         self._expire()
-        if len(self._pending) >= PENDING:
-            raise TooManyPending(f"{PENDING} streams are waiting for their clients: try again in a minute")
+        if len(self._pending) >= PENDING_MAX:
+            raise TooManyPending(f"{PENDING_MAX} streams are waiting for their clients: try again in a minute")
         token = secrets.token_urlsafe(16)
         self._pending[token] = (self._clock() + TOKEN_TTL_S, kind, target)
         return token
