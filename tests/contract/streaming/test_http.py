@@ -6,7 +6,7 @@ from collections.abc import Callable
 import aiohttp
 import pytest
 
-from knarr.cri_runtime.service.streaming import PENDING, StreamingServer, TooManyPending
+from knarr.cri_runtime.service.streaming import PENDING_MAX, StreamingServer, TooManyPending
 
 SPDY = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1"}
 
@@ -67,7 +67,7 @@ async def test_unbounded_headers_are_rejected(server: StreamingServer) -> None:
 
 
 async def test_pending_urls_are_bounded(exec_url: Callable[..., str]) -> None:
-    for _ in range(PENDING):
+    for _ in range(PENDING_MAX):
         exec_url("true")
     with pytest.raises(TooManyPending, match="1000"):
         exec_url("true")
