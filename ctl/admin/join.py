@@ -165,7 +165,7 @@ def _already_joined_message(before: Settings) -> str:
 
 
 def _address_for(server: str) -> str:
-    """Return the local IP address used to reach ``server``, or the host's main address if that is a loopback address."""
+    """Return the local IP used to reach ``server``, or the host's main address if ``server`` is on loopback."""
     address = source_for(server)
     return node_address() if ip_address(address).is_loopback else address
 

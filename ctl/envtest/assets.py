@@ -1,4 +1,4 @@
-"""Creates envtest's ``KUBEBUILDER_ASSETS`` directory, with shell scripts that run knarr instead of the real binaries."""
+"""Creates envtest's ``KUBEBUILDER_ASSETS`` directory, with scripts that run knarr instead of the real binaries."""
 
 import hashlib
 import os

@@ -18,7 +18,7 @@ STORE_URL = "store-url"
 
 @dataclass(frozen=True)
 class HollowSettings(Settings):
-    """Cluster settings with individually chosen ports, because port offsets are few and can be reserved only on Linux."""
+    """Cluster settings with individually chosen ports, because port offsets are scarce and work only on Linux."""
 
     ports: Mapping[str, int] = field(default_factory=dict)
 

@@ -35,7 +35,10 @@ def check_backup_keys(layout: Layout, settings: Settings, source: str) -> None:
 
 
 def loss_warnings(layout: Layout) -> list[str]:
-    """Return a warning for each lost key or store that the next start will recreate. Raises LocalClusterError."""
+    """Return a warning for each lost key or store that the next start will recreate.
+
+    Raises LocalClusterError, OSError.
+    """
     if not (layout.config.exists() and layout.settings.exists()) or (settings := read_settings(layout)).joined:
         return []
     problems = [
