@@ -134,7 +134,7 @@ def matches_filters(event: Event, filters: Filters) -> bool:
     image = name if kind == "image" else actor["Attributes"].get("image", "")
 
     def matches_actor(value: str) -> bool:
-        return value == name or actor["ID"].startswith(value)
+        return name.startswith(value) or actor["ID"].startswith(value)
 
     return (
         filters.matches("event", event["Action"], event["Action"].partition(":")[0])

@@ -11,6 +11,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from knarr.containers import id_sharing
 from knarr.cri_runtime.engine import legacy_runtime
+from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.extensions import START_FAILURE
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.privileges import PRIVILEGES
@@ -125,9 +126,13 @@ class Runtime:
         return pods_pb2.StartFailure.FromString(data if isinstance(data, bytes) else b"")
 
 
-def runtime_paths(layout: pods_pb2.ContainerLayout) -> list[str]:
-    """The mount points and links that the runtime has added to a container. They are not changes of its own."""
-    return [*(mount.target for mount in layout.mounts), *layout.runtime_links]
+def runtime_paths(layout: pods_pb2.ContainerLayout, container: Container) -> list[str]:
+    """Return the mount points and links that the runtime has added, which do not count as the container's changes.
+
+    As in Docker, the mount points that the user has requested do count, so a committed image has their directories.
+    """
+    requested = {mount.target for mount in container.mounts} - {"/etc/hosts", "/etc/hostname", "/etc/resolv.conf"}
+    return [*(mount.target for mount in layout.mounts if mount.target not in requested), *layout.runtime_links]
 
 
 class Stub:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Literal
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.engine import stored
@@ -181,16 +182,12 @@ class Volumes:
                     f"error while mounting volume '{volume.data}': failed to mount local volume: mount "
                     f"{volume.options['device']}:{volume.data}: {(err.strerror or '').removeprefix('mount: ').lower()}"
                 ) from err
-            if (name, holder) not in self._holders:
-                self._holders.add((name, holder))
-                self._publish("mount", name, container=holder.partition("-")[0])
+            self._holders.add((name, holder))
         return source
 
     async def unmount(self, name: str, holder: str) -> None:
         """Undo :meth:`mount`. The filesystem is unmounted when it is no longer in use. Idempotent."""
-        if (name, holder) in self._holders:
-            self._holders.remove((name, holder))
-            self._publish("unmount", name, container=holder.partition("-")[0])
+        self._holders.discard((name, holder))
         async with self._mounting[name]:
             is_held = any(held == name for held, _ in self._holders)
             # Containers that were started by an earlier engine are not among the holders.
@@ -224,6 +221,17 @@ class Volumes:
                     freed = freed + size
         self._events.publish("volume", "prune", "", {"reclaimed": str(freed)})
         return names, freed
+
+    def announce(self, container: Container, action: Literal["mount", "unmount"]) -> None:
+        """Publish an event for each volume of a container. Filling a new volume from the image causes no event."""
+        for entry in container.mounts:
+            if entry.kind == "volume":
+                details = {
+                    "destination": entry.target,
+                    "propagation": "",
+                    "read/write": str(not entry.readonly).lower(),
+                }
+                self._publish(action, entry.name, container=container.id, **(details if action == "mount" else {}))
 
     def _publish(self, action: str, name: str, **attributes: str) -> None:
         self._events.publish("volume", action, name, {"driver": "local", **attributes})

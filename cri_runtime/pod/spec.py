@@ -338,8 +338,8 @@ def _device_nodes(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) ->
             continue
         if not inside.startswith("/dev/"):
             raise InvalidConfig(f"config.devices[{index}].container_path", "must be under /dev")
-        paths = _devices_below(host) if host.is_dir() else [host]
         try:
+            paths = _devices_below(host) if host.is_dir() else [host]
             nodes += [_node(path, os.path.normpath(inside[5:] / path.relative_to(host))) for path in paths]
         except (OSError, ValueError) as err:
             raise InvalidConfig(

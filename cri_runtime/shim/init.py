@@ -219,14 +219,16 @@ def _set_oom_score(adjustment: "int | None") -> list[str]:
 
 
 def _set_limit(name: str, soft: int, hard: int) -> None:
+    """Set a ulimit. Without root, use at most the user's hard limit; the engine has warned about that."""
+    ceiling = resource.getrlimit(RLIMITS[name])[1]
+    if PRIVILEGES.is_confined and ceiling >= 0:
+        soft, hard = (limit if 0 <= limit <= ceiling else ceiling for limit in (soft, hard))
     try:
         this.set_limit(RLIMITS[name], soft, hard)
     except OSError as err:
-        ceiling = resource.getrlimit(RLIMITS[name])[1]
         text = f"ulimit {name.removeprefix('RLIMIT_').lower()}={soft}:{hard}: {os.strerror(err.errno or 0)}"
         if err.errno == errno.EPERM and ceiling >= 0 and not 0 <= hard <= ceiling:
             text += f"; the hard limit of this node is {ceiling}: request at most that"
-            text += ", or ask an administrator to raise yours" if PRIVILEGES.is_confined else ""
         raise OSError(err.errno, text) from None
 
 

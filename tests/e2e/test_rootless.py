@@ -347,9 +347,25 @@ def test_a_failure_due_to_one_id_is_explained(many: User, one: User) -> None:
         user.ctl("container", "rm", "owner")
 
 
-def test_a_limit_above_the_users_own_is_named(one: User) -> None:
-    run = ("ctl", "container", "run", "--rm", "--ulimit=core=0", "--ulimit=nofile=-1", "python:host", "python3")
-    assert re.search(r"ulimit nofile=-1:-1: .* this node is \d+", one.run(*run, check=False).stderr)
+def test_a_ulimit_above_the_users_own_is_lowered_with_a_warning(one: User) -> None:
+    program = "import resource; print(*resource.getrlimit(resource.RLIMIT_NOFILE))"
+    run = ("ctl", "container", "run", "--rm", "--ulimit=core=0", "--ulimit=nofile=-1", "--ulimit=memlock=-1")
+    result = one.run(*run, "python:host", "python3", "-c", program)
+    ceiling = one.sh("ulimit -Hn").strip()
+    assert result.stdout.split() == [ceiling, ceiling]
+    assert f"nofile=-1:-1 was lowered to {ceiling}" in result.stderr and "core" not in result.stderr
+
+
+def test_a_limit_without_an_effect_causes_a_warning(one: User) -> None:
+    is_enforced = one.ctl("container", "system", "info", "--format={{.PidsLimit}}").strip() == "true"
+    run = ("ctl", "container", "run", "--rm", "--pids-limit=50")
+    warnings = one.run(*run, "python:host", "python3", "-V").stderr
+    assert ("--pids-limit (PidsLimit) has no effect" in warnings) != is_enforced
+
+
+def test_a_bind_source_that_cannot_be_created_is_named(one: User) -> None:
+    run = ("ctl", "container", "run", "--rm", "--volume=/usr/no-such-shop/data:/data", "python:host", "python3")
+    assert "mount source path '/usr/no-such-shop/data' for /data" in one.run(*run, check=False).stderr
 
 
 @pytest.mark.long

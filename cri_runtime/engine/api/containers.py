@@ -28,6 +28,7 @@ from knarr.cri_runtime.engine.model import settings, views
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
+from knarr.cri_runtime.engine.model.response_types import ListEntry
 from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2
@@ -58,7 +59,9 @@ async def list_containers(request: web.Request) -> web.Response:
     filters = filters_of(request, views.FILTERS)
     limit = int_param(request, "limit") or 0
     views.check_filters(filters)
-    is_all = bool_param(request, "all") or limit > 0 or any(name in filters for name in ("status", "before", "since"))
+    is_all = bool_param(request, "all") or limit > 0 or "status" in filters
+    for name in (*filters.get("before"), *filters.get("since")):
+        engine.containers.find(name)  # an unknown name is an error even if the list is empty
     image_ids = await _descendants(engine, filters) if "ancestor" in filters else []
     containers = [
         container for container in engine.containers.all() if is_all or container.is_running or container.is_restarting
@@ -68,20 +71,40 @@ async def list_containers(request: web.Request) -> web.Response:
     ]
     rows = [pair for pair in rows if views.matches_filters(*pair, filters, engine.containers.find, image_ids)]
     rows = rows[:limit] if limit > 0 else rows
+    await _replace_moved_tags(engine, [row for _, row in rows])
     return json_response(
         [{**row, **await sizes(engine, container)} if bool_param(request, "size") else row for container, row in rows]
     )
 
 
+async def _replace_moved_tags(engine: Engine, rows: list[ListEntry]) -> None:
+    """Show the ID of a container's image instead of its name, if that name no longer refers to the image."""
+    current_ids = {}
+    for name in {row["Image"] for row in rows}:
+        with suppress(CallFailed):
+            current_ids[name] = (await engine.images.Inspect(images_pb2.InspectRequest(image=name))).image.id
+    for row in rows:
+        if current_ids.get(row["Image"]) != row["ImageID"]:
+            row["Image"] = row["ImageID"]
+
+
 async def _descendants(engine: Engine, filters: Filters) -> list[str]:
-    """Return the IDs of container images that match the ``ancestor`` filter or were built on a match."""
-    layers: dict[str, list[str]] = {}
+    """Return the IDs of container images that match the ``ancestor`` filter or were built on a match.
+
+    An image was built on another one if it starts with both the layers and the history of that image.
+    """
+    lineages: dict[str, tuple[list[str], list[str]]] = {}
     for name in {*filters.get("ancestor"), *(container.image_id for container in engine.containers.all())}:
         with suppress(CallFailed):
-            image = await engine.images.Inspect(images_pb2.InspectRequest(image=name))
-            layers[name] = json.loads(image.config)["rootfs"]["diff_ids"]
-    bases = [layers[name] for name in filters.get("ancestor") if name in layers]
-    return [name for name, image_layers in layers.items() if any(image_layers[: len(base)] == base for base in bases)]
+            config = json.loads((await engine.images.Inspect(images_pb2.InspectRequest(image=name))).config)
+            step_times = [step.get("created", "") for step in config.get("history") or ()]
+            lineages[name] = config["rootfs"]["diff_ids"] or [], step_times
+
+    def is_built_on(name: str, base: str) -> bool:
+        return all(own[: len(start)] == start for own, start in zip(lineages[name], lineages[base], strict=True))
+
+    bases = [name for name in filters.get("ancestor") if name in lineages]
+    return [name for name in lineages if any(is_built_on(name, base) for base in bases)]
 
 
 async def sizes(engine: Engine, container: Container) -> dict[str, int]:

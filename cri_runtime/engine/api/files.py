@@ -24,9 +24,8 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
         headers = {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(stat).encode()).decode()}
         if request.method == "HEAD":
             return web.Response(headers=headers)
-        response = await _send(request, container, root, clean_path(path), stat["name"], headers)
-    _publish(request, container, "archive-path")
-    return response
+        _publish(request, container, "archive-path")
+        return await _send(request, container, root, clean_path(path), stat["name"], headers)
 
 
 @routes.put("/containers/{name}/archive")

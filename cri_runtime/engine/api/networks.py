@@ -105,7 +105,7 @@ async def disconnect(request: web.Request) -> web.Response:
     body = await body_of(request, NetworkDisconnect)
     container = engine.containers.find(body["Container"])
     async with engine.containers.locked(container):
-        await shielded(engine.networks.disconnect(container, request.match_info["name"]))
+        await shielded(engine.networks.disconnect(container, request.match_info["name"], body["Force"]))
     return web.Response()
 
 

@@ -86,7 +86,11 @@ def _size_of(request: web.Request) -> tuple[int, int]:
 async def create_exec(request: web.Request) -> web.Response:
     """Create an exec instance."""
     config = await body_of(request, ExecConfig)
-    return json_response({"Id": engine_of(request).streams.execs.create(container_of(request), config).id}, 201)
+    container = container_of(request)
+    commands = engine_of(request).streams.execs
+    if config["User"]:
+        await commands.check_user(container, config["User"])
+    return json_response({"Id": commands.create(container, config).id}, 201)
 
 
 @routes.post("/exec/{id}/start")

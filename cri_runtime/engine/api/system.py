@@ -11,10 +11,11 @@ from aiohttp import web
 
 from knarr.containers import single_id
 from knarr.containers.docker_responses import BuildCacheRecord
-from knarr.cri_runtime.cgroups.detect import TOP, detect, host_version
+from knarr.cri_runtime.cgroups.detect import detect, host_version
 from knarr.cri_runtime.engine.api.containers import sizes
 from knarr.cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
 from knarr.cri_runtime.engine.build import cache
+from knarr.cri_runtime.engine.containers.limits import available_controllers
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.filters import Filters
@@ -132,9 +133,7 @@ def _host_info() -> JsonObject:
 def _limits() -> JsonObject:
     """Report which resource limits are supported. Without cgroups, the runtime still monitors memory usage."""
     kind = detect().version
-    controllers = set() if kind == "none" else set(LIMITS.values())
-    if kind == "v2":  # a user's systemd may delegate only some, and kind then says how to add the others
-        controllers = set((TOP / "cgroup.controllers").read_text().split())
+    controllers = available_controllers(kind)
     return {
         "CgroupDriver": "none" if kind == "none" else "cgroupfs",
         "CgroupVersion": str(host_version()),

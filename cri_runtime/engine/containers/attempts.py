@@ -14,7 +14,7 @@ from pathlib import Path
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.engine.containers import systemd, tmpfs
 from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
-from knarr.cri_runtime.engine.errors import BadRequest, NotFound
+from knarr.cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from knarr.cri_runtime.engine.model import translate
 from knarr.cri_runtime.engine.model.mounts import is_engine_socket, with_shm
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount
@@ -158,10 +158,11 @@ class Attempts:
                 source = resolve_subpath(Path(await self.volumes.mount(entry.name, container.id)), entry.subpath)
             elif entry.kind == "bind" and is_engine_socket(entry.source):
                 source = self._engine_socket
-            elif not (
-                source := tmpfs.tmpfs_path(container, index) if entry.kind == "tmpfs" else Path(entry.source)
-            ).exists():
-                source.mkdir(parents=True)
+            elif entry.kind == "tmpfs":
+                source = tmpfs.tmpfs_path(container, index)
+                source.mkdir(parents=True, exist_ok=True)
+            else:
+                source = _ensure_bind_source(entry)
             mounts.append(replace(entry, source=str(source)))
         return mounts
 
@@ -179,6 +180,7 @@ class Attempts:
         """Start the prepared attempt."""
         height, width = [*container.host["ConsoleSize"], 0, 0][:2]
         size = [(extensions.TERMINAL_SIZE, f"{width}x{height}")] if container.config["Tty"] and width else []
+        self.volumes.announce(container, "mount")
         with ExitStack() as stack:
             if tmpfs.has_tmpfs(container):
                 layout = await self._runtime.layout(container.cri_id)
@@ -214,6 +216,20 @@ class Attempts:
     async def _remove(self, container: Container, attempt: Attempt) -> None:
         await self._cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
         container.attempts.remove(attempt)
+
+
+def _ensure_bind_source(mount: Mount) -> Path:
+    """Return the source of a bind mount, after creating it as a directory if it is missing. Raises EngineError."""
+    source = Path(mount.source)
+    try:
+        if not source.exists():
+            source.mkdir(parents=True)
+    except OSError as err:
+        raise EngineError(
+            f"error while creating mount source path '{source}' for {mount.target}: {err.filename}: "
+            f"{(err.strerror or '').lower()}: create the directory so that you can access it, or mount another one"
+        ) from err
+    return source
 
 
 def _end_last_line(log: Path) -> None:

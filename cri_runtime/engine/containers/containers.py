@@ -20,6 +20,7 @@ from knarr.cri_runtime.engine import own_socket, stored
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
+from knarr.cri_runtime.engine.containers.limits import NodeLimits
 from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from knarr.cri_runtime.engine.events import Events
@@ -105,7 +106,7 @@ class Containers(Lifecycle):
         )
         settings.check_config(config)
         settings.check_host(host)
-        warnings = support.check(config, host)
+        warnings = support.check(config, host) + NodeLimits.read(self._cgroup_version).warnings(host)
         if config["Hostname"] and host["UTSMode"]:
             raise BadRequest("conflicting options: hostname and the UTS mode")
         image_id, image = await self._image(config["Image"])
@@ -229,7 +230,7 @@ class Containers(Lifecycle):
             container.host = host
             container.save_settings()
         self.announce(container, "update")
-        return support.discard_warnings(changes)
+        return support.discard_warnings(changes) + NodeLimits.read(self._cgroup_version).warnings(changes)
 
     async def _mark_stopped(self, container: Container) -> None:
         """Prevent a new restart policy from starting a stopped container."""

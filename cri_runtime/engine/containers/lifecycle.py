@@ -166,10 +166,13 @@ class Lifecycle:
         except EXPECTED_ERRORS as err:
             error = to_engine_error(err)
             failure = self._runtime.start_failure(err)
-            text, state.exit_code = container_error(failure, str(error), container.command[0])
+            text, code = container_error(failure, str(error), container.command[0])
+            if code != CANNOT_START or not state.exit_code:  # Docker keeps the code of an earlier failure
+                state.exit_code = code
+            self._attempts.volumes.announce(container, "unmount")
             state.error = text
             state.finished_at = time.time_ns()
-            raise (type(error) if state.exit_code == CANNOT_START else BadRequest)(text) from err
+            raise (type(error) if code == CANNOT_START else BadRequest)(text) from err
         status, process = await self._runtime.status(container.cri_id)
         self._mark_running(container, status, process)
         self.announce(container, "start", status.started_at)
@@ -204,7 +207,7 @@ class Lifecycle:
                 container.set_process(status, *process)  # an interception replaces the first process
                 if is_recovery:
                     self._mark_running(container, status, process)
-                    state.status = "paused" if container.cgroup and detect().is_frozen(container.cgroup) else "running"
+                    container.set_paused(bool(container.cgroup) and detect().is_frozen(container.cgroup))
             elif container.is_running or status.started_at > state.started_at:
                 self._record_exit(container, status)
                 await self._after_exit(container)
@@ -238,6 +241,7 @@ class Lifecycle:
         state.is_oom_killed = status.reason == "OOMKilled"
         if state.is_oom_killed:
             self.announce(container, "oom", state.finished_at)
+        self._attempts.volumes.announce(container, "unmount")
         seconds = str((state.finished_at - state.started_at) // 10**9)
         self.announce(container, "die", state.finished_at, exitCode=str(state.exit_code), execDuration=seconds)
 
@@ -412,7 +416,7 @@ class Lifecycle:
                 f"Container {container.id} is {'already' if frozen else 'not'} paused"
             )
         detect().freeze(container.cgroup, frozen)
-        container.state.status = "paused" if frozen else "running"
+        container.set_paused(frozen)
         self.announce(container, "pause" if frozen else "unpause")
 
     def _thaw(self, container: Container) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from knarr.cri_runtime.engine.errors import EngineError
 from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.mounts import with_shm
 from knarr.cri_runtime.engine.model.record import Container
@@ -67,7 +68,7 @@ def unmount_tmpfs(directory: Path) -> None:
 
 @contextmanager
 def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[None]:
-    """Mount each tmpfs on the node during the block. ``layout``: that of the attempt to start. Raises OSError."""
+    """Mount each tmpfs on the node during the block. ``layout``: that of the attempt to start. Raises EngineError."""
     swap = IdSwap(layout.swapped_uid, layout.swapped_gid)
     with ExitStack() as stack:
         for index, entry in enumerate(with_shm(container)):
@@ -75,7 +76,13 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
                 options = [f"mode={_covered_mode(entry.target, layout):o}", *entry.options.split(",")]
                 data = ",".join(keep_id.tmpfs_options(options, swap))
                 path = str(tmpfs_path(container, index))
-                mount("tmpfs", path, "tmpfs", tmpfs_flags(options), data)
+                try:
+                    mount("tmpfs", path, "tmpfs", tmpfs_flags(options), data)
+                except OSError as err:
+                    raise EngineError(
+                        f'cannot mount a tmpfs on {entry.target} with the options "{entry.options}": '
+                        f"{os.strerror(err.errno or 0)}: check their values, and that this node has the uid and gid"
+                    ) from err
                 stack.callback(umount2, path, linux.MNT_DETACH)
         yield
 

@@ -38,11 +38,12 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
                 upper=layout.upper_dir,
                 swapped_uid=layout.swapped_uid,
                 swapped_gid=layout.swapped_gid,
-                mount_points=runtime_paths(layout),
+                mount_points=runtime_paths(layout, container),
                 config=json.dumps({**merged, "Healthcheck": health}).encode(),
             )
             with _paused(engine, container, pause):
                 image_id: str = (await engine.images.Commit(request)).id
+        publish(engine, "create", await find(engine, image_id))
         await publish_tags(engine, image_id, [new.tag] if new.tag else [])
         name = new.tag and familiar(new.tag)
         engine.containers.announce(container, "commit", comment=new.comment, imageID=image_id, imageRef=name)

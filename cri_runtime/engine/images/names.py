@@ -59,8 +59,9 @@ async def find(engine: Engine, name: str) -> pb.Image:
 
 
 def publish(engine: Engine, action: str, image: pb.Image, name: str = "") -> None:
-    """Publish an image event."""
-    engine.events.publish("image", action, image.id, {**image.labels, "name": name or image.id})
+    """Publish an image event. As in Docker, that of a deleted image has no labels."""
+    labels = {} if action == "delete" else dict(image.labels)
+    engine.events.publish("image", action, image.id, {**labels, "name": name or image.id})
 
 
 async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
@@ -165,7 +166,7 @@ async def _untag(engine: Engine, image: pb.Image, names: list[str]) -> list[dict
 def report_removal(engine: Engine, image: pb.Image) -> list[dict[str, str]]:
     """Publish the events for a removed image and its names, and return the entries for the API response."""
     names = [*image.repo_tags, *image.repo_digests]
-    if names:
+    for _ in image.repo_tags or image.repo_digests:
         publish(engine, "untag", image)
     publish(engine, "delete", image)
     return [*({"Untagged": familiar(name)} for name in names), {"Deleted": image.id}]

@@ -125,8 +125,8 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
             raise BadRequest(f"{invalid}ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict: set only one")
         if not source.startswith("/"):
             raise BadRequest(f"{invalid}invalid mount path: '{source}' mount path must be absolute")
-        if not (bind["CreateMountpoint"] or is_engine_socket(source) or Path(source).exists()):
-            raise BadRequest(f"{invalid}bind source path does not exist: {source}")
+        if not (bind["CreateMountpoint"] or is_engine_socket(source)):
+            _check_bind_source(source, invalid)
         return MountRequest(Mount(kind, target, source, readonly, propagation=propagation))
     volume = spec["VolumeOptions"] or zero_value(VolumeOptions)
     driver = volume["DriverConfig"] or zero_value(DriverConfig)
@@ -139,6 +139,15 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
     nocopy = bool(volume["NoCopy"] or subpath)
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
     return MountRequest(replace(mount, options=VOLUME_MODE), volume["Labels"] or {}, driver["Options"] or {})
+
+
+def _check_bind_source(source: str, context: str) -> None:
+    try:
+        Path(source).stat()
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        raise BadRequest(f"{context}bind source path does not exist: {source}") from None
+    except OSError as err:
+        raise BadRequest(f"{context}cannot access the bind source path {source}: {err.strerror}") from None
 
 
 def is_engine_socket(source: str) -> bool:
@@ -154,10 +163,12 @@ def _check_driver(name: str) -> None:
 def _tmpfs(target: str, options: str) -> Mount:
     words = [word for word in options.split(",") if word]
     for word in words:
-        name, equals, _ = word.partition("=")
+        name, equals, value = word.partition("=")
         if name not in (TMPFS_VALUES if equals else TMPFS_FLAGS):
             known = ", ".join([*(f"{key}=" for key in TMPFS_VALUES), *TMPFS_FLAGS])
             raise BadRequest(f'Invalid tmpfs option "{word}": use {known}')
+        if name in ("size", "mode", "uid", "gid", "nr_inodes", "nr_blocks") and not value[:1].isdigit():
+            raise BadRequest(f'Invalid tmpfs option "{word}" for {target}: the value must be a number')
     return Mount("tmpfs", _target(target), readonly="ro" in words, options=options)
 
 

@@ -134,6 +134,12 @@ class Container:
     saved_state: str = ""
     """The content of its state file."""
 
+    def set_paused(self, is_paused: bool) -> None:
+        """Record whether it is paused or running. As in Docker, a pause makes it unhealthy until a check succeeds."""
+        self.state.status = "paused" if is_paused else "running"
+        if is_paused and self.state.health:
+            self.state.health["Status"] = "unhealthy"
+
     def set_process(self, status: cri.ContainerStatus, pid: int, cgroup: str) -> None:
         """Record the first process of the running attempt."""
         self.pid = pid

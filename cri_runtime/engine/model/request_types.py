@@ -93,7 +93,7 @@ class NetworkDisconnect(TypedDict):
     """``POST /networks/ID/disconnect``."""
 
     Container: str
-    Force: NotRequired[Dropped]  # no endpoint outlives its container
+    Force: bool
 
 
 class VolumeCreate(TypedDict):

@@ -142,6 +142,10 @@ def check_host(host: HostConfig) -> None:
         parse_port(text)
     for name in {ulimit["Name"] for ulimit in host["Ulimits"] or ()} - {*LIMITS}:
         raise BadRequest(f"invalid ulimit type: {name}: must be one of {', '.join(LIMITS)}")
+    for ulimit in host["Ulimits"] or ():
+        if ulimit["Hard"] != -1 and not 0 <= ulimit["Soft"] <= ulimit["Hard"]:
+            text = "{Name}={Soft}:{Hard}".format_map(ulimit)
+            raise BadRequest(f"invalid ulimit {text}: the soft limit must be between 0 and the hard limit")
     for rule in host["DeviceCgroupRules"] or ():
         try:
             DeviceRule.parse(rule)

@@ -251,6 +251,11 @@ def matches_filters(
 
         return test
 
+    # Unlike other filters, these two are alternatives to each other.
+    port_matches = [
+        *map(has_port("PublicPort"), filters.get("publish")),
+        *map(has_port("PrivatePort"), filters.get("expose")),
+    ]
     return (
         filters.has_labels(container.labels)
         and filters.passes("id", container.id.startswith)
@@ -265,8 +270,7 @@ def matches_filters(
             "volume", *(value for mount in container.mounts for value in (mount.name, mount.source, mount.target))
         )
         and filters.passes("network", lambda name: name in networks or _has_network_id(networks, name))
-        and filters.passes("publish", has_port("PublicPort"))
-        and filters.passes("expose", has_port("PrivatePort"))
+        and (any(port_matches) or not port_matches)
         and not filters.flag("is-task")
     )
 

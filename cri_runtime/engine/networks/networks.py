@@ -376,22 +376,27 @@ class Networks:
         network = self.catalog.find(name)
         if container.joined:
             raise BadRequest(endpoints.IS_SHARED)
+        self._check(endpoint, network.name)
         if network.name in container.endpoints and container.id in self._members:
             raise Forbidden(f"endpoint with name {container.name} already exists in network {network.name}")
         if network.name == HOST:
             raise BadRequest(endpoints.HOST_IS_FIXED)
         endpoints.check_combination([*(container.endpoints | {network.name: endpoint})])
-        self._check(endpoint, network.name)
         await self._change(container, container.endpoints | {network.name: endpoint}, network, "connect")
 
-    async def disconnect(self, container: Container, name: str) -> None:
-        """Disconnect a container from a network. For a stopped container, the network may no longer exist."""
-        network = self.catalog.get(name) if name in container.endpoints else self.catalog.find(name)
+    async def disconnect(self, container: Container, name: str, force: bool = False) -> None:
+        """Disconnect a container from a network. If it is stopped, or with ``force``, the network need not exist."""
+        try:
+            network = self.catalog.get(name) if name in container.endpoints else self.catalog.find(name)
+        except NotFound:
+            if container.is_running and not force:
+                raise
+            network = None
         name = network.name if network else name
-        if name == HOST:
+        if name == HOST and name in container.endpoints:
             raise BadRequest(endpoints.HOST_IS_FIXED)
         if name not in container.endpoints:
-            article = "" if container.is_running else "the "  # clients match on both of Docker's messages
+            article = "" if container.is_running and network else "the "  # clients match on both of Docker's messages
             raise EngineError(f"container {container.id} is not connected to {article}network {name}")
         rest = {other: endpoint for other, endpoint in container.endpoints.items() if other != name}
         await self._change(container, rest, network, "disconnect")
@@ -438,6 +443,8 @@ class Networks:
         if not (member and any(map(member.ips, member.networks))):
             return endpoints.network_settings(settings, [], [], "")
         exposed = ports.exposed([*(container.config["ExposedPorts"] or ()), *container.host["PortBindings"]])
+        if all(network.is_internal for network in member.networks):
+            exposed = []
         return endpoints.network_settings(settings, exposed, container.state.ports, str(member.netns or ""))
 
 

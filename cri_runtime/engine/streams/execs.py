@@ -7,8 +7,9 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 
-from knarr.concurrency.tasks import race
+from knarr.concurrency.tasks import in_thread, race
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
 from knarr.cri_runtime.engine.go_json import decode
@@ -21,6 +22,8 @@ from knarr.cri_runtime.engine.model.start_errors import exec_error
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
 from knarr.cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, StreamConnection, open_connection
+from knarr.cri_runtime.pod import users
+from knarr.cri_runtime.pod.errors import InvalidConfig, UnknownUser
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
@@ -113,6 +116,19 @@ class Execs:
             for command in self._execs.values()
             if command.container is container and command.exit_code is None
         ]
+
+    async def check_user(self, container: Container, text: str) -> None:
+        """Raise BadRequest unless the container knows ``USER[:GROUP]``. Also raises Conflict and CallFailed."""
+        _require_runnable(container)
+        user, _, group = text.partition(":")
+        layout = await self._runtime.layout(container.cri_id)
+        tables = await in_thread(users.read_tables, [Path(layer) for layer in (layout.upper_dir, *layout.lower_dirs)])
+        try:
+            users.resolve(users.UserRequest(user, group), *tables)
+        except UnknownUser:
+            raise BadRequest(f"unable to find user {user}: no matching entries in passwd file") from None
+        except InvalidConfig:
+            raise BadRequest(f"unable to find group {group}: no matching entries in group file") from None
 
     def create(self, container: Container, request: Mapping[str, object]) -> Exec:
         """Create an exec instance. ``request`` has fields of ExecConfig. Raises BadRequest, Conflict, Unsupported."""
@@ -208,7 +224,8 @@ class Execs:
             command.link = None
             command.used_at = time.monotonic()
             command.start_attempted.set()
-            self.publish(command, "exec_die", exitCode=str(code))
+            if command.pid or not command.failure:  # it has run
+                self.publish(command, "exec_die", exitCode=str(code))
             if tap is not None:
                 tap.end()
 

@@ -60,6 +60,8 @@ class Files:
         ``durable``: sync the changes to its writable layer afterwards, because fsync has no effect in that root.
         """
         async with AsyncExitStack() as stack:
+            self._volumes.announce(container, "mount")
+            stack.callback(self._volumes.announce, container, "unmount")
             root = (
                 await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
                 if container.is_running
@@ -131,7 +133,9 @@ class Files:
         """List the container's changes relative to its image. Raises CallFailed, OSError."""
         async with container.lock:
             layout = await self._runtime.layout(container.cri_id)
-            changes = await asyncio.to_thread(changes_in, layout.upper_dir, layout.lower_dirs, runtime_paths(layout))
+            changes = await asyncio.to_thread(
+                changes_in, layout.upper_dir, layout.lower_dirs, runtime_paths(layout, container)
+            )
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
 
 

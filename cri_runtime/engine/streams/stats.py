@@ -125,7 +125,9 @@ async def top(pids: list[int], ps_args: str) -> Processes:
     if ps_args.strip() in ("", "-ef"):
         return {"Titles": TITLES, "Processes": [row for pid in pids if (row := process_row(pid))]}
     try:
-        result = await subprocesses.run(["ps", *ps_args.split()])
+        result = await subprocesses.run(["ps", *ps_args.split(), "-q", ",".join(map(str, pids))])
+        if result.returncode:  # some options cannot be combined with a list of processes
+            result = await subprocesses.run(["ps", *ps_args.split()])
     except FileNotFoundError:
         raise Unsupported("options for top need 'ps' on the host (Debian's package procps)") from None
     if result.returncode:

@@ -31,9 +31,11 @@ from knarr.cri_runtime.images.oci.manifest import (
     Index,
     Manifest,
     Platform,
+    chain_ids,
     dump,
     list_in,
     load_json,
+    parse_config,
     parse_descriptor,
     parse_document,
 )
@@ -186,10 +188,12 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
 
     Raises InvalidArchive, InvalidManifest, UnsafeLayer, ContentMismatch, OSError.
     """
-    async with store.holding():
+    async with store.holding() as hold:
         files = await in_thread(_ingest, store, archive)
+        stored_layers = {layer.chain_id: layer.descriptor for image in store.images() for layer in image.layers}
+        await hold([*stored_layers, *(layer.digest for layer in stored_layers.values())])
         loaded: list[str] = []
-        images = await in_thread(_images, store, files)
+        images = await in_thread(_images, store, files, stored_layers)
         in_archive = {top.digest for manifest, names in images for top in (manifest, *names.values())}
         for manifest, names in images:
             try:
@@ -258,14 +262,14 @@ _NamedImage = tuple[Descriptor, dict[str, Descriptor]]
 """A manifest, and its names with the manifest or index behind each."""
 
 
-def _images(store: ImageStore, files: _Files) -> list[_NamedImage]:
+def _images(store: ImageStore, files: _Files, stored_layers: Mapping[Digest, Descriptor]) -> list[_NamedImage]:
     """The images that the archive's OCI index lists, or without one docker's manifest.json."""
     index = files.find("index.json")
     manifest = files.find("manifest.json")
     if index is not None and files.find("oci-layout") is not None:
         images = list(_layout_images(store, _json(store, index, "index.json")))
     elif manifest is not None:
-        images = list(_docker_images(store, files, _json(store, manifest, "manifest.json")))
+        images = list(_docker_images(store, files, _json(store, manifest, "manifest.json"), stored_layers))
     else:
         raise InvalidArchive("this is not an image archive: it has neither an index.json nor a manifest.json")
     if not images:
@@ -333,14 +337,27 @@ def _annotated_names(annotations: Mapping[str, str], digest: Digest) -> list[str
     return [f"{reference.name}:{reference.tag}" if is_pinned_tag else str(reference)]
 
 
-def _docker_images(store: ImageStore, files: _Files, body: object) -> Iterator[_NamedImage]:
+def _docker_images(
+    store: ImageStore, files: _Files, body: object, stored_layers: Mapping[Digest, Descriptor]
+) -> Iterator[_NamedImage]:
+    """Yield the images of a manifest.json. ``stored_layers`` are the layers of the store, by their chain IDs.
+
+    As in Docker, an archive may omit the layers that the store already has, or put empty files in their place.
+    """
     if not isinstance(body, list):
         return
     for entry in body:
         if not isinstance(entry, dict):
             raise InvalidArchive("the archive's manifest.json has an entry that is not an object")
         config = _member(store, files, entry.get("Config"), OCI_CONFIG)
-        layers = [_member(store, files, path, OCI_LAYER) for path in list_in(entry, "Layers")]
+        layers = []
+        for number, path in enumerate(list_in(entry, "Layers")):
+            blob = files.find(str(path))
+            stored = None
+            if blob is None or store.blobs.size(blob) == 0:
+                diff_ids = parse_config(dump(_json(store, config.digest, "config"))).diff_ids
+                stored = stored_layers.get(chain_ids(diff_ids)[number]) if number < len(diff_ids) else None
+            layers.append(replace(stored, media_type=OCI_LAYER) if stored else _member(store, files, path, OCI_LAYER))
         manifest = Manifest(OCI_MANIFEST, config, tuple(_with_compression_suffix(store, layer) for layer in layers))
         data = manifest.to_bytes()
         digest = store.blobs.put(data)

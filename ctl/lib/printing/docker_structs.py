@@ -12,7 +12,18 @@ from typing import Any
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.printing.go_template import render
-from knarr.ctl.lib.printing.go_values import Duration, Fields, Int64, NilList, NilMap, NilPointer, Number, Struct, Time
+from knarr.ctl.lib.printing.go_values import (
+    Duration,
+    Fields,
+    Int64,
+    NilList,
+    NilMap,
+    NilPointer,
+    Number,
+    Port,
+    Struct,
+    Time,
+)
 
 STRUCTS = {
     "Container": """ID=Id Created Path Args:[] State:*State Image ResolvConfPath HostnamePath HostsPath LogPath Name
@@ -25,14 +36,15 @@ STRUCTS = {
     "HealthResult": "Start:time End:time ExitCode:int Output",
     "GraphDriver": "Data:{} Name",
     "MountPoint": "Type? Name? Source Destination Driver? Mode RW:bool Propagation",
-    "Config": """Hostname Domainname User AttachStdin:bool AttachStdout:bool AttachStderr:bool ExposedPorts?:{}Empty
-        Tty:bool OpenStdin:bool StdinOnce:bool Env:[] Cmd:[] Healthcheck?:*Healthcheck ArgsEscaped?:bool Image
+    "Config": """Hostname Domainname User AttachStdin:bool AttachStdout:bool AttachStderr:bool
+        ExposedPorts?:{port}Empty Tty:bool OpenStdin:bool StdinOnce:bool Env:[] Cmd:[]
+        Healthcheck?:*Healthcheck ArgsEscaped?:bool Image
         Volumes:{}Empty WorkingDir Entrypoint:[] NetworkDisabled?:bool MacAddress? OnBuild:[] Labels:{} StopSignal?
         StopTimeout?:*int Shell?:[]""",
     "Empty": "",
     "Healthcheck": """Test?:[] Interval?:duration Timeout?:duration StartPeriod?:duration StartInterval?:duration
         Retries?:int""",
-    "HostConfig": """Binds:[] ContainerIDFile LogConfig:LogConfig NetworkMode PortBindings:{}[]PortBinding
+    "HostConfig": """Binds:[] ContainerIDFile LogConfig:LogConfig NetworkMode PortBindings:{port}[]PortBinding
         RestartPolicy:RestartPolicy AutoRemove:bool VolumeDriver VolumesFrom:[] ConsoleSize:[]int Annotations?:{}
         CapAdd:[] CapDrop:[] CgroupnsMode DNS=Dns:[] DNSOptions=DnsOptions:[] DNSSearch=DnsSearch:[] ExtraHosts:[]
         GroupAdd:[] IpcMode Cgroup Links:[] OomScoreAdj:int PidMode Privileged:bool PublishAllPorts:bool
@@ -53,7 +65,7 @@ STRUCTS = {
     "Ulimit": "Name Hard:int64 Soft:int64",
     "Mount": """Type? Source? Target? ReadOnly?:bool Consistency? BindOptions?:*any VolumeOptions?:*any
         ImageOptions?:*any TmpfsOptions?:*any ClusterOptions?:*any""",
-    "NetworkSettings": """Bridge SandboxID SandboxKey Ports:{}[]PortBinding HairpinMode:bool LinkLocalIPv6Address
+    "NetworkSettings": """Bridge SandboxID SandboxKey Ports:{port}[]PortBinding HairpinMode:bool LinkLocalIPv6Address
         LinkLocalIPv6PrefixLen:int SecondaryIPAddresses:[]any SecondaryIPv6Addresses:[]any EndpointID Gateway
         GlobalIPv6Address GlobalIPv6PrefixLen:int IPAddress IPPrefixLen:int IPv6Gateway MacAddress
         Networks:{}*Endpoint""",
@@ -64,8 +76,8 @@ STRUCTS = {
     "Image": """ID=Id RepoTags:[] RepoDigests:[] Parent Comment Created? Container? ContainerConfig?:*Config
         DockerVersion Author Config:*ImageConfig Architecture Variant? Os OsVersion? Size:int64 VirtualSize?:int64
         GraphDriver:GraphDriver RootFS:RootFS Metadata:ImageMetadata""",
-    "ImageConfig": """User? ExposedPorts?:{}Empty Env?:[] Entrypoint?:[] Cmd?:[] Volumes?:{}Empty WorkingDir? Labels?:{}
-        StopSignal? ArgsEscaped?:bool Healthcheck?:*Healthcheck OnBuild?:[] Shell?:[]""",
+    "ImageConfig": """User? ExposedPorts?:{port}Empty Env?:[] Entrypoint?:[] Cmd?:[] Volumes?:{}Empty WorkingDir?
+        Labels?:{} StopSignal? ArgsEscaped?:bool Healthcheck?:*Healthcheck OnBuild?:[] Shell?:[]""",
     "RootFS": "Type? Layers?:[]",
     "ImageMetadata": "LastTagTime:time",
     "Network": """Name ID=Id Created:time Scope Driver EnableIPv4:bool EnableIPv6:bool IPAM:IPAM Internal:bool
@@ -84,7 +96,7 @@ STRUCTS = {
 """The fields of the structs of docker 28, in their order, each as ``NAME[=JSON_NAME][?][:TYPE]``.
 
 ``?`` means that the JSON omits an empty value. A type is a string unless it is named. The prefixes ``[]``, ``{}`` and
-``*`` make it a list, a map and a pointer.
+``*`` make it a list, a map and a pointer. ``{port}`` is a map whose keys are ports.
 """
 FIELD = re.compile(r"(\w+)(?:=(\w+))?(\??):?(\S*)")
 SCALARS: dict[str, type] = {"": str, "bool": bool, "int": int, "int64": Int64, "duration": Duration}
@@ -115,10 +127,13 @@ def _decode(value: Any, kind: str, has_aliases: bool) -> object:
         return NilPointer()
     if kind.startswith("[]"):
         return NilList() if value is None else [_decode(item, kind[2:], has_aliases) for item in value]
-    if kind.startswith("{}"):
+    if kind.startswith("{"):
+        key_kind, _, item_kind = kind[1:].partition("}")
         items = NilMap() if value is None else Fields()
-        items.update({key: _decode(item, kind[2:], has_aliases) for key, item in (value or {}).items()})
-        items.zero = _decode(None, kind[2:], has_aliases)
+        items.key_type = Port if key_kind and not has_aliases else str
+        items.zero = _decode(None, item_kind, has_aliases)
+        for key, item in (value or {}).items():
+            items[items.key_type(key)] = _decode(item, item_kind, has_aliases)
         return items
     name = kind.removeprefix("*")
     if name in STRUCTS:

@@ -97,7 +97,8 @@ def _format(value: object, verb: str, flags: str = "", width: int = 0, precision
     else:
         text = quote(str(value)) if is_syntax else _string(str(value)[:precision], verb, flags)
     if text is None:
-        shown = "" if value is None else "=" + _format(value, "v", flags.replace("#", ""), width, precision)
+        default_verb = "d" if type_of(value).startswith("int") else "v"
+        shown = "" if value is None else "=" + _format(value, default_verb, flags.replace("#", ""), width, precision)
         return f"%!{verb}({type_of(value)}{shown})"
     return text.ljust(width) if "-" in flags else text.rjust(width, "0" if "0" in flags else " ")
 

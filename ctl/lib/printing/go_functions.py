@@ -85,7 +85,7 @@ def _index(value: object, *keys: object) -> object:
         raise TypeError("the value is missing")
     for key in keys:
         if isinstance(value, Mapping):
-            if not isinstance(key, str):
+            if not isinstance(key, value.key_type if isinstance(value, Fields) else str):
                 raise TypeError(f"the key of a map must be a string, not {type_of(key)}")
             value = value.get(key, value.zero if isinstance(value, Fields) else None)
         else:

@@ -14,7 +14,7 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.printing import go_syntax
 from knarr.ctl.lib.printing.go_functions import FUNCTIONS, Functions, show
 from knarr.ctl.lib.printing.go_syntax import Action, Constant, Function, Nodes, Operand, Pipeline, Template
-from knarr.ctl.lib.printing.go_values import Fields, NilPointer, Struct, type_of
+from knarr.ctl.lib.printing.go_values import Fields, NilPointer, Port, Struct, type_of
 
 Scope = ChainMap[str, Any]
 """The variables by their names, those of the innermost block first. ``.`` is the current value, and ``$`` the root."""
@@ -179,6 +179,7 @@ def _follow(value: object, fields: Sequence[str], is_receiver: bool = False) -> 
         if value is None or (isinstance(value, Fields) and name not in value):
             return None
         members = {**value.aliases, **value.fields} if isinstance(value, Struct) else value
+        members = value.methods if isinstance(value, Port) else members
         path += f".{name}"
         if not isinstance(members, Mapping) or name not in members:
             fail(f"template: there is no field {name} ({path})")

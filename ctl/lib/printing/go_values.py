@@ -12,6 +12,16 @@ class Fields(dict[str, Any]):
     """A map in which a missing key has no value. For such a key, the function ``index`` returns ``zero``."""
 
     zero: object = None
+    key_type: type = str
+
+
+class Port(str):
+    """docker's type for a key such as ``80/tcp``. ``index`` does not accept a plain string in its place."""
+
+    @property
+    def methods(self) -> dict[str, object]:
+        number, _, protocol = self.partition("/")
+        return {"Port": number, "Proto": protocol or "tcp"}
 
 
 class NilMap(Fields):

@@ -91,7 +91,8 @@ def test_changes_and_export_show_the_layers_without_mounts(client: docker.Docker
     container.start()
     container.exec_run("sh -c 'rm /bin/wc; touch /new /data/hidden'")
     changes = [
-        {"Path": path, "Kind": kind} for path, kind in (("/new", 1), ("/usr", 0), ("/usr/bin", 0), ("/usr/bin/wc", 2))
+        {"Path": path, "Kind": kind}
+        for path, kind in (("/data", 1), ("/new", 1), ("/usr", 0), ("/usr/bin", 0), ("/usr/bin/wc", 2))
     ]
     for change in (container.kill, container.remove):
         assert container.diff() == changes

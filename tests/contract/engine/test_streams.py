@@ -241,11 +241,12 @@ def test_an_exec_that_cannot_run_reports_the_reason(client: docker.DockerClient)
     for command, options, code, text in [
         ("nosuch", {}, 127, b'exec: "nosuch": executable file not found in $PATH'),
         ("/bin", {}, 126, b'exec: "/bin": permission denied'),
-        ("true", {"user": "who"}, 126, b"unable to find user who"),
         ("true", {"workdir": "/no"}, 126, b"working directory"),
     ]:
         result = container.exec_run(command, **options)
         assert result.exit_code == code and text in result.output
+    with pytest.raises(APIError, match=r"400.*unable to find user who"):
+        container.exec_run("true", user="who")
     with pytest.raises(APIError, match="executable file not found"):
         container.exec_run("nosuch", detach=True)
     container.pause()

@@ -35,7 +35,7 @@ def test_a_volume_is_created_once_and_removed_only_when_unused(client: DockerCli
     with pytest.raises(NotFound, match="get data: no such volume"):
         volume.remove()
     events = client.events(since=since, until=time.time(), filters={"volume": "data"}, decode=True)
-    assert [event["Action"] for event in events] == ["create", *["mount", "unmount"] * 2, "destroy"]
+    assert [event["Action"] for event in events] == ["create", "mount", "unmount", "destroy"]
 
 
 def test_volumes_of_earlier_versions_open_unchanged(node: Any, client: DockerClient) -> None:

@@ -245,7 +245,7 @@ def test_new_volumes_are_populated_from_the_image(node: Any, tmp_path: Path) -> 
     [document] = json.loads(node.container("inspect", "one"))
     sources = {mount["Destination"]: Path(mount["Source"]) for mount in document["Mounts"]}
     assert set(sources) == {"/data", "/empty"} and (sources["/data"] / "x").read_text() == "x\n"
-    assert node.container("diff", "one") == ""  # a volume's files are not in the container's layer
+    assert node.container("diff", "one") == "A /empty\n"  # the layer has a new mount point, but not the volumes' files
     named = ("run", "--rm", "-v", "shared:/data", "seeded")
     assert node.container(*named, *show) == "from the image7:8\n"
     assert node.container(*named, "busybox", "ls", "/data") == "in\nx\n"  # filled once, and kept
@@ -372,7 +372,7 @@ def test_exec_as_another_user_with_another_environment(node: Any) -> None:
         (("-w", "relative"), "needs to be an absolute path"),
     ):
         result = node.run("container", "exec", *args, *shell)
-        assert result.returncode == (1 if "abs" in text else 126) and text in result.stderr
+        assert result.returncode == (126 if "/no/such" in args else 1) and text in result.stderr
     capabilities = ("box", "busybox", "grep", "CapEff", "/proc/self/status")
     assert node.container("exec", "-u", "0", "--privileged", *capabilities) > node.container(
         "exec", "-u", "0", *capabilities

@@ -71,6 +71,25 @@ async def test_an_old_docker_archive_with_links_loads(store: ImageStore, tar: Ma
     assert len(await store.lower_dirs("old:v1")) == 2
 
 
+@pytest.mark.parametrize("name", ["", "absent/layer.tar", "empty.tar"])
+async def test_an_archive_may_omit_the_layers_that_the_store_has(
+    name: str, store: ImageStore, add: Make, tar: Make, e: Make, tmp_path: Path
+) -> None:
+    lower, top = tar(e("a", b"1")), tar(e("b", b"2"))
+    config = ImageConfig(diff_ids=(Digest.of(lower), Digest.of(top))).to_bytes()
+    manifest = json.dumps([{"Config": "c.json", "RepoTags": ["thin:1"], "Layers": [name, "top.tar"]}]).encode()
+    thin = tmp_path / "thin.tar"
+    thin.write_bytes(tar(e("empty.tar", b""), e("top.tar", top), e("c.json", config), e("manifest.json", manifest)))
+    with pytest.raises(InvalidArchive):
+        await archive.load(store, thin)
+    base = await add(layers=[lower])
+    await archive.load(store, thin)
+    await store.remove(base.id)
+    other = ImageStore(tmp_path / "other")  # the image must be complete, so that it can be saved or pushed
+    await archive.load(other, save(store, tmp_path / "whole.tar", "thin:1"))
+    assert [[file.name for file in layer.iterdir()] for layer in await other.lower_dirs("thin:1")] == [["b"], ["a"]]
+
+
 @pytest.mark.parametrize(
     ("entries", "says"),
     [

@@ -1,0 +1,79 @@
+"""Finds out which resource limits this node can enforce, and warns about the others that a container requests."""
+
+import resource
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+from knarr.cri_runtime.cgroups.detect import TOP
+from knarr.linux import procfs
+from knarr.linux.constants import RLIMITS
+from knarr.linux.privileges import PRIVILEGES
+
+CGROUP_LIMITS = {
+    "NanoCpus": ("--cpus", "cpu"),
+    "CpuShares": ("--cpu-shares", "cpu"),
+    "CpuPeriod": ("--cpu-period", "cpu"),
+    "CpuQuota": ("--cpu-quota", "cpu"),
+    "CpusetCpus": ("--cpuset-cpus", "cpuset"),
+    "CpusetMems": ("--cpuset-mems", "cpuset"),
+    "PidsLimit": ("--pids-limit", "pids"),
+    "MemorySwap": ("--memory-swap", "memory"),
+}
+"""For each field of HostConfig, its option and the cgroup controller that enforces it. ``Memory`` is not listed,
+because the runtime enforces it even without cgroups."""
+
+
+def available_controllers(cgroup_version: str) -> set[str]:
+    """Return the cgroup controllers that containers can use. A user's systemd may delegate only some of them."""
+    if cgroup_version == "v2":
+        return set((TOP / "cgroup.controllers").read_text().split())
+    return set() if cgroup_version == "none" else {controller for _, controller in CGROUP_LIMITS.values()}
+
+
+@dataclass(frozen=True)
+class NodeLimits:
+    """What this node can enforce. The engine inherits its own limits from the runtime, just as containers do."""
+
+    controllers: set[str]
+    is_rootless: bool
+    hard_ulimits: Mapping[str, int]
+    """The hard limits by their names in ``--ulimit``, with -1 for no limit. Only root can raise them."""
+    oom_score_adj: int
+
+    @classmethod
+    def read(cls, cgroup_version: str) -> Self:
+        hard = {name.removeprefix("RLIMIT_").lower(): resource.getrlimit(number)[1] for name, number in RLIMITS.items()}
+        score = int(procfs.read("self", "oom_score_adj"))
+        return cls(available_controllers(cgroup_version), PRIVILEGES.is_confined, hard, score)
+
+    def warnings(self, host: Mapping[str, Any]) -> list[str]:
+        """Pure: return a warning for each limit in a HostConfig, or in a part of one, that will not take effect."""
+        warnings = [
+            f"{option} ({field}) has no effect, because the cgroup controller {controller} is not available. "
+            "Run 'ctl doctor' for a fix."
+            for field, (option, controller) in CGROUP_LIMITS.items()
+            if controller not in self.controllers and _is_requested(host, field)
+        ]
+        if host.get("CgroupParent") and not self.controllers:
+            warnings.append("--cgroup-parent (CgroupParent) has no effect, because no cgroups are available.")
+        if not self.is_rootless:
+            return warnings
+        for ulimit in host.get("Ulimits") or ():
+            ceiling = self.hard_ulimits[ulimit["Name"]]
+            if ceiling >= 0 and not 0 <= ulimit["Hard"] <= ceiling:
+                warnings.append(
+                    f"The ulimit {ulimit['Name']}={ulimit['Soft']}:{ulimit['Hard']} was lowered to {ceiling}, the "
+                    "highest limit that you can set without root. An administrator can raise your hard limit."
+                )
+        if (score := host.get("OomScoreAdj")) and score < min(self.oom_score_adj, 0):
+            warnings.append("--oom-score-adj (OomScoreAdj) has no effect, because only root can lower the score.")
+        if host.get("DeviceCgroupRules"):
+            warnings.append("--device-cgroup-rule (DeviceCgroupRules) has no effect without root.")
+        return warnings
+
+
+def _is_requested(host: Mapping[str, Any], field: str) -> bool:
+    """Whether a field has a limit other than its default. For swap, the default is twice the memory limit."""
+    default = 2 * host.get("Memory", 0) if field == "MemorySwap" else 0
+    return host.get(field) not in (None, "", 0, -1, default)

@@ -1,0 +1,1 @@
+"""Compares sequences of everyday docker commands on our engine and on dockerd."""

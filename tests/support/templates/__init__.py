@@ -1,0 +1,1 @@
+"""Compares Go templates, JSONPath and custom columns in ctl with those of docker and kubectl."""

@@ -1,0 +1,40 @@
+"""A limit that the node cannot enforce causes a warning that names its option."""
+
+import pytest
+
+from knarr.cri_runtime.engine.containers.limits import NodeLimits, available_controllers
+
+ULIMITS = {"memlock": 8192, "core": -1}
+ROOT = NodeLimits(available_controllers("v1"), False, ULIMITS, 0)
+USER = NodeLimits(available_controllers("none"), True, ULIMITS, 0)
+
+
+@pytest.mark.parametrize(
+    ("host", "text"),
+    [
+        ({"NanoCpus": 10**9}, "--cpus"),
+        ({"CpuShares": 512}, "--cpu-shares"),
+        ({"CpusetCpus": "0"}, "--cpuset-cpus"),
+        ({"PidsLimit": 5}, "--pids-limit"),
+        ({"Memory": 2**30, "MemorySwap": 2**30}, "--memory-swap"),
+        ({"CgroupParent": "/shop"}, "--cgroup-parent"),
+        ({"OomScoreAdj": -500}, "--oom-score-adj"),
+        ({"DeviceCgroupRules": ["c 1:3 r"]}, "--device-cgroup-rule"),
+        ({"Ulimits": [{"Name": "memlock", "Soft": -1, "Hard": -1}]}, "memlock=-1:-1 was lowered to 8192"),
+        ({"Ulimits": [{"Name": "memlock", "Soft": 1, "Hard": 8193}]}, "memlock=1:8193 was lowered to 8192"),
+    ],
+)
+def test_a_user_without_cgroups_is_warned_and_root_is_not(host: dict, text: str) -> None:
+    (warning,) = USER.warnings(host)
+    assert text in warning and ROOT.warnings(host) == []
+
+
+def test_defaults_and_limits_that_work_cause_no_warning() -> None:
+    ulimits = [{"Name": "memlock", "Soft": 1, "Hard": 8192}, {"Name": "core", "Soft": -1, "Hard": -1}]
+    host = {"Memory": 2**30, "MemorySwap": 2**31, "PidsLimit": -1, "OomScoreAdj": 100, "Ulimits": ulimits}
+    assert USER.warnings(host) == []
+
+
+def test_only_the_limits_of_a_missing_controller_cause_a_warning() -> None:
+    (warning,) = NodeLimits({"memory", "pids"}, True, ULIMITS, 0).warnings({"CpuShares": 512, "PidsLimit": 5})
+    assert "controller cpu " in warning
