@@ -162,15 +162,15 @@ QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help", "
 FLAGS = (
     option("--config", "--kubeconfig", metavar="FILE", help="The config file, in the format of a kubeconfig."),
     option("--context", "context_name", metavar="NAME", help="The context of the config file to use."),
-    option("--server", "-s", metavar="ADDR", help="Address of the API server, host:port; default the context's."),
-    option("--namespace", "-n", metavar="NAME", help="The namespace; default the context's, else default."),
+    option("--server", "-s", metavar="ADDR", help="The API server's host:port; default: taken from the context."),
+    option("--namespace", "-n", metavar="NAME", help="The namespace to use; default: taken from the context."),
     option(
         "--state-dir",
         envvar="KNARR_STATE_DIR",
         metavar="DIR",
         help="Directory of the cluster of 'ctl up' [$KNARR_STATE_DIR, else /var/lib/knarr or ~/.local/share/knarr].",
     ),
-    option("--cluster", "cluster_name", metavar="NAME", help="A cluster of 'ctl clusters', in place of --state-dir."),
+    option("--cluster", "cluster_name", metavar="NAME", help="Select a local cluster by name; see 'ctl clusters'."),
     option(
         "--runtime-endpoint",
         "-r",

@@ -56,7 +56,8 @@ def create(
     context: Context,
     file: Path | None = cli.argument(type=cli.PATH, required=False),
     is_full: bool = cli.option(
-        "--full", help="Also save images and volumes. FILE is then a directory, and the cluster stops meanwhile."
+        "--full",
+        help="Also save images and volumes. FILE is then a directory, and the cluster is stopped during the backup.",
     ),
 ) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
@@ -255,7 +256,7 @@ def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
 
 
 @cli.command()
-@flag("node_ip", help="Address of this host; defaults to that of its default route.")
+@flag("node_ip", help="IP address of this host; default: the address used for the default route.")
 @flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
 @survive_hangup()

@@ -53,7 +53,7 @@ def down(
     timeout: str | None = cli.option(
         "--timeout",
         metavar="DURATION",
-        help=f"Limit for the grace periods of pods and containers; 0: kill them at once (default {TIMEOUT_S}s, and 0 "
+        help=f"Maximum grace period for pods and containers; 0 kills them immediately (default {TIMEOUT_S}s, and 0 "
         "with --purge).",
     ),
 ) -> None:

@@ -27,10 +27,11 @@ Inside a container, Testcontainers defaults to the bridge's gateway, which is un
 @cli.command()
 def env(
     context: Context,
-    docker: bool = cli.option("--docker", help="Print only Docker's variables, as for a shell's profile."),
+    docker: bool = cli.option("--docker", help="Print only the Docker variables, for example for a shell profile."),
     kind: bool = cli.option(
         "--kind",
-        help="Print only the variables with which scripts run 'ctl kind' as kind. With --docker, start the engine.",
+        help="Print only the variables that make the 'kind' command run 'ctl kind'. With --docker, also start the "
+        "Docker engine and print its variables.",
     ),
 ) -> None:
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""

@@ -42,7 +42,9 @@ from knarr.storage.files import replace_file
 
 @cli.command()
 @flag("node_name")
-@flag("node_ip", help="Address at which other hosts reach this one; defaults to the one from which it reaches ADDRESS.")
+@flag(
+    "node_ip", help="IP address at which other hosts reach this host; default: the address used to reach the cluster."
+)
 @flag("port_offset", default=0, help="Add N to every port of this host.")
 @cluster_kubeconfig.options
 @survive_hangup()
@@ -64,7 +66,7 @@ def join(
         "--discovery-token-ca-cert-hash",
         required=True,
         metavar="HASH",
-        help="Hash of the cluster's CA, also printed by that command.",
+        help="Hash of the cluster's CA, as printed by 'ctl token create'.",
     ),
     control_plane: bool = cli.option("--control-plane", help="Join as a control plane, with a copy of the store."),
     certificate_key: str | None = cli.option(

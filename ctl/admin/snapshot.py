@@ -108,11 +108,11 @@ def restore(
         default=1_000_000_000,
         show_default=True,
         metavar="N",
-        help="Advance the revision by N and mark all earlier ones as compacted, so that caches and watches of the old "
-        "store notice; 0 leaves revisions unchanged.",
+        help="Advance the revision by N and mark all earlier revisions as compacted, so that clients discard their "
+        "cached data. 0 leaves the revisions unchanged.",
     ),
     skip_hash_check: bool = cli.option(
-        "--skip-hash-check", help="FILE is a plain copy of a database, without checksum."
+        "--skip-hash-check", help="Accept a FILE without a checksum, such as a plain copy of a database."
     ),
 ) -> None:
     """Create a new store from FILE. Give every member of a new cluster the same FILE and flags."""

@@ -37,7 +37,7 @@ async def create(
         type=parse_duration,
         default=None,
         metavar="TIME",
-        help="Lifetime of the token, such as 24h (the default; 2h for a control plane); 0: unlimited.",
+        help="Lifetime of the token; default 24h, or 2h with --control-plane. 0 means that it never expires.",
     ),
     description: str = cli.option("--description", default="", metavar="TEXT", help="Description of the token."),
     control_plane: bool = cli.option(

@@ -43,8 +43,10 @@ NOT_REPLACED = "the CA of knarr 0.3 stays in use: fix this and run 'ctl trust' a
 def trust(
     context: Context,
     undo: bool = cli.option("--undo", help="Remove what this command has added."),
-    only: str | None = cli.option("--only", type=cli.choice(BROWSER, SYSTEM), help="Leave the other stores alone."),
-    dry_run: bool = cli.option("--dry-run", help="Print the changes, and make none to any store."),
+    only: str | None = cli.option(
+        "--only", type=cli.choice(BROWSER, SYSTEM), help="Change only this kind of trust store."
+    ),
+    dry_run: bool = cli.option("--dry-run", help="Print the changes without modifying any trust store."),
     prints: bool = cli.option("--print", help="Print the CA's certificate, for a pod or another program, and exit."),
 ) -> None:
     """Make your browsers and this system trust the HTTPS URLs of 'ctl dev', and of local Ingresses and Gateways.

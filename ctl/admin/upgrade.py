@@ -46,7 +46,7 @@ TRIES = 5
 def upgrade(
     context: Context,
     force: bool = cli.option(
-        "--force", help="Upgrade even if other hosts should come first, are being upgraded, or do not respond."
+        "--force", help="Upgrade even if other hosts should be upgraded first, are being upgraded, or do not respond."
     ),
 ) -> None:
     """Restart this host's components with the installed version of knarr. Pods and containers keep running.

@@ -22,7 +22,7 @@ by_condition = cli.option(
     *("-f", "--filter", "conditions"),
     multiple=True,
     metavar="CONDITION",
-    help="dangling=true|false, reference=REGEX, before=IMAGE or since=IMAGE; several combine.",
+    help="Filter by dangling=true|false, reference=REGEX, before=IMAGE or since=IMAGE; repeatable.",
 )
 
 

@@ -84,7 +84,7 @@ cancel_timeout = cli.option(
     default=0.0,
     type=duration,
     metavar="DURATION",
-    help="Timeout; 0: none.",
+    help="Timeout of the request; 0 means no timeout.",
 )
 pull_timeout = cli.option(
     *("--pull-timeout", "--pt", "pull_timeout"),
@@ -92,7 +92,7 @@ pull_timeout = cli.option(
     default=0.0,
     type=duration,
     metavar="DURATION",
-    help="Timeout of the pull; 0: none.",
+    help="Timeout of the pull; 0 means no timeout.",
 )
 
 

@@ -50,7 +50,9 @@ async def exec_(
     transport: object,
     words: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="[CONTAINER-ID] COMMAND [ARG...]"),
     sync: bool = cli.option("-s", "--sync", help="Run the command synchronously."),
-    timeout: int = cli.option("--timeout", default=0, metavar="SECONDS", help="Timeout for --sync; 0: none."),
+    timeout: int = cli.option(
+        "--timeout", default=0, metavar="SECONDS", help="Timeout for --sync; 0 means no timeout."
+    ),
     interactive: bool = cli.option("-i", "--interactive", help="Keep STDIN open."),
     quiet: bool = cli.option("-q", "--quiet", help="Do not print the IDs of selected containers."),
     parallel: bool = cli.option("-x", "--parallel", help="With --sync: run in all containers at once."),

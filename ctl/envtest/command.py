@@ -11,7 +11,10 @@ from knarr.ctl.lib.parsing import cli
 def envtest(
     context: Context,
     directory: str = cli.option(
-        "--dir", default="", metavar="DIR", help="Where to write them; default below ~/.cache/knarr."
+        "--dir",
+        default="",
+        metavar="DIR",
+        help="Directory for the executables; default: a subdirectory of ~/.cache/knarr.",
     ),
 ) -> None:
     """Print a directory with etcd, kube-apiserver and kubectl for Go's envtest. It needs no root and no network.

@@ -34,14 +34,14 @@ def intercept(
         "--port",
         multiple=True,
         metavar="PORT[/udp]",
-        help="Also send the traffic for this port to the program's localhost; repeatable.",
+        help="Also route this port's traffic to the program, even if it listens only on localhost; repeatable.",
     ),
     host_ports: Sequence[int] = cli.option(
         "--host-port",
         multiple=True,
         type=tcp_port,
         metavar="PORT",
-        help="Let the program reach this TCP port of the host's localhost at its own; repeatable.",
+        help="Forward this TCP port from the program's localhost to the host's localhost; repeatable.",
     ),
     timeout: str = cli.option(
         "--timeout", default="2m", metavar="TIME", help="How long to wait for the container; 0 means no timeout."

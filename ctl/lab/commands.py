@@ -56,7 +56,7 @@ def up(
         "--control-planes",
         type=cli.at_least(0),
         metavar="N",
-        help="How many of them are control planes; default 3, or 1 if there are fewer machines. 0: no cluster.",
+        help="Number of control planes; default 3, or 1 with fewer than three machines. 0 creates no cluster.",
     ),
 ) -> None:
     """Start machines named a, b, c and so on, and form one cluster from them.

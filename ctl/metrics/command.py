@@ -20,8 +20,8 @@ TIMEOUT_S = 10.0
 def metrics(
     context: Context,
     component: str = cli.argument(default=""),
-    prometheus: bool = cli.option("--prometheus", help="Print a Prometheus configuration that scrapes them."),
-    grafana: bool = cli.option("--grafana", help="Print a dashboard that shows them in Grafana."),
+    prometheus: bool = cli.option("--prometheus", help="Print a Prometheus configuration that scrapes all components."),
+    grafana: bool = cli.option("--grafana", help="Print a Grafana dashboard for these metrics."),
 ) -> None:
     """Print the metrics of all components of this host, or of one, in Prometheus' text format."""
     if component:

@@ -37,7 +37,7 @@ def test_cluster(
     context: Context,
     node_specs: tuple[str, ...] | None,
     no_containers: bool = cli.option(
-        "--no-containers", help="Simulate pods on hollow nodes, which needs no privileges."
+        "--no-containers", help="Simulate pods instead of running containers. This needs no privileges."
     ),
     nodes: int = cli.option(
         "--nodes", type=cli.at_least(1), default=1, metavar="N", help="Number of nodes; default 1."
@@ -62,7 +62,7 @@ def test_cluster(
     ),
     envtest: bool = cli.option(
         "--envtest",
-        help="Start no cluster: each Go suite starts an empty API server of its own, as with 'ctl envtest'.",
+        help="Instead of starting a cluster, let each Go test suite start its own API server, as with 'ctl envtest'.",
     ),
     words: Sequence[str] = cli.argument(nargs=-1, metavar="[-- COMMAND [ARG...]]"),
 ) -> int:

@@ -16,7 +16,7 @@ def url(
     every: bool = cli.option("--all", help="Print the URLs of all listeners, hostnames, paths and ports."),
     https: bool = cli.option("--https", help="Print the HTTPS URL that 'ctl dev' has given the service NAME."),
     timeout: str = cli.option(
-        "--timeout", default="15s", metavar="TIME", help="How long to wait until it is ready; default 15s."
+        "--timeout", default="15s", metavar="TIME", help="How long to wait until the URL works; default 15s."
     ),
 ) -> None:
     """Print a URL that works from this shell: 'ctl url httproute/shop', 'ctl url service/web', 'ctl url container/db'.

@@ -72,22 +72,23 @@ class Settings:
         MISSING, "--node-name", "Name of the node; default: the host name.", metavar="NAME", to=(BACKUPS,)
     )
     node_ip: str = setting(
-        MISSING, "--node-ip", "Address at which other hosts reach this one; default: that of its default route.",
+        MISSING, "--node-ip",
+        "IP address at which other hosts reach this host; default: the address used for the default route.",
         type=own_address, metavar="ADDRESS",
     )  # fmt: skip
     port_offset: int = setting(
         0, "--port-offset", "Add N to every port, for a second cluster on this host.", type=int, metavar="N"
     )
     network: int = setting(
-        0, "--network", "Use the Nth set of address ranges; default the first free one.",
+        0, "--network", "Which predefined set of pod and Service address ranges to use; default: the first unused set.",
         type=int, metavar="N", to=(NODES, BACKUPS),
     )  # fmt: skip
     pods: str = setting(
-        "", "--pod-network-cidr", "Addresses of all pods, for a new cluster; default: those of --network.",
+        "", "--pod-network-cidr", "IP address range for the pods of a new cluster; default: chosen by --network.",
         type=address_ranges.pod_range, metavar="CIDR", to=(NODES, BACKUPS),
     )  # fmt: skip
     services: str = setting(
-        "", "--service-cidr", "Cluster IPs of Services, for a new cluster; default: those of --network.",
+        "", "--service-cidr", "IP address range for the Services of a new cluster; default: chosen by --network.",
         type=address_ranges.service_range, metavar="CIDR", to=(NODES, BACKUPS),
     )  # fmt: skip
     nodes: int = setting(
@@ -95,9 +96,10 @@ class Settings:
     )
     node_specs: str = setting(
         "", "--node-spec",
-        "Size, labels and taints of the Nth node, or of all: 2:cpu=1,memory=1Gi,label=zone=a,taint=gpu:NoSchedule; "
-        "repeatable. Default: the size of the host. Other keys: name, max-pods, "
-        "mount=HOST_PATH:NODE_PATH[:ro][:rslave], port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp].",
+        "Set the capacity, labels and taints of node N, or of all nodes if N is omitted; repeatable. Example: "
+        "2:cpu=1,memory=1Gi,label=zone=a,taint=gpu:NoSchedule. By default, a node has the host's capacity. Other "
+        "keys: name, max-pods, mount=HOST_PATH:NODE_PATH[:ro][:rslave], "
+        "port=[ADDRESS:]HOST_PORT:NODE_PORT[/udp].",
         type=normalize, multiple=True, metavar="[N:]KEY=VALUE,...", to=(BACKUPS,),
     )  # fmt: skip
     """All ``--node-spec`` values, separated by spaces."""
@@ -108,13 +110,15 @@ class Settings:
     )  # fmt: skip
     node_files: bool = setting(
         False, "--node-files/--no-node-files",
-        "Give each node its own directory tree for hostPath volumes, as kind does (default off: they are paths of "
-        "this host).", to=(BACKUPS,),
+        "Give each node its own directory tree for hostPath volumes, as kind does. By default, hostPath volumes "
+        "refer to paths on this host.",
+        to=(BACKUPS,),
     )  # fmt: skip
     node_networks: bool = setting(
         False, "--node-networks",
-        "Give the first node of a new cluster its own address and ports, like the others. Only the ports that "
-        "--node-spec names are published on this host.", is_flag=True, to=(BACKUPS,),
+        "Run the first node of a new cluster in its own network namespace, like the additional nodes. Only the "
+        "ports listed in --node-spec are then published on this host.",
+        is_flag=True, to=(BACKUPS,),
     )  # fmt: skip
     api_port: int = setting(
         0, "--apiserver-port", "Port of Kubernetes' HTTP API; default 6443 plus --port-offset.",
@@ -126,7 +130,8 @@ class Settings:
     )  # fmt: skip
     lan: str = setting(
         "", "--load-balancer-range",
-        "Free addresses of this network for services of type LoadBalancer, so that all hosts in it can reach them.",
+        "Unused IP addresses on your local network to assign to LoadBalancer Services, so that other hosts can "
+        "reach those Services.",
         metavar="CIDR", to=(NODES, BACKUPS),
     )  # fmt: skip
     wireguard: bool = setting(
@@ -135,15 +140,17 @@ class Settings:
     )  # fmt: skip
     kernel_path: bool = setting(
         True, "--kernel-path/--no-kernel-path",
-        "Balance pods' connections to services in the kernel, which preserves source addresses (default).",
+        "Load-balance connections from pods to Services in the kernel, which preserves source addresses (default).",
         to=(NODES, BACKUPS),
     )  # fmt: skip
     node_grace_s: float = setting(
-        40.0, "--node-monitor-grace-period", "How long a node may be unresponsive before it is lost; default 40s.",
+        40.0, "--node-monitor-grace-period",
+        "How long a node may be unresponsive before it is marked as not ready; default 40s.",
         type=parse_duration, metavar="TIME", to=(PLANES, BACKUPS),
     )  # fmt: skip
     mirror: str = setting(
-        "", "--mirror", "Cache images of this registry in the local one, for offline use.",
+        "", "--mirror",
+        "Use the local registry as a pull-through cache for REGISTRY, so that its images also work offline.",
         type=registry_name, metavar="REGISTRY", to=(BACKUPS,),
     )  # fmt: skip
     pushes: str = setting(
@@ -152,12 +159,13 @@ class Settings:
     )  # fmt: skip
     registry_port: int | None = setting(
         None, "--registry-port",
-        "Port of localhost that leads to the local registry while nothing else uses it; default 5000 plus "
-        "--port-offset, 0 for none.",
+        "Also serve the local registry on this localhost port while no other program uses it; default 5000 plus "
+        "--port-offset, 0 to disable.",
         type=cli.at_least(0), metavar="PORT",
     )  # fmt: skip
     docker_tcp: str = setting(
-        "", "--docker-tcp", "Also serve Docker's API at this address, to clients with its certificate; default off.",
+        "", "--docker-tcp",
+        "Also serve the Docker API on this TCP address, which requires a TLS client certificate; default off.",
         type=host_and_port, metavar="HOST:PORT",
     )  # fmt: skip
     docker_log_bytes_max: int | None = setting(
@@ -166,17 +174,18 @@ class Settings:
         type=size_limit, metavar="SIZE",
     )  # fmt: skip
     docker_log_files: int | None = setting(
-        None, "--docker-log-max-files", "Number of log files to keep for such a container; default 5.",
+        None, "--docker-log-max-files", "Number of log files to keep per Docker container; default 5.",
         type=cli.at_least(1), metavar="N",
     )  # fmt: skip
     build_cache_bytes_max: int = setting(
         10 << 30, "--build-cache-max-size",
-        "Limit of the build cache, cache mounts included; default 10Gi, 0 for no limit.",
+        "Maximum size of the build cache, including cache mounts; default 10Gi, 0 for no limit.",
         type=size_limit, metavar="SIZE",
     )  # fmt: skip
     id_emulation: bool = setting(
         True, "--id-emulation/--no-id-emulation",
-        "Without root and subordinate IDs, fake changes of users and file owners in containers (default).",
+        "If you have neither root nor subordinate IDs, make changes of user and file owner in containers appear "
+        "to succeed (default).",
     )  # fmt: skip
     keep_id: bool = setting(
         False, "--keep-id/--no-keep-id",
@@ -202,7 +211,7 @@ class Settings:
     )  # fmt: skip
     restart: bool = setting(True, "--restart/--no-restart", "Restart components that exit (default).")
     log_bytes_max: int = setting(
-        10 << 20, "--log-max-size", "Rotate the log of a component when it is larger; default 10Mi.",
+        10 << 20, "--log-max-size", "Rotate a component's log at this size; default 10Mi.",
         type=log_size, metavar="SIZE",
     )  # fmt: skip
     log_files: int = setting(
@@ -210,7 +219,7 @@ class Settings:
     )
     """The number of log files to keep per component, including the current file."""
     history: str = setting(
-        "", "--history", "Keep the versions of all objects for this time, such as 24h; default 3h.",
+        "", "--history", "How long to keep old versions of objects, such as 24h; default 3h.",
         type=age, metavar="TIME",
     )  # fmt: skip
     audit: bool = setting(
@@ -218,18 +227,20 @@ class Settings:
         to=(PLANES, BACKUPS),
     )  # fmt: skip
     audit_policy: str = setting(
-        "", "--audit-policy", "Record what this audit Policy selects; default the metadata of all requests.",
+        "", "--audit-policy",
+        "Enable the audit log with this audit Policy file. The default policy records the metadata of all "
+        "requests.",
         type=policy_text, metavar="FILE", to=(PLANES, BACKUPS),
     )  # fmt: skip
     """The contents of the audit policy file."""
     kubernetes_dir: str = setting(
         "", "--kubernetes",
-        "Run Kubernetes' own API server, controller manager and scheduler: a version to download, such as 1.34, or a "
-        "directory with the three programs. Default: knarr's control plane.",
+        "Run the upstream kube-apiserver, kube-controller-manager and kube-scheduler instead of knarr's control "
+        "plane. Specify a version to download, such as 1.34, or a directory that contains these binaries.",
         metavar="VERSION|DIRECTORY", to=(BACKUPS,),
     )  # fmt: skip
     feature_gates: str = setting(
-        "", "--feature-gates", "Feature gates for the three programs of --kubernetes.",
+        "", "--feature-gates", "Feature gates for the control plane; requires --kubernetes.",
         type=switches, multiple=True, metavar="NAME=BOOL,...", to=(BACKUPS,),
     )  # fmt: skip
     runtime_config: str = setting(
