@@ -460,9 +460,9 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
 
 def test_the_docs_explain_every_check() -> None:
     page = (Path(__file__).parents[4] / "docs/reference/doctor.md").read_text()
-    documented = re.findall(r"^\| `([a-z-]+)`( \*)? \|", page, re.MULTILINE)
+    documented = re.findall(r"^\| `([a-z-]+)`( \(also at startup\))? \|", page, re.MULTILINE)
     assert [name for name, _ in documented if "-" in name] == [check.name for check in CHECKS]
-    assert [name for name, star in documented if star] == [check.name for check in QUICK]
+    assert [name for name, is_quick in documented if is_quick] == [check.name for check in QUICK]
 
 
 def test_tables_of_the_kernel_are_read() -> None:
