@@ -113,7 +113,7 @@ def _run(connection: socket.socket, server: int) -> None:
     client, _, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, SO_PEERCRED, 12))
     status = procfs.status(client)
     if _inherited_state(client, status) != _inherited_state(os.getpid(), procfs.status(os.getpid())):
-        return _make_way(server)
+        return _kill_server(server)
     descriptors = socket.recv_fds(connection, 1, warm.DESCRIPTORS_MAX)[1]
     with connection.makefile("rb") as file:
         request: warm.Request = marshal.load(file)
@@ -122,7 +122,7 @@ def _run(connection: socket.socket, server: int) -> None:
             warm.installation(),
             warm.start_variables(os.environb),
         ):
-            return _make_way(server)
+            return _kill_server(server)
         connection = _adopt_descriptors(dict(zip(marshal.load(file), descriptors, strict=True)), connection)
     os.environb.clear()
     os.environb.update(environment)
@@ -143,7 +143,7 @@ def _run(connection: socket.socket, server: int) -> None:
     connection.sendall(bytes([code % 256]))
 
 
-def _make_way(server: int) -> None:
+def _kill_server(server: int) -> None:
     """Kill the parent server, so that the next command starts a new server with matching settings."""
     if os.getppid() == server:
         os.kill(server, signal.SIGKILL)

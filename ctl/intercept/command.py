@@ -75,7 +75,7 @@ def intercept(
     is_under_dev = INTERCEPT_PARENT_VARIABLE in os.environ
     _exit_with_parent()
     program = Program(command, user, cluster, host_ports)
-    runtimes.set_terms(program.pid, description, rules.forwardable_ports(workload.ports, requested))
+    runtimes.prepare_request(program.pid, description, rules.forwardable_ports(workload.ports, requested))
     session = Session(workload, runtimes, program, is_under_dev)
     replica = session.take_over(timeout_s)
     cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)

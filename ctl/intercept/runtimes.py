@@ -49,7 +49,7 @@ class Runtimes:
             with Held(os.open(f"/proc/{self._pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)) as namespace:
                 setns(namespace, CLONE_NEWUSER)
 
-    def set_terms(self, program_pid: int, description: str, ports: Iterable[int]) -> None:
+    def prepare_request(self, program_pid: int, description: str, ports: Iterable[int]) -> None:
         """Set the local program, description and ports that later ``claim`` calls send to the runtimes."""
         holder = _identify(os.getpid())
         program = _identify(program_pid)

@@ -110,7 +110,7 @@ class Session:
         loop = asyncio.get_running_loop()
         signals = Signals()
         loop.add_reader(stand_in, signals.stop.set)
-        traffic.lead_to_host(host_ports)  # first, because a debugger connects as soon as the program starts
+        traffic.forward_to_host(host_ports)  # first, because a debugger connects as soon as the program starts
         self._program.start()
         async with asyncio.TaskGroup() as tasks:
             followers = [

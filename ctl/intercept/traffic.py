@@ -68,7 +68,7 @@ class Traffic:
         self._plan = Plan(set(), set(), set())
         self._reported: set[str] = set()
 
-    def lead_to_host(self, numbers: Iterable[int]) -> None:
+    def forward_to_host(self, numbers: Iterable[int]) -> None:
         """Forward these TCP ports from the pod's localhost to the host's localhost. Raises CtlError."""
 
         def choose(client: Endpoint, local: Endpoint) -> Hop:

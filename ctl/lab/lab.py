@@ -20,7 +20,7 @@ from pyroute2 import IPRoute
 
 from knarr.control.insight.formatting import join_names
 from knarr.ctl.lab import events, switch, timeline
-from knarr.ctl.lab.machine import Machine, boot, end_unrecorded
+from knarr.ctl.lab.machine import Machine, boot, kill_orphaned_machine
 from knarr.ctl.lab.switch import Cut
 from knarr.ctl.lab.timeline import Entry
 from knarr.ctl.lib.defaults import UNFINISHED
@@ -248,7 +248,7 @@ class Lab:
                     except LocalClusterError as err:
                         left.append(str(err))
                 for name in names:
-                    end_unrecorded(self.directory / name)
+                    kill_orphaned_machine(self.directory / name)
         if left := [*left, *(f"mount {point}" for point in cleanup.mounts_below(Layout(self.directory)))]:
             raise Leftovers(left)
         own_paths = [

@@ -140,7 +140,7 @@ class Machine:
 
 def boot(name: str, address: str, directory: Path) -> Machine:
     """Start a machine. Raises LocalClusterError."""
-    end_unrecorded(directory)
+    kill_orphaned_machine(directory)
     directory.mkdir(parents=True, exist_ok=True)
     namespaces = (*NAMESPACE_FLAGS, "--fork", "--mount-proc", "--kill-child")
     init_argv = [
@@ -178,7 +178,7 @@ def boot(name: str, address: str, directory: Path) -> Machine:
     return Machine(name, address, directory, process)
 
 
-def end_unrecorded(directory: Path) -> None:
+def kill_orphaned_machine(directory: Path) -> None:
     """Kill any machine that an interrupted command left running in ``directory``."""
     for pid in procfs.pids():
         argv = command_line(pid)

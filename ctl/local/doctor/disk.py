@@ -6,7 +6,7 @@ from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 
-NO_UPPER = {
+UNSUPPORTED_FILESYSTEMS = {
     *("overlay", "aufs", "squashfs", "iso9660", "ecryptfs"),
     *("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "vboxsf", "virtiofs"),
     *("vfat", "exfat", "msdos", "ntfs", "ntfs3", "hfs", "hfsplus"),
@@ -47,7 +47,7 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
     disk = facts.disk
     if "ro" in disk.options:
         yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())
-    elif disk.filesystem in NO_UPPER or disk.filesystem.startswith("fuse"):
+    elif disk.filesystem in UNSUPPORTED_FILESYSTEMS or disk.filesystem.startswith("fuse"):
         message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: containers do not start"
         volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
         yield error(message, volume if CONTAINER in facts.places else _other_disk_remedy())

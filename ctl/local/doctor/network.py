@@ -17,7 +17,7 @@ def ports(facts: Facts) -> Iterator[Finding]:
     """Check that no other program uses a port that a component needs."""
     for taken in facts.ports_taken:
         owner = taken.holder or "another program"
-        yield error(f"{owner} is using port {taken.port}, which the {taken.component} needs", facts.to_shift_ports)
+        yield error(f"{owner} is using port {taken.port}, which the {taken.component} needs", facts.port_offset_command)
     if not facts.ports_taken:
         yield ok("the ports of the cluster's components are free or in use by them")
 

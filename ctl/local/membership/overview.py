@@ -51,7 +51,7 @@ class Machine:
     member: Member | None = None
     member_name: str = ""
     """The name of the host's store member, or an empty string if it is unknown."""
-    is_unread: bool = False
+    is_node_unknown: bool = False
     """Whether the list of nodes could not be fetched, in which case ``node`` is None even if a node exists."""
 
     @property
@@ -144,7 +144,7 @@ def advice(hosts: Sequence[Machine]) -> Iterator[str]:
     planes = [host for host in hosts if host.is_control_plane]
     is_external = any(plane.member and plane.member.has_external_store for plane in planes)
     yield from (_etcd_problems if is_external else _member_problems)(planes)
-    if any(host.is_unread for host in hosts):
+    if any(host.is_node_unknown for host in hosts):
         yield "no API server listed the nodes in time, so the table lacks them"
     if len({release_of(host.node) for host in hosts if host.node is not None and runs_knarr_kubelet(host.node)}) > 1:
         yield (
@@ -207,7 +207,7 @@ def _member_problems(planes: Sequence[Machine]) -> Iterator[str]:
                 yield f"{plane.name} is cut off from the other control planes: check the network between them"
             elif leader.applied_index - plane.member.applied_index > LAG_MAX:
                 yield f"the store member on {plane.name} is lagging: check the speed of its disk and network"
-            elif plane.member_name and plane.node is None and not plane.is_unread:
+            elif plane.member_name and plane.node is None and not plane.is_node_unknown:
                 remedy = "'ctl up' there registers it"
                 yield f"{plane.name} has a copy of the store, but no node at {plane.address}: {remedy}"
     if len(planes) == 2 and not unreachable:

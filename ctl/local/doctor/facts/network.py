@@ -57,7 +57,7 @@ class Network(Program):
         return forwarding_conflict(port)
 
     @cached_property
-    def to_shift_ports(self) -> str:
+    def port_offset_command(self) -> str:
         """The command that starts the cluster on free ports."""
         return f"{self.ctl} up --port-offset {ports.free_shift()}"
 

@@ -82,7 +82,7 @@ class Gateway(NetworkNamespace):
             inner.request(*_configure_link(cluster.call(socket.if_nametoindex, INTERFACE), addresses, [ADDRESS]))
             inner.request(links.add_route(IPv4Address(ADDRESS)))
             own.request(
-                *_configure_link(self.call(socket.if_nametoindex, LINK), [ADDRESS], addresses), *_keep_replies()
+                *_configure_link(self.call(socket.if_nametoindex, LINK), [ADDRESS], addresses), *_reply_routes()
             )
         self._use("")
 
@@ -147,7 +147,7 @@ def _configure_link(index: int, own: Sequence[str], others: Sequence[str]) -> li
     ]
 
 
-def _keep_replies() -> list[Request]:
+def _reply_routes() -> list[Request]:
     """Return the netlink requests for ``ip rule add fwmark 1 table 1; ip route add local default dev lo table 1``.
 
     The forwarder connects to the cluster from a remote client's address, so the replies must be delivered locally.

@@ -250,7 +250,7 @@ def disk_with(**changes: Any) -> Any:
         (network.ports, {"ports_taken": []}, OK, "free", ""),
         (
             network.ports,
-            {"ports_taken": [TAKEN], "to_shift_ports": "ctl up --port-offset 300"},
+            {"ports_taken": [TAKEN], "port_offset_command": "ctl up --port-offset 300"},
             ERROR,
             "python3 (pid 7) is using port 7443, which the apiserver needs",
             "ctl up --port-offset 300",
