@@ -34,7 +34,10 @@ def targets(components: Iterable[Component]) -> Iterator[Target]:
         job = component.name.rstrip("0123456789").rstrip("-")
         if job == RUNTIME:  # it has only a unix socket, so its node's kubelet proxies its metrics
             continue
-        yield Target(component.name, job, component.address, "/metrics", component.probe is Probe.GRPC_TLS)
+        if job == "addons":  # it serves the metrics API for pods, but has no Prometheus endpoint
+            continue
+        uses_tls = component.probe in (Probe.GRPC_TLS, Probe.HTTPS)
+        yield Target(component.name, job, component.address, "/metrics", uses_tls)
         if job == KUBELET:
             yield Target(component.name, job, component.address, "/metrics/cadvisor", True)
             yield Target(component.name.replace(KUBELET, RUNTIME), RUNTIME, component.address, "/metrics/runtime", True)

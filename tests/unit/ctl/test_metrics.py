@@ -41,3 +41,12 @@ def test_the_dashboard_finds_its_data_source_and_its_panels_do_not_overlap() -> 
     assert {panel["targets"][0]["datasource"]["uid"] for panel in panels} == {f"${{{source['name']}}}"}
     assert len({panel["id"] for panel in panels}) == len({str(panel["gridPos"]) for panel in panels}) == len(panels)
     assert all(panel["gridPos"]["x"] + panel["gridPos"]["w"] <= 24 for panel in panels)
+
+
+def test_the_upstream_control_plane_is_scraped_over_https() -> None:
+    settings = Settings("vm", "192.0.2.7", rest=True, kubernetes_dir="/kubernetes", kubernetes_version="1.34.3")
+    urls = {target.job: target.url for target in targets(components(LocalCluster(Layout(Path("/state")), settings)))}
+    assert urls["apiserver"] == "https://127.0.0.1:6443/metrics"
+    assert urls["scheduler"] == "https://127.0.0.1:10259/metrics"
+    assert urls["controllers"] == "https://127.0.0.1:10257/metrics"
+    assert "addons" not in urls
