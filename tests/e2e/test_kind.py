@@ -333,7 +333,8 @@ def test_a_node_has_a_process_an_image_and_the_engines_socket(host):
 def test_the_cluster_has_kubeadms_objects(host):
     host.sh("kubectl -n kube-system get clusterrole/system:coredns sa/coredns sa/kube-proxy configmap/kubelet-config")
     assert "podSubnet: 10.32.0.0/20" in host.sh("kubectl -n kube-system get configmap kubeadm-config -o yaml")
-    assert "certificate-authority-data" in host.sh("kubectl -n kube-public get configmap cluster-info -o yaml")
+    server = "kind-control-plane:6443" if host.is_root else f"{ADDRESS}:16443"
+    assert f"https://{server}" in host.sh("kubectl -n kube-public get configmap cluster-info -o yaml")
 
 
 def test_what_a_node_ignores_is_reported_by_the_command_by_events_and_by_why(host):

@@ -10,7 +10,7 @@ import yaml
 
 from knarr.containers.component_records import NAMESPACE
 from knarr.containers.kind import API_PORT
-from knarr.control.api.security.jointokens import INFO_NAMESPACE
+from knarr.control.api.security.jointokens import INFO_NAMESPACE, KUBECONFIG
 from knarr.control.kubelet.config import settings as kubelet_settings
 from knarr.ctl.admin.kind.node_image import version_of
 from knarr.ctl.local.membership import cluster_info
@@ -21,9 +21,12 @@ from knarr.protos.k8s.core_v1_pb2 import ConfigMap, ServiceAccount
 DOMAIN = "cluster.local"
 
 
-def kubeadm_objects(settings: Settings, ca: str) -> Iterator[Any]:
-    """Yield the objects. ``ca`` is the cluster's CA certificate in base64."""
-    yield from (obj for obj in cluster_info.objects(settings, ca) if obj.metadata.namespace == INFO_NAMESPACE)
+def kubeadm_objects(settings: Settings, ca: str, is_routed: bool) -> Iterator[Any]:
+    """Yield the objects.
+
+    ``ca`` is the cluster's CA certificate in base64, and ``is_routed`` says whether other clusters reach its nodes.
+    """
+    yield from _cluster_info(settings, ca, is_routed)
     cluster = {
         "apiVersion": "kubeadm.k8s.io/v1beta4",
         "kind": "ClusterConfiguration",
@@ -47,6 +50,16 @@ def kubeadm_objects(settings: Settings, ca: str) -> Iterator[Any]:
     yield rbac.ClusterRole(metadata={"name": "system:coredns"}, rules=rules)
     yield from _account("coredns", binding="system:coredns", role="system:coredns")
     yield from _account("kube-proxy", binding="kubeadm:node-proxier", role="system:node-proxier")
+
+
+def _cluster_info(settings: Settings, ca: str, is_routed: bool) -> Iterator[Any]:
+    """Yield the public ConfigMap from which agents in other clusters learn the API server's URL, and its role."""
+    server = f"{settings.node_name}:{API_PORT}" if is_routed else settings.at(settings.ip_for_pods, "rest")
+    for obj in cluster_info.objects(settings, ca):
+        if obj.metadata.namespace == INFO_NAMESPACE:
+            if isinstance(obj, ConfigMap):
+                obj.data[KUBECONFIG] = cluster_info.kubeconfig(f"https://{server}", ca)
+            yield obj
 
 
 def _config_map(name: str, key: str, document: object) -> ConfigMap:

@@ -18,6 +18,7 @@ from knarr.control.api.networking import ingress
 from knarr.control.client import Client
 from knarr.ctl.admin.kind.kubeadm_objects import kubeadm_objects
 from knarr.ctl.admin.kind.warning_policies import warning_policies
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment
@@ -54,7 +55,7 @@ async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
         try:
             await asyncio.gather(*map(client.create, _workloads()))
             ca = b64encode(cluster.layout.admin_tls().ca.read_bytes()).decode()
-            for obj in kubeadm_objects(cluster.settings, ca):
+            for obj in kubeadm_objects(cluster.settings, ca, is_routed=not rootless_user()):
                 with suppress(errors.AlreadyExists):
                     await client.create(obj)
             if not await _wait_for_dns_pod(client):

@@ -64,7 +64,7 @@ def identities(settings: Settings) -> list[Identity]:
     names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
     extra = list(filter(None, settings.api_names.split(",")))
     if settings.cluster_name:  # as on kind, clients also connect to the control plane node
-        extra += [settings.node_name, nodes(settings)[0].ip]
+        extra += [settings.node_name, nodes(settings)[0].ip, settings.ip_for_pods]
     api = tuple(dict.fromkeys((*loopback, *names, settings.kubernetes, settings.node_ip, *extra)))
     return [
         Identity("admin", "kubernetes-admin", "system:masters"),
