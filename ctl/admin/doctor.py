@@ -55,5 +55,5 @@ def note_logout(cluster: "LocalCluster") -> None:
     from knarr.ctl.local.doctor.finding import Check, Level, run_checks
 
     for _, finding in run_checks([Check("", session)], Facts(cluster.layout, cluster.settings)):
-        if finding.level is Level.NOTE and not finding.is_unseen:
+        if finding.level is Level.NOTE and not finding.is_skipped:
             cli.echo(f"note: {finding.text}. To keep it running: {finding.remedy}", err=True)

@@ -35,7 +35,7 @@ class Finding(NamedTuple):
     level: Level
     text: str
     remedy: str = ""
-    is_unseen: bool = False
+    is_skipped: bool = False
     """Whether the check could not be carried out."""
 
 
@@ -87,19 +87,19 @@ def _run_check(check: Check, facts: "Facts") -> Sequence[Finding]:
     except (FactUnavailable, OSError, ValueError) as err:  # ValueError: a file on this host has unexpected content
         if isinstance(err, OSError) and err.errno in (errno.EPERM, errno.EACCES):
             message = f"not checked: requires root ({err.filename or err.strerror})"
-            return [Finding(Level.NOTE, message, facts.as_root, is_unseen=True)]
-        return [Finding(Level.NOTE, f"not checked: {err}", is_unseen=True)]
+            return [Finding(Level.NOTE, message, facts.as_root, is_skipped=True)]
+        return [Finding(Level.NOTE, f"not checked: {err}", is_skipped=True)]
     except ImportError as err:
         return [cannot_import(err.__cause__ or err)]
     except Exception as err:  # a bug, or a Python that lacks something; this command must work where others do not
         text = f"not checked: the check failed with {_describe(err)}"
-        return [Finding(Level.WARNING, text, "report this as a bug", is_unseen=True)]
+        return [Finding(Level.WARNING, text, "report this as a bug", is_skipped=True)]
 
 
 def cannot_import(cause: BaseException) -> Finding:
     """Create an error finding for a module that cannot be imported."""
     text = f"not checked: a module cannot be imported: {_describe(cause)}"
-    return Finding(Level.ERROR, text, REINSTALL, is_unseen=True)
+    return Finding(Level.ERROR, text, REINSTALL, is_skipped=True)
 
 
 def _describe(err: BaseException) -> str:

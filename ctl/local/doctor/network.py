@@ -87,7 +87,7 @@ def firewall(facts: Facts) -> Iterator[Finding]:
 
 def port_forwarding(facts: Facts) -> Iterator[Finding]:
     """Check that a rootless cluster's ports are published on the host."""
-    if not facts.user or not facts.is_held:
+    if not facts.user or not facts.has_live_namespaces:
         yield ok("no ports need to be forwarded")
         return
     if facts.forwarded is None:

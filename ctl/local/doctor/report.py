@@ -38,7 +38,7 @@ def verdict(results: Sequence[Result]) -> str:
     errors, warnings = (
         sum(result.finding.level is level for result in results) for level in (Level.ERROR, Level.WARNING)
     )
-    skipped = sum(result.finding.is_unseen for result in results)
+    skipped = sum(result.finding.is_skipped for result in results)
     counts = [_count(errors, "error")] if errors else []
     counts += [_count(warnings, "warning"), *([f"{_count(skipped, 'check')} skipped"] if skipped else [])]
     return f"This host is {'not ready' if errors else 'ready'} for a cluster: {', '.join(counts)}."

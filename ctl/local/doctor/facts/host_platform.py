@@ -89,7 +89,7 @@ class Platform(Kernel):
     @cached_property
     def has_subordinate_ids(self) -> bool:
         """Whether a rootless cluster can use subordinate IDs. Raises LocalClusterError if newuidmap fails."""
-        if self.is_held:
+        if self.has_live_namespaces:
             return bool(self._record.ranges)
         if ranges := id_mapping.subordinate_ranges():
             from knarr.ctl.local.host.rootless.namespaces import keeper_command
@@ -108,7 +108,9 @@ class Platform(Kernel):
         """Whether a rootless cluster has, or would get, a cgroup from the user's systemd."""
         from knarr.ctl.local.host.systemd import unit_name
 
-        return bool(self._record.has_cgroup if self.is_held else cgroup.scope_command(unit_name(self.layout)))
+        return bool(
+            self._record.has_cgroup if self.has_live_namespaces else cgroup.scope_command(unit_name(self.layout))
+        )
 
     @cached_property
     def delegated(self) -> frozenset[str]:
@@ -148,7 +150,7 @@ class Platform(Kernel):
         return Path(sys.executable), Path(sys.executable).resolve()
 
     @cached_property
-    def is_held(self) -> bool:
+    def has_live_namespaces(self) -> bool:
         """Whether the namespaces of a rootless cluster exist."""
         return bool(self._record.holder.alive())
 

@@ -193,7 +193,13 @@ def disk_with(**changes: Any) -> Any:
             "seccomp=unconfined",
         ),
         (disk.upper_layer, disk_with(filesystem="overlay") | {"places": [CONTAINER]}, ERROR, "", "-v knarr:/var/lib"),
-        (network.port_forwarding, {"user": 7, "is_held": True, "forwarded": None}, ERROR, "has exited", "ctl up"),
+        (
+            network.port_forwarding,
+            {"user": 7, "has_live_namespaces": True, "forwarded": None},
+            ERROR,
+            "has exited",
+            "ctl up",
+        ),
         (host_platform.privileges, REFUSED | {"blocking_sysctls": [APPARMOR]}, ERROR, "", "doctor --apparmor-profile"),
         (cgroups.session, {"places": [WSL], "ends_with_session": False}, NOTE, "last terminal", "instanceIdleTimeout"),
         (host_platform.selinux, SELINUX, NOTE, "execute /home/ann/venv/bin/python", "/opt"),
@@ -393,7 +399,7 @@ def test_shifted_ports_and_ports_in_use_on_the_host_are_reported() -> None:
     moved, taken, outbound = network.port_forwarding(
         facts_with(
             user=7,
-            is_held=True,
+            has_live_namespaces=True,
             forwarded={"program": "pasta", "ports": ports},
             forwarding_conflict=forwarding_conflict,
         )
@@ -443,9 +449,9 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
     ]
     results = run_checks(checks, facts_with(as_root="sudo /v/bin/ctl doctor"))
     assert [result.finding for result in results] == [
-        Finding(NOTE, "not checked: requires root (/secret)", "sudo /v/bin/ctl doctor", is_unseen=True),
-        Finding(NOTE, "not checked: there is no such file", is_unseen=True),
-        Finding(NOTE, "not checked: the file is not UTF-8", is_unseen=True),
+        Finding(NOTE, "not checked: requires root (/secret)", "sudo /v/bin/ctl doctor", is_skipped=True),
+        Finding(NOTE, "not checked: there is no such file", is_skipped=True),
+        Finding(NOTE, "not checked: the file is not UTF-8", is_skipped=True),
         Finding(ERROR, "all networks are taken: stop one"),
         Finding(OK, "fine"),
     ]
