@@ -21,7 +21,6 @@ from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 
 
 def parser() -> argparse.ArgumentParser:
-    """The parser for the daemon's flags."""
     flags = argparse.ArgumentParser(
         prog="python -m knarr.cri_runtime",
         description="A container runtime that serves CRI v1 and knarr's image service on one Unix socket.",
@@ -169,7 +168,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _is_node_address(address: str, pod_cidr: str) -> bool:
-    """Whether ``address`` is a host address of ``pod_cidr`` other than the first, which is the bridge's."""
+    """Return whether ``address`` is a host address in ``pod_cidr``. The first address is reserved for the bridge."""
     try:
         pods = IPv4Network(pod_cidr)
         return pods[1] < IPv4Address(address) < pods[-1]

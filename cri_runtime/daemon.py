@@ -63,12 +63,12 @@ log = logging.getLogger(__name__)
 RUNTIME_SERVICE = "runtime.v1.RuntimeService"
 HOSTNAME_MAX = 64
 RESERVE_S = 15
-"""How often the disk reserve is filled again."""
+"""The interval, in seconds, at which the daemon replenishes the disk space that it reserves for emergencies."""
 
 
 @dataclass(frozen=True)
 class Config:
-    """The daemon's settings; the flags of ``python -m knarr.cri_runtime``."""
+    """The daemon's settings, which correspond to the flags of ``python -m knarr.cri_runtime``."""
 
     root: Path
     state: Path
@@ -102,26 +102,29 @@ class Config:
 
     @property
     def host_network(self) -> HostNetwork | None:
-        """The node's own host network namespace, if it does not use the host's."""
+        """The settings of the node's private network namespace, or None if the node uses the host's network."""
         if self.host_netns is None:
             return None
         hostname = self.node_name[:HOSTNAME_MAX]
         return HostNetwork(self.host_netns.absolute(), self.node_ip, hostname, self.kubelet_port, self.node_api_server)
 
     def describe(self) -> dict[str, Any]:
-        """The settings as text, for Status."""
+        """Return the settings as strings, for the response to the CRI Status call."""
         return {name: "" if value is None else str(value) for name, value in asdict(self).items()}
 
 
 async def serve(config: Config) -> None:
-    """Serve until canceled; pods keep running afterwards. Raises OSError, with the remedy, if the daemon cannot
-    start."""
+    """Run the daemon until the task is canceled. Pods keep running afterwards.
+
+    Raises OSError if the daemon cannot start.
+    """
     async with AsyncExitStack() as stack:
         make_room(config.root)
         prepare(config)
         stack.enter_context(lock_root(config.root))
         emulates_ids = config.id_emulation and PRIVILEGES.has_one_id
-        # Only these containers need the launcher's profile. Other profiles may refuse signals from a process with one.
+        # Only containers with emulated IDs need the launcher's AppArmor profile. It is avoided otherwise, because other
+        # profiles may reject signals from a process that has a profile.
         zygote = Zygote(config.userns_launcher if emulates_ids else "")  # before gRPC starts threads
         zygote.start()
         stack.callback(zygote.close)
@@ -193,8 +196,10 @@ async def serve(config: Config) -> None:
 
 
 def _create_activator(runtime: RuntimeState, config: Config, stack: AsyncExitStack) -> EngineActivator:
-    """Open the sockets of the container engine, if the flags ask for one. Pods run without it, so a failure is only
-    logged."""
+    """Open the Docker API sockets, if enabled, and return the object that starts the Docker engine on demand.
+
+    A failure to listen is only logged, because pods do not need the engine.
+    """
     if config.engine_dir is None:
         return EngineActivator(runtime)
     path = Path(config.listen.removeprefix("unix://")).with_name(engine.SOCKET)
@@ -224,7 +229,7 @@ async def _disconnect(runtime: RuntimeState) -> None:
 
 
 def make_network(config: Config) -> Network:
-    """The network that the flags select: CNI plugins or the built-in bridge."""
+    """Create the pod network, using CNI plugins if they are configured and the built-in bridge otherwise."""
     if config.cni_conf_dir is not None:
         return CNINetwork(config.cni_conf_dir, config.cni_bin_dir, config.state / "network")
 
@@ -237,7 +242,7 @@ def make_network(config: Config) -> Network:
 
 
 def prepare(config: Config) -> None:
-    """Create the directories. Raises OSError that names cause and remedy."""
+    """Create the daemon's data, state and socket directories. Raises OSError."""
     socket_dir = Path(config.listen.removeprefix("unix://")).parent
     for directory, mode in ((config.root, 0o700), (config.state, 0o700), (socket_dir, 0o755)):
         try:
@@ -261,7 +266,7 @@ def check_socket_directory(st: os.stat_result, directory: Path) -> None:
 
 @contextmanager
 def lock_root(root: Path) -> Iterator[None]:
-    """Hold the lock on ``root``, so that only one daemon uses it. Raises OSError if another one has it."""
+    """Lock the data directory ``root``. Raises OSError if another daemon already holds the lock."""
     fd = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -276,7 +281,7 @@ def lock_root(root: Path) -> Iterator[None]:
 
 @contextmanager
 def _private_files() -> Iterator[None]:
-    """Files created in the block are for root only, so that the socket has mode 0600 from the start."""
+    """Set the umask temporarily, so that a socket created in the block has mode 0600 from the start."""
     before = os.umask(0o177)
     try:
         yield

@@ -41,11 +41,12 @@ async def authorization(
     actions: str = "",
     sources: Sequence[str] = (),
 ) -> tuple[str | None, float]:
-    """Return the Authorization header for a registry's challenges, and for how many seconds it is valid. The header is
-    None if there is no challenge or no credentials.
+    """Return the Authorization header that answers a registry's challenges, and its lifetime in seconds.
 
-    Without ``repository`` the token has no scope, and only verifies the credentials. Raises RegistryDenied,
-    RegistryError, and the errors of :meth:`Session.send`.
+    The header is None if there is no challenge, or if Basic authentication is required and there are no credentials. If
+    ``repository`` is empty, the token has no scope and only serves to verify the credentials.
+
+    Raises RegistryDenied, RegistryError, and the errors of :meth:`Session.send`.
     """
     bearer = next(
         (challenge for challenge in challenges if challenge.scheme == "bearer" and challenge.parameters.get("realm")),

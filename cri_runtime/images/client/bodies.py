@@ -23,10 +23,10 @@ _RAW = -zlib.MAX_WBITS
 
 
 def encoding_of(response: aiohttp.ClientResponse, size: int | None = None) -> str:
-    """The compression that was added to a body for the transfer; empty if there is none.
+    """Return the response's Content-Encoding, or an empty string if the body must not be decompressed.
 
-    ``size`` is the size of the content, if known. Some storage backends send ``Content-Encoding`` for a file that is
-    itself compressed, such as a layer. The body then has the size of the file and must not be decompressed.
+    ``size`` is the expected size of the content, if known. Some storage backends send ``Content-Encoding`` for a file
+    that is itself compressed, such as a layer. So a body that already has the expected size is left as it is.
     """
     encoding = response.headers.get("Content-Encoding", "").strip().lower()
     if encoding in ("", "identity") or (size is not None and response.content_length == size):
@@ -37,9 +37,9 @@ def encoding_of(response: aiohttp.ClientResponse, size: int | None = None) -> st
 async def chunks(
     response: aiohttp.ClientResponse, chunk_bytes: int = _PIECE_BYTES, size: int | None = None
 ) -> AsyncIterator[bytes]:
-    """Yield the decompressed content in pieces; ``size`` as for :func:`encoding_of`.
+    """Yield the decompressed response body in chunks. ``size`` is the expected size of the content, if known.
 
-    Raises ContentMismatch for broken data or an unknown encoding.
+    Raises ContentMismatch for corrupt data or an unknown encoding.
     """
     sent = _receive(response.content, chunk_bytes)
     encoding = encoding_of(response, size)
@@ -75,7 +75,7 @@ async def decompress(sent: AsyncIterable[bytes], encoding: str) -> AsyncIterator
 
 
 class _Inflater:
-    """Decompresses gzip with one or several members, and both formats that are called deflate: zlib and raw."""
+    """A streaming decompressor for gzip and deflate data. Deflate is accepted with or without a zlib header."""
 
     def __init__(self, encoding: str) -> None:
         self._is_gzip = encoding != "deflate"

@@ -17,11 +17,11 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import Server, read_servers
 
 LOOPBACK_OF = {"127.0.0.1": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::1": "[::1]", "::": "[::1]"}
-"""For each address on which a server for localhost can listen, an address that certainly leads to that server."""
+"""Maps a server's listening address to the loopback address that is guaranteed to reach that server."""
 
 
 class BorrowedPort(NamedTuple):
-    """A port of localhost that leads to the local registry's own ``registry_port`` while no other program uses it."""
+    """A localhost port that is forwarded to the local registry as long as no other program listens on it."""
 
     port: int
     registry_port: int
@@ -40,7 +40,11 @@ class BorrowedPort(NamedTuple):
         return self.choose_server(read_servers(IPPROTO_TCP, "thread-self"), is_published)
 
     def choose_server(self, listeners: Sequence[Server], is_published: bool) -> str:
-        """Make the decision of :meth:`find_server`. ``is_published`` says whether a container publishes the port."""
+        """Return the ``host:port`` to connect to, given the host's listening sockets.
+
+        ``is_published`` says whether a container publishes the port. Raises RegistryError if a non-root user owns the
+        listener.
+        """
         if is_published:  # the kernel prefers a published port to any listener
             return f"127.0.0.1:{self.port}"
         for port in (self.port, self.registry_port):

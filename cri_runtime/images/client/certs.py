@@ -27,7 +27,7 @@ class Host:
     """One host of a ``hosts.toml``: a mirror, or the registry itself."""
 
     api: str
-    """URL of its API, without final slash. Empty: derive it from the registry's name."""
+    """The host's API URL, without a trailing slash. If empty, the URL is derived from the registry's name."""
     trust: Trust = field(default_factory=Trust)
     headers: dict[str, str] = field(default_factory=dict, hash=False)
     capabilities: frozenset[str] = frozenset(_CAPABILITIES)
@@ -42,7 +42,7 @@ class Directory:
 
 
 def user_directories() -> list[Path]:
-    """The directories of rootless docker and podman."""
+    """Return the ``certs.d`` directories of rootless Docker and Podman."""
     config = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
     return [config / tool / "certs.d" for tool in ("docker", "containers")]
 

@@ -21,9 +21,9 @@ class Challenge:
     """An authentication challenge."""
 
     scheme: str
-    """Lower case."""
+    """The authentication scheme in lowercase, such as ``bearer``."""
     parameters: dict[str, str] = field(default_factory=dict, hash=False)
-    """Keys are lower case."""
+    """The challenge's parameters, such as ``realm``, with lowercase keys."""
 
 
 def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
@@ -53,15 +53,16 @@ def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
 
 
 def scopes(challenged: str, repository: str, actions: str, sources: Sequence[str] = ()) -> list[str]:
-    """The scopes to request for a token: those in the registry's challenge, and those that the next request needs.
+    """Return the scopes to request for a token, combining the challenge's scopes with the required actions.
 
-    ``challenged`` is the scope of the challenge. A registry behind a path prefix uses a longer repository name than the
-    client, which then replaces the client's. ``sources`` are other repositories that the request reads from.
+    ``challenged`` is the ``scope`` parameter of the challenge. ``sources`` are other repositories that the request
+    reads from.
     """
     by_resource = {f"repository:{repository}": actions.split(",")} if repository else {}
     by_resource |= {f"repository:{source}": ["pull"] for source in sources}
     for scope in challenged.split():
         resource, _, extra_actions = scope.rpartition(":")
+        # A registry behind a path prefix knows the repository by a longer name, which replaces the client's name.
         if resource.endswith(f"/{repository}") and repository:
             requested_actions = by_resource.pop(f"repository:{repository}", [])
             by_resource = {resource: requested_actions, **by_resource}

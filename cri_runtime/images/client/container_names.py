@@ -9,7 +9,10 @@ from knarr.containers.kind.network import Container, address_in_network, find_me
 TIMEOUT_S = 30.0
 """How long to wait for the daemon, which may have to start first."""
 DOTTED_TIMEOUT_S = 5.0
-"""The timeout for a name with a dot. Most such names are public, and a daemon that hangs must not block their pulls."""
+"""The timeout for looking up a dotted host name among the Docker containers.
+
+It is short because most such names are public registries, and a hung Docker daemon must not block pulls from them.
+"""
 
 
 async def find_container(docker_socket: Path, name: str, port: int) -> str:
@@ -29,10 +32,10 @@ def _is_ip(name: str) -> bool:
 
 
 def address_of(containers: Sequence[Container], name: str, port: int) -> str:
-    """Choose the address for :func:`find_container`. Pure.
+    """Return the ``host:port`` at which the named container's port is reachable, or an empty string.
 
     A published port is preferred, because the host cannot reach the networks of a rootless daemon. A name with a dot
-    may also be that of a public registry, so it matches only the containers in the network ``kind``.
+    could be a public registry, so it only matches containers in the ``kind`` network.
     """
     container = find_member(containers, name) or {}
     if not container and "." not in name:

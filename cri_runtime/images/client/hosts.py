@@ -44,12 +44,12 @@ _KEYS = {"mirrors", "ca", "cert", "key", "insecure", "username", "password", "pa
 
 @dataclass(frozen=True)
 class Auth:
-    """Registry credentials; anonymous if all fields are empty."""
+    """Registry credentials. Access is anonymous if all fields are empty."""
 
     username: str = ""
     password: str = field(default="", repr=False)
     registry_token: str = field(default="", repr=False)
-    """Sent to the registry unchanged, as a bearer token."""
+    """A bearer token that is sent to the registry unchanged."""
     identity_token: str = field(default="", repr=False)
     """An OAuth2 refresh token, exchanged for a bearer token."""
 
@@ -59,7 +59,7 @@ class Auth:
 
 @dataclass(frozen=True)
 class Settings:
-    """One table of the file."""
+    """The settings of one registry in the ``--registries`` file."""
 
     mirrors: tuple[str, ...] = ()
     ca: Path | None = None
@@ -68,7 +68,7 @@ class Settings:
     cert: Path | None = None
     """A client certificate."""
     key: Path | None = None
-    """The key of ``cert``; None if it is in the same file."""
+    """The client certificate's private key, or None if the certificate file contains the key."""
 
     @property
     def trust(self) -> Trust:
@@ -81,41 +81,41 @@ class Endpoint:
     """A server for a registry's images: the registry itself or a mirror."""
 
     registry: str
-    """The host in image names."""
+    """The registry's host as it appears in image names, such as ``docker.io``."""
     url: str
-    """Scheme, host and port, optionally with a path; without final slash."""
+    """The server's base URL, without a trailing slash."""
     auth: Auth
     tls: ssl.SSLContext | bool
     """The ``ssl`` argument for aiohttp: a context, True for the system's CAs, False to check nothing."""
     is_mirror: bool = False
     root: str = ""
-    """URL of the API if it is not ``/v2`` below ``url``; without final slash."""
+    """The API URL without a trailing slash, or an empty string for the default, ``<url>/v2``."""
     schemes: tuple[str, ...] = ()
     """The schemes to try, in order, if it is not known whether the endpoint supports TLS."""
     headers: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
     """Headers to send with each request to the endpoint."""
     resolves: bool = True
-    """Whether tags may be resolved here."""
+    """Whether this endpoint may be used to resolve tags to digests."""
     certs_directory: Path = SYSTEM_DIRECTORIES[0]
     """The ``certs.d`` directory to suggest in errors."""
     has_default_tls: bool = False
-    """Whether it uses verified TLS only because no setting mentions it."""
+    """Whether the endpoint uses verified TLS by default, rather than because of an explicit setting."""
     is_local: bool = False
-    """Whether its name was found to resolve to loopback. Connections to it must then not leave this host."""
+    """Whether the host name resolved to a loopback address. If so, connections are restricted to loopback."""
 
     @property
     def certificates(self) -> Path:
-        """The directory in which the user can put its CA."""
+        """The directory in which the user can put the endpoint's CA certificate."""
         return self.certs_directory / (_canonical_host(urlsplit(self.url).netloc) if self.is_mirror else self.registry)
 
     @property
     def api(self) -> str:
-        """URL of the API, without final slash."""
+        """The URL of the registry API, without a trailing slash."""
         return self.root or f"{self.url}/v2"
 
     @property
     def secrets(self) -> list[str]:
-        """The credentials that requests to it may carry, in each form in which they are sent."""
+        """The endpoint's credentials in every encoding in which they are sent, for redacting error messages."""
         auth = self.auth
         secrets = [auth.password, auth.registry_token, auth.identity_token]
         basic = UrlLogin(auth.username, auth.password).basic if auth.password else ""
@@ -123,18 +123,19 @@ class Endpoint:
         return [*secrets, *map(quote_plus, secrets), *words]
 
     def tls_to(self, url: str) -> ssl.SSLContext | bool:
-        """The TLS settings for ``url``. Loopback cannot be intercepted: without a CA, certificates are not checked."""
+        """Return the ``ssl`` argument for an aiohttp request to ``url``."""
         is_on_loopback = is_loopback(urlsplit(url).netloc) or self.is_confined(url)
+        # Loopback traffic cannot be intercepted, so certificates are only verified there if a CA is configured.
         return False if self.tls is True and self.schemes and is_on_loopback else self.tls
 
     def is_confined(self, url: str) -> bool:
-        """Whether a request for ``url`` may only go to loopback, whatever its name resolves to by then."""
+        """Return whether a request for ``url`` must be restricted to loopback, even if its DNS record changes."""
         return self.is_local and urlsplit(url).hostname == urlsplit(self.url).hostname
 
 
 @dataclass(frozen=True)
 class Registries:
-    """All settings, by registry host."""
+    """The configuration of all registries, from the registries file and the ``certs.d`` directories."""
 
     tables: Mapping[str, Settings] = field(default_factory=dict)
     directories: tuple[Path, ...] = ()
@@ -155,7 +156,10 @@ class Registries:
         return [replace(endpoint, certs_directory=suggested) for endpoint in endpoints]
 
     def upstream(self, url: str) -> Endpoint:
-        """The registry at a URL, with the login and the certificates of its host. Raises as :meth:`endpoints`."""
+        """Return the endpoint for a registry URL, with its host's credentials and certificates.
+
+        Raises RegistriesFileError.
+        """
         address, login = _split_credentials(url)
         host = _canonical_host(urlsplit(address).netloc)
         settings = self._table(host)
@@ -198,7 +202,7 @@ class Registries:
         return Endpoint(registry, url, login, tls, schemes=schemes, headers=headers, has_default_tls=is_default)
 
     def _mirror(self, registry: str, url: str) -> Iterator[Endpoint]:
-        """The endpoints of a mirror in the file. Its path may belong before or after ``/v2``: try both."""
+        """Yield the endpoints for a mirror URL. A path in the URL is tried both before and after ``/v2``."""
         address, login = _split_credentials(url)
         host = _canonical_host(urlsplit(address).netloc)
         mirror_settings = self._table(host)
@@ -243,7 +247,7 @@ class Registries:
 
 
 def _canonical_host(host: str) -> str:
-    """The name of a registry's host in image names."""
+    """Normalize a registry host to the form used in image names, such as ``docker.io``."""
     return DOCKER_HUB if host == "registry.hub.docker.com" else login_host(host)
 
 
@@ -253,21 +257,21 @@ def _origin(url: str) -> str:
 
 
 def _root(url: str) -> str:
-    """The URL itself if its path contains ``v2`` and so points to the API; else empty."""
+    """Return ``url`` if its path contains a ``v2`` segment, and an empty string otherwise."""
     return url if "v2" in urlsplit(url).path.split("/") else ""
 
 
 def _split_credentials(url: str) -> tuple[str, Auth | None]:
-    """Split a URL into the URL without final slash and ``user:password@``, and the login; None if it has none."""
+    """Return the URL without ``user:password@`` or a trailing slash, and its credentials, if any."""
     address, login = split_login(url)
     parts = urlsplit(address)
     return urlunsplit((parts.scheme, parts.netloc, parts.path.rstrip("/"), "", "")), Auth(*login) if login else None
 
 
 def load_registries(path: Path | None) -> Registries:
-    """Read the registries file. The result reads it again when it has changed. None means no file.
+    """Load the registry configuration from the optional file ``path``, which is reloaded whenever it changes.
 
-    Raises RegistriesFileError, which describes the problem. Later uses of the result may raise it too.
+    Raises RegistriesFileError if the file is invalid, either now or at a later reload.
     """
     directories = (*user_directories(), *SYSTEM_DIRECTORIES)
     if path is None:
@@ -276,7 +280,7 @@ def load_registries(path: Path | None) -> Registries:
 
 
 class _File(Mapping[str, Settings]):
-    """The tables of a file, read again whenever the file has changed."""
+    """A mapping of registry hosts to their settings that reloads the registries file whenever it changes."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

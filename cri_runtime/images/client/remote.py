@@ -63,10 +63,10 @@ class Retries:
 
 
 class Remote:
-    """One repository at one endpoint. ``on_wait`` is called with a message when a request must wait.
+    """A client for one repository on a registry or mirror. Long waits are reported to ``on_wait``.
 
-    Requests are retried for ``outage_s`` seconds if the endpoint stops responding after a successful request, or
-    responds with temporary errors after a download has begun. An endpoint that never worked fails without that wait.
+    Requests are retried for ``outage_s`` seconds if the server stops responding after a successful request, or returns
+    temporary errors after a download has begun. This grace period does not apply to a server that has never worked.
     """
 
     def __init__(
@@ -92,7 +92,8 @@ class Remote:
         return urlsplit(self.endpoint.url).netloc
 
     def url(self, path: str) -> str:
-        """The URL of ``path`` below the repository. For a mirror, ``ns`` names the registry: it may mirror several."""
+        """Return the API URL of ``path`` in the repository."""
+        # A mirror may serve several registries, so the ns parameter tells it which registry is meant.
         query = f"?ns={quote(self.endpoint.registry)}" if self.endpoint.is_mirror else ""
         return self._with_scheme("/".join(filter(None, (self.endpoint.api, self.repository, path)))) + query
 
@@ -186,7 +187,7 @@ class Remote:
         await self.wait(max(wait_s, error.retry_after_s), "is busy")
 
     async def tags(self) -> list[str]:
-        """The tags of the repository, from all pages of the list. Raises as :meth:`request`."""
+        """Return all tags of the repository, following pagination links. Raises RegistryError."""
         tags: list[str] = []
         url = self.url("tags/list")
         for _ in range(_PAGES_MAX):
@@ -211,11 +212,10 @@ class Remote:
         await asyncio.sleep(wait_s)
 
     async def _adapt(self, url: str) -> str:
-        """After a failed first request, detect the scheme again, and return ``url`` with it.
-
-        Another server may have taken the port. Or the registry's name resolves to loopback, where dockerd needs no TLS
-        either. That is checked only now, so that other registries need no second lookup.
-        """
+        """Detect again whether the registry uses HTTP or HTTPS, and return ``url`` with the detected scheme."""
+        # The first request has failed. Another server may have taken the port, or the registry's name may resolve to
+        # loopback, where dockerd does not require TLS either. Checking this only now saves a DNS lookup for other
+        # registries.
         may_be_local = self.endpoint.has_default_tls and not proxy_of(self.endpoint.url, os.environ)
         if may_be_local and await _resolves_to_loopback(urlsplit(self.endpoint.url).hostname or ""):
             self.endpoint = replace(self.endpoint, is_local=True, schemes=("https", "http"))
@@ -223,9 +223,10 @@ class Remote:
         return self._with_scheme(url)
 
     async def _detect_scheme(self, again: bool = False) -> None:
-        """Detect once per host, or ``again``, whether the registry supports TLS, unless the settings determine it.
+        """Probe whether the registry uses HTTP or HTTPS, unless the settings specify the scheme.
 
-        If no scheme works, return: the request itself then raises the error.
+        The result is cached for each host, and ``again`` bypasses the cache. Connection errors are ignored, because the
+        actual request reports them.
         """
         import aiohttp
 
@@ -301,9 +302,9 @@ class Remote:
         headers: Mapping[str, str] | None,
         data: object,
     ) -> aiohttp.ClientResponse:
-        """Send a request. If it needs a token or a newer one, authenticate and send it again.
+        """Send a request. If the token is missing or has expired, authenticate and send the request again.
 
-        Ignore a 401 from another host, such as the storage to which the registry redirects.
+        A 401 from another host, such as the registry's blob storage, does not trigger authentication.
         """
         scope = "|".join((actions, *sources, str(hash(self.endpoint.auth))))  # tokens differ by user
         key = (self.endpoint.api, self.repository, scope)
@@ -413,15 +414,13 @@ def _port(parts: SplitResult) -> int:
 
 
 def _cause(err: OSError) -> str:
-    """The system's text for an error number, which asyncio replaces by its own text.
-
-    It does not replace that of name resolution errors, whose numbers are negative.
-    """
+    """Return the operating system's message for an error, instead of asyncio's own wording."""
+    # Name resolution errors have negative numbers, and asyncio keeps their text.
     return os.strerror(err.errno) if err.errno and err.errno > 0 else err.strerror or str(err)
 
 
 def _describe_route(url: str) -> str:
-    """The proxy of the runtime, which need not be that of the user's shell."""
+    """Return a hint for error messages about the runtime's proxy, which may differ from the proxy of the user's shell."""
     if proxy := split_login(proxy_of(url, os.environ))[0]:
         return f"; the runtime uses the proxy {proxy}"
     if is_loopback(urlsplit(url).netloc):
@@ -451,7 +450,7 @@ def backoff_s(attempt: int) -> float:
 
 
 async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
-    """The beginning of an error's body. If the connection is lost, the part that arrived."""
+    """Read the beginning of an error response's body. If the connection is lost, return the bytes received so far."""
     import aiohttp
 
     data = b""
@@ -473,9 +472,9 @@ def _name_token_service(challenges: Sequence[Challenge]) -> bool:
 
 
 def _may_reject_token(status: int, is_inherited: bool) -> bool:
-    """Whether an error may mean that a token has expired, which registries report in many ways.
+    """Return whether an HTTP status may mean that the token has expired, which registries report in many ways.
 
-    dockerd gets a new token for each transfer. So any error but a rate limit counts if the token ``is_inherited`` from
-    an earlier one.
+    ``is_inherited`` means that the token was cached by an earlier transfer.
     """
+    # dockerd gets a new token for each transfer, so an inherited token is suspect after any error but a rate limit.
     return status in (400, 401, 403, 419, 498) or (is_inherited and status != 429)
