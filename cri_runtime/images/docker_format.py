@@ -1,4 +1,4 @@
-"""Docker's image filters and inspect format, for the image service's messages. Used by ``ctl image`` and the engine."""
+"""Implements Docker's image filters and inspect format for ``ctl image`` and the Docker API."""
 
 import json
 import re
@@ -19,10 +19,10 @@ async def filter_images(
     inspect: Callable[[str], Awaitable["InspectResponse"]],
     until_s: float | None = None,
 ) -> list["Image"]:
-    """The images that match all filters and were created before ``until_s``. Raises ImageInputError.
+    """Return the images that match all filters and were created before ``until_s``. Raises ImageInputError.
 
-    The filter ``reference`` removes the names that do not match from the messages. ``inspect`` looks up an image,
-    for ``before`` and ``since``.
+    The ``reference`` filter also removes non-matching names from each image, in place. ``inspect`` is called to look up
+    an image's exact creation time.
     """
     ends = [_created_s(await inspect(name)) for name in filters.get("before", ())]
     ends += [] if until_s is None else [until_s]
@@ -62,7 +62,7 @@ def _parse_bool(value: str) -> bool:
 
 
 def _keep_names(image: "Image", patterns: Sequence[re.Pattern[str]]) -> bool:
-    """Remove the names that no pattern matches, with or without their tag. Returns whether a name is left."""
+    """Remove the image's tags and digests that match no pattern, and return whether any remain."""
 
     def is_match(name: str) -> bool:
         return any(pattern.fullmatch(text) for pattern in patterns for text in (familiar(name), repository(name)))
@@ -83,7 +83,7 @@ def _regex(pattern: str) -> re.Pattern[str]:
 
 
 def familiar(name: str) -> str:
-    """The short form of a full name."""
+    """Shorten an image name, for example ``docker.io/library/nginx:1`` to ``nginx:1``."""
     return parse(name).familiar
 
 

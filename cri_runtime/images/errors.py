@@ -54,7 +54,7 @@ class UnsafeLayer(ImageInputError):
 
 
 class NotAnImage(ImageInputError):
-    """The name belongs to an artifact, which has no file system and no command. ``artifact_type`` is its type."""
+    """The reference points to an OCI artifact, which cannot be run, instead of an image."""
 
     def __init__(self, reference: str, artifact_type: str) -> None:
         super().__init__(f'"{reference}" is an artifact of type {artifact_type}, not an image: it cannot be run')
@@ -82,7 +82,7 @@ class AmbiguousId(ImageError):
 
 
 class ImageInUse(ImageError):
-    """The image is removed only by force, because it has other names or is in use."""
+    """The image cannot be removed without force, because it has other names or is in use."""
 
 
 class ImageHasContainers(ImageInUse):

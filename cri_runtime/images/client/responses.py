@@ -78,7 +78,7 @@ def format_duration(seconds: float) -> str:
 
 
 def message(body: bytes, secrets: Iterable[str] = ()) -> str:
-    """The message of an error body in parentheses, to append to a sentence; empty if the body is not JSON."""
+    """Return the message of a JSON error body as `` (message)``, or an empty string if there is no message."""
     try:
         text = redact(_error_text(json.loads(body)), secrets)
     except (ValueError, RecursionError):

@@ -52,9 +52,9 @@ class Token(NamedTuple):
 
 
 class Session:
-    """HTTP connections, shared by all registries. Close it, or use it as a context manager.
+    """A pool of HTTP connections shared by all registries. Close it, or use it as a context manager.
 
-    With ``docker_socket``, a host name may be that of a container of this daemon.
+    If ``docker_socket`` is set, the names of that Docker daemon's containers can be used as host names.
     """
 
     def __init__(self, docker_socket: Path | None = None, borrowed: BorrowedPort | None = None) -> None:
@@ -63,7 +63,7 @@ class Session:
         self._docker_socket = docker_socket
         self._tokens: dict[tuple[str, str, str], tuple[Token, float]] = {}
         self.schemes: dict[str, str] = {}
-        """The detected scheme by ``host[:port]``, for hosts whose settings do not determine it."""
+        """Maps ``host[:port]`` to its detected scheme, ``http`` or ``https``."""
 
     @cached_property
     def _direct(self) -> aiohttp.ClientSession:
@@ -153,7 +153,7 @@ class Session:
         trust: ssl.SSLContext | bool,
         is_confined: bool,
     ) -> aiohttp.ClientResponse:
-        """Send one request. aiohttp quotes the URL of a proxy in its errors, so it gets the login as a header."""
+        """Send one request without following redirects."""
         import aiohttp
 
         parts = urlsplit(url)
@@ -164,6 +164,7 @@ class Session:
             server_name = parts.hostname if parts.scheme == "https" else None
         proxy, login = ("", None) if address else _proxy(url)
         is_tunneled = url.startswith("https:")
+        # The proxy's credentials go in a header, because aiohttp includes the proxy URL in its errors.
         proxy_headers = {"Proxy-Authorization": login.basic} if login else {}
         if any("\n" in value or "\r" in value for value in headers.values()):
             host = urlsplit(url).netloc
@@ -194,7 +195,7 @@ class Session:
         return self._requested_urls.get(response) or str(response.url)
 
     async def _find_local_registry(self, url: SplitResult, is_confined: bool) -> str:
-        """Return the address to use if ``url`` is on the borrowed port of localhost, or else an empty string."""
+        """Return the verified server address if ``url`` uses the local registry's localhost port, or else ""."""
         if self._borrowed is None or url.port != self._borrowed.port:
             return ""
         if re.fullmatch(r"127(\.\d+){3}", url.hostname or "") and url.hostname != "127.0.0.1":
@@ -210,12 +211,12 @@ class Session:
         return await find_container(self._docker_socket, name, url.port or default_port)
 
     def token(self, key: tuple[str, str, str]) -> Token | None:
-        """The cached token for ``key``; None if there is none, or if it has expired."""
+        """Return the cached token for ``key``, or None if it is missing or has expired."""
         token, expires_at = self._tokens.get(key, (None, 0.0))
         return token if _now() < expires_at else None
 
     def cache_token(self, key: tuple[str, str, str], token: Token | None, lifetime_s: float = TOKEN_LIFETIME_S) -> None:
-        """Cache a token; None removes it."""
+        """Cache a token, or remove the cache entry if ``token`` is None."""
         self._tokens = {other: entry for other, entry in self._tokens.items() if other != key and _now() < entry[1]}
         if token is not None:
             self._tokens[key] = token, _now() + lifetime_s
@@ -241,7 +242,7 @@ def _client(**options: Any) -> aiohttp.ClientSession:
 
 
 def _proxy(url: str) -> tuple[str, UrlLogin | None]:
-    """The URL of the proxy for ``url``, which is empty without one, and its login. Raises RegistryError."""
+    """Return the proxy URL and credentials for ``url``, or ``("", None)`` if no proxy applies. Raises RegistryError."""
     proxy, login = split_login(proxy_of(url, os.environ))
     if proxy and not proxy.startswith(("http://", "https://")):
         host = urlsplit(url).netloc
@@ -253,7 +254,10 @@ def _proxy(url: str) -> tuple[str, UrlLogin | None]:
 
 
 def _proxy_refusal(url: str, proxy: str, login: UrlLogin | None, status: int) -> RegistryError:
-    """Only a failure of the server behind the proxy is worth a retry: wrong passwords can lock an account."""
+    """Return the exception for a request that the proxy refused.
+
+    Only 5xx errors are retryable, because repeating a wrong password can lock an account.
+    """
     parts = urlsplit(url)
     host = parts.netloc
     variable = f"{parts.scheme.upper()}_PROXY"
@@ -279,5 +283,5 @@ def verbatim_url(url: str) -> URL:
 
 
 def absolute(base: str, location: str) -> str:
-    """The absolute URL of a Location header, which may be relative to ``base``. An absolute one stays unchanged."""
+    """Resolve a Location header against ``base``. An absolute URL is returned unchanged."""
     return location if re.match(r"[a-zA-Z][a-zA-Z0-9+.-]*://", location) else urljoin(base, location)

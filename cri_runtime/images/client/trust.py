@@ -25,7 +25,7 @@ class Trust:
     authorities: tuple[Path, ...] = ()
     """PEM files of CAs, in addition to the system's."""
     clients: tuple[tuple[Path, Path | None], ...] = ()
-    """Client certificates, each with its key; None: the key is in the same file."""
+    """Pairs of client certificate and key files. The key is None if the certificate file contains it."""
     insecure: bool = False
     """Do not check the host's certificate."""
 
@@ -46,7 +46,7 @@ class Trust:
 
 
 def system_context() -> ssl.SSLContext:
-    """A context with the CAs that the system has now."""
+    """Return an SSL context that trusts the system's current CA certificates."""
     return _context(Trust(), _system_stamps())
 
 
@@ -68,7 +68,7 @@ def stamp(file: Path) -> tuple[int, int, int]:
 
 @lru_cache(maxsize=64)
 def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...]) -> ssl.SSLContext:
-    """Create a context, or reuse it while its files are unchanged: aiohttp reuses connections per context."""
+    """Create an SSL context. It is cached until its files change, because aiohttp pools connections by context."""
     context = default_context()
     if trust.insecure:
         context.check_hostname = False

@@ -34,9 +34,10 @@ class BlobWriter:
     """Writes one blob. Use it as a context manager: leaving without :meth:`commit` discards the blob."""
 
     def __init__(self, store: "BlobStore", path: Path, algorithm: str, is_resumable: bool = False) -> None:
-        """Write to the file ``path``. If it exists, read and hash its content and continue after it.
+        """Open ``path`` for appending, and hash any content that it already has.
 
-        ``is_resumable``: keep the file if the block is left by an error other than wrong content or a disk error.
+        If ``is_resumable`` is set, an interrupted write keeps the partial file, except after a content mismatch or a
+        disk error.
         """
         self._store = store
         self._is_resumable = is_resumable
@@ -94,7 +95,7 @@ class BlobWriter:
         return actual
 
     def _digest(self, algorithm: str | None) -> Digest:
-        """The digest by ``algorithm``. Read the file again if the running hash uses another algorithm."""
+        """Return the digest of the data written so far, rereading the file if it was hashed with another algorithm."""
         if algorithm in (None, self._hasher.algorithm):
             return self._hasher.digest()
         hasher = Hasher(str(algorithm))
@@ -105,7 +106,7 @@ class BlobWriter:
 
 
 class BlobStore:
-    """Blobs by digest below one directory. One process owns it. Methods block; call long ones in a thread."""
+    """A directory of blobs, addressed by digest and owned by a single process. All methods do blocking I/O."""
 
     def __init__(self, root: Path) -> None:
         """Open or create the store. Remove unfinished blobs of a killed process."""
@@ -113,9 +114,9 @@ class BlobStore:
         self._ingest = root / "ingest"
         self._partial = root / "partial"
         self.writing: set[Path] = set()
-        """Files in ``partial`` that have a writer."""
+        """The paths of the partial downloads that are currently being written."""
         self.fresh: set[Digest] = set()
-        """Blobs stored since the owner last cleared this set. :meth:`sweep` keeps them."""
+        """The digests of recently stored blobs, which garbage collection keeps until this set is cleared."""
         cleanup.clear(self._ingest)
         self._partial.mkdir(exist_ok=True, mode=0o700)
         self._expire_partial()
@@ -130,21 +131,21 @@ class BlobStore:
         return self.path(digest).exists()
 
     def size(self, digest: Digest) -> int:
-        """Bytes of the blob. Raises BlobNotFound."""
+        """Return the blob's size in bytes. Raises BlobNotFound."""
         try:
             return self.path(digest).stat().st_size
         except FileNotFoundError as err:
             raise BlobNotFound(f"no blob {digest}") from err
 
     def open(self, digest: Digest) -> BinaryIO:
-        """The blob for reading; the caller closes it. Raises BlobNotFound."""
+        """Open the blob for reading. Raises BlobNotFound."""
         try:
             return self.path(digest).open("rb")
         except FileNotFoundError as err:
             raise BlobNotFound(f"no blob {digest}") from err
 
     def read(self, digest: Digest) -> bytes:
-        """Read a whole document. Raises BlobNotFound, and InvalidManifest for a blob that is too large to be one."""
+        """Read a small blob, such as a manifest. Raises BlobNotFound, or InvalidManifest if the blob is too large."""
         with self.open(digest) as file:
             if os.fstat(file.fileno()).st_size > MANIFEST_BYTES_MAX:  # an image may list a huge layer as its config
                 raise InvalidManifest(f"{digest} is larger than {MANIFEST_BYTES_MAX} bytes, the limit for a document")
@@ -155,9 +156,10 @@ class BlobStore:
         return BlobWriter(self, self.scratch(), algorithm)
 
     def resume(self, digest: Digest) -> BlobWriter:
-        """Start writing the blob ``digest``, or continue with the part that an earlier download left.
+        """Return a writer for the blob ``digest`` that continues any partial download.
 
-        That part is not verified. Blocks while hashing it. Only one writer per digest at a time.
+        This blocks while the existing data is hashed, and does not verify that data. Only one writer may be open for
+        each digest.
         """
         path = self._partial / f"{digest.algorithm}-{digest.hex}"
         self.writing.add(path)
@@ -165,7 +167,10 @@ class BlobStore:
         return BlobWriter(self, path, digest.algorithm, is_resumable=True)
 
     def _expire_partial(self) -> None:
-        """Remove the partial blobs without a writer that are too old, and the oldest of those that exceed the size."""
+        """Remove idle partial downloads that are too old.
+
+        If the rest exceed the size limit, remove the oldest first.
+        """
         idle = []
         for path in self._partial.iterdir():
             with suppress(FileNotFoundError):  # another download has just finished
@@ -179,7 +184,7 @@ class BlobStore:
                 path.unlink(missing_ok=True)
 
     def scratch(self) -> Path:
-        """A new path in ``ingest``, where the caller may create a file or directory."""
+        """Return a new temporary path inside the store, where the caller may create a file or directory."""
         return self._ingest / os.urandom(8).hex()
 
     def put(self, data: bytes, digest: Digest | None = None) -> Digest:
@@ -196,7 +201,7 @@ class BlobStore:
         sync_directory(target.parent)
 
     def delete(self, digest: Digest) -> int:
-        """Remove a blob and return the bytes freed; 0 if it does not exist."""
+        """Remove a blob if it exists, and return the number of bytes freed."""
         path = self.path(digest)
         try:
             size = path.stat().st_size
@@ -213,9 +218,9 @@ class BlobStore:
                     yield Digest(text)
 
     def sweep(self, keep: set[Digest]) -> int:
-        """Remove every blob that is neither in ``keep`` nor fresh, and return the bytes freed.
+        """Remove all blobs that are not in ``keep`` or ``self.fresh``, and return the number of bytes freed.
 
-        Also remove partial blobs that have no writer.
+        Idle partial downloads are removed too.
         """
         for path in [*self._partial.iterdir()]:
             if path not in self.writing:
@@ -223,6 +228,6 @@ class BlobStore:
         return sum(self.delete(digest) for digest in list(self.digests(omit=keep)) if digest not in self.fresh)
 
     def usage(self) -> tuple[int, int]:
-        """Bytes and number of blobs."""
+        """Return the total size of the blobs in bytes, and their number."""
         sizes = [self.path(digest).stat().st_size for digest in list(self.digests())]
         return sum(sizes), len(sizes)

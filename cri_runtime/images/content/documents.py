@@ -1,4 +1,4 @@
-"""The config and the manifest of an image that this node creates, as blobs."""
+"""Serializes and stores the config and manifest of a locally created image."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -26,7 +26,7 @@ class ImageDocuments:
 
     @classmethod
     def of(cls, config: ImageConfig, layers: Sequence[Descriptor]) -> "ImageDocuments":
-        """Serialize a config, and a manifest for it and the layers. Pure."""
+        """Serialize an image config, and create the manifest that refers to the config and the layers."""
         config_data = config.to_bytes()
         image_id = Digest.of(config_data)
         config_descriptor = Descriptor(OCI_CONFIG, image_id, len(config_data))
@@ -35,14 +35,14 @@ class ImageDocuments:
         return cls(image_id, descriptor, {image_id: config_data, descriptor.digest: manifest_data})
 
     def are_in(self, store: BlobStore) -> bool:
-        """Whether the store has both documents undamaged."""
+        """Return whether the store contains intact copies of the config and the manifest."""
         try:
             return all(store.path(digest).read_bytes() == data for digest, data in self.blobs.items())
         except OSError:
             return False
 
     def put(self, store: BlobStore) -> None:
-        """Store both documents durably. Blocks. Raises OSError."""
+        """Write the config and the manifest to the store durably. Raises OSError."""
         for data in self.blobs.values():
             store.put(data)
 

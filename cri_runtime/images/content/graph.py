@@ -1,4 +1,4 @@
-"""Find everything that an index or manifest refers to: what a copy needs, and what a sweep must keep."""
+"""Finds all content that an index or manifest refers to, for copying images and for garbage collection."""
 
 from dataclasses import dataclass, field
 
@@ -12,17 +12,17 @@ _DEPTH_MAX = 4
 
 @dataclass
 class Content:
-    """The documents and blobs below a document, itself included."""
+    """An index or manifest together with all content that it refers to, directly or indirectly."""
 
     documents: list[Descriptor] = field(default_factory=list)
-    """Manifests and indexes, each after those it refers to. A registry accepts them in this order."""
+    """The manifests and indexes, with children before their parents, which is the order that a push requires."""
     blobs: list[Descriptor] = field(default_factory=list)
     """Configs and layers."""
     missing: list[Descriptor] = field(default_factory=list)
-    """Descriptors whose content is not in the store. What these refer to is unknown."""
+    """The descriptors whose content is not in the store."""
 
     seen: set[Digest] = field(default_factory=set)
-    """Digests of all of these."""
+    """The digests of all visited descriptors, including those with missing content."""
 
     @property
     def digests(self) -> set[Digest]:
@@ -31,7 +31,7 @@ class Content:
 
 
 def content_of(blobs: BlobStore, top: Descriptor) -> Content:
-    """Find everything below ``top``. An invalid document counts as one that refers to nothing. Blocks briefly."""
+    """Collect all content that is reachable from ``top``. An invalid manifest or index is treated as empty."""
     content = Content()
     _add(content, blobs, top, _DEPTH_MAX)
     return content

@@ -13,24 +13,24 @@ from typing import NamedTuple
 FILE_VARIABLE = "SSL_CERT_FILE"
 DIRECTORY_VARIABLE = "SSL_CERT_DIR"
 _HASHED_NAME = re.compile(r"[0-9a-f]{8}\.r?\d+")
-"""OpenSSL opens no other file of a directory, and other files may be private keys."""
+"""Matches the hashed file names that OpenSSL reads from a CA directory. Other files there may be private keys."""
 _OPENSSLDIR = re.compile(rb'OPENSSLDIR: "(/[^"\0]*)"')
 
 
 class TrustStore(NamedTuple):
-    """A file of certificates, and directories in the format of PATH. They need not exist."""
+    """A CA bundle file and a colon-separated list of CA directories. The paths need not exist."""
 
     file: str
     directories: str
 
     def paths(self) -> Iterator[str]:
-        """The files that OpenSSL may read, if they are readable."""
+        """Return the paths of the readable certificate files in this trust store."""
         hashed = (path for directory in self.directories.split(":") for path in _hashed_files(directory))
         return filter(_is_readable_file, (self.file, *hashed))
 
 
 def store_of_library(libcrypto: str) -> TrustStore:
-    """The default paths of an OpenSSL library; empty ones if it does not name its directory. Raises OSError."""
+    """Return the CA paths compiled into an OpenSSL library, or empty paths if none are found. Raises OSError."""
     match = _OPENSSLDIR.search(Path(libcrypto).read_bytes())
     if match is None:
         return TrustStore("", "")
@@ -39,7 +39,7 @@ def store_of_library(libcrypto: str) -> TrustStore:
 
 
 def store_of_environment(environment: Mapping[str, str]) -> TrustStore:
-    """The paths that the variables name. Pure."""
+    """Return the CA paths that SSL_CERT_FILE and SSL_CERT_DIR specify."""
     return TrustStore(environment.get(FILE_VARIABLE, ""), environment.get(DIRECTORY_VARIABLE, ""))
 
 

@@ -20,9 +20,9 @@ class Elf:
     """The fields of a program or library that the dynamic linker uses."""
 
     bits: int
-    """32 or 64."""
+    """The word size, either 32 or 64."""
     machine: int
-    """``e_machine``. A library fits a program if both this and ``bits`` are equal."""
+    """The CPU architecture, from the ``e_machine`` field of the ELF header."""
     interpreter: str | None
     """Path of the dynamic linker (PT_INTERP); None for libraries and static programs."""
     needed: tuple[str, ...]
@@ -39,7 +39,7 @@ class _Segment:
 
 
 def read_elf(file: BinaryIO) -> Elf | None:
-    """Read a file's dynamic section; None if the file is not ELF or is too damaged to load."""
+    """Read a file's dynamic section. Return None if the file is not a valid ELF file."""
     ident = file.read(16)
     if len(ident) < 16 or not ident.startswith(_MAGIC) or ident[4] not in (1, 2) or ident[5] not in (1, 2):
         return None

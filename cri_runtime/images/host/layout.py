@@ -1,6 +1,6 @@
-"""Plan the files of an image: copies at the same paths as on the host, with every symbolic link that leads to them.
+"""Plans which host files go into an image, and writes them as a reproducible layer.
 
-A layout is a value in memory. :func:`write` turns it into a layer. The same files give the same bytes.
+Each file keeps its host path, and every symbolic link that leads to the file is included.
 """
 
 import os
@@ -17,7 +17,7 @@ _LINKS_MAX = 40
 
 @dataclass(frozen=True)
 class Directory:
-    """A directory; owner root."""
+    """A directory owned by root."""
 
     mode: int = 0o755
 
@@ -54,7 +54,7 @@ class Layout:
         self.nodes: dict[str, Node] = {}
 
     def put(self, path: str, node: Node) -> None:
-        """Add a file and its parent directories, where nothing was added before."""
+        """Add a file and its parent directories, without replacing existing entries."""
         for parent in _parents(path):
             self.nodes.setdefault(parent, Directory())
         self.nodes.setdefault(path, node)

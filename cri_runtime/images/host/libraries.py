@@ -27,13 +27,13 @@ _TRIPLETS = {62: "x86_64-linux-gnu", 183: "aarch64-linux-gnu", 3: "i386-linux-gn
 
 @dataclass(frozen=True)
 class Closure:
-    """All files that are opened to load some objects, and the libraries that were not found."""
+    """The files that are needed to load a set of ELF objects, and the libraries that were not found."""
 
     paths: frozenset[str]
     missing: tuple[tuple[str, str], ...]
     """``(library, object that needs it)`` pairs."""
     used_cache: bool
-    """Whether a library is in a directory that only the linker's cache knows."""
+    """Whether any library could only be found through ``/etc/ld.so.cache``."""
 
 
 class Libraries:
@@ -46,7 +46,7 @@ class Libraries:
         self._elf_by_path: dict[str, Elf | None] = {}
 
     def elf(self, path: str) -> Elf | None:
-        """The dynamic section of a file; None if it is not an ELF file."""
+        """Return a file's dynamic section, or None if it is not a readable ELF file."""
         if path not in self._elf_by_path:
             try:
                 with open(path, "rb") as file:  # noqa: PTH123 (thousands of strings)
@@ -56,10 +56,10 @@ class Libraries:
         return self._elf_by_path[path]
 
     def closure(self, objects: Iterable[str], extra: Iterable[str] = (), program: str = "") -> Closure:
-        """Everything that ``objects`` (absolute paths) load, including themselves and their dynamic linkers.
+        """Find all files that are needed to load the ELF files ``objects``, which must be absolute paths.
 
-        ``extra`` are names of libraries that they open at run time. These are not reported if they are missing.
-        ``program`` is the one that opens the objects, if they are plugins. They can use its libraries and its RPATH.
+        ``extra`` lists optional libraries that are opened at run time. If the objects are plugins, ``program`` is the
+        executable that loads them, whose libraries and RPATH they inherit.
         """
         processes = []
         for path in objects:
@@ -74,7 +74,10 @@ class Libraries:
         return Closure(paths, missing, used_cache)
 
     def find(self, name: str, loader: Elf, directories: Iterable[str]) -> tuple[str, bool] | None:
-        """The file that an object like ``loader`` loads for ``name``, and whether only the cache lists it."""
+        """Find the library ``name`` for the architecture of ``loader``.
+
+        Return its path and whether ld.so.cache was needed to find it, or None if the library is missing.
+        """
         candidates = [f"{d}/{name}" for d in directories]
         defaults = [f"{d}/{name}" for d in default_directories(loader)]
         for path in candidates:
@@ -111,17 +114,17 @@ class _Process:
             self._load(real, ())  # only for the program does $ORIGIN follow symbolic links
 
     def open(self, path: str) -> None:
-        """Add an object that the program opens."""
+        """Load an ELF object as if the program had called dlopen()."""
         self._load(path, self._rpath)
 
     def open_optional(self, names: Iterable[str]) -> None:
-        """Add those of the libraries that the host has."""
+        """Load the named libraries, skipping any that are not installed."""
         for name in names:
             if self._program and (path := self._find(name, self._program, self._libraries.library_path)):
                 self.open(path)
 
     def _load(self, first: str, rpath: tuple[str, ...]) -> None:
-        """Add an object and the libraries that it needs. ``rpath``: the RPATHs of its loaders."""
+        """Load an ELF object and its dependencies. ``rpath`` is the search path that the object inherits."""
         queue = deque([(first, rpath)])
         while queue:
             path, inherited = queue.popleft()
@@ -162,7 +165,7 @@ class _Process:
 
 
 def default_directories(elf: Elf) -> tuple[str, ...]:
-    """The directories that the linker for objects like ``elf`` searches last. Debian has one per architecture."""
+    """Return the dynamic linker's default search directories for the architecture of ``elf``."""
     triplet = _TRIPLETS.get(elf.machine)
     multiarch = (f"/lib/{triplet}", f"/usr/lib/{triplet}") if triplet else ()
     return (*multiarch, *_DEFAULT_DIRECTORIES)
@@ -173,7 +176,8 @@ def _rpath_of(elf: Elf, path: str) -> tuple[str, ...]:
 
 
 def _expand(directories: tuple[str, ...], path: str) -> tuple[str, ...]:
-    """The absolute directories of an object's search path. ``..`` stays, because it may follow a symbolic link."""
+    """Expand ``$ORIGIN`` in a library search path, and drop relative directories."""
+    # ".." is not normalized away, because it may follow a symbolic link.
     expanded = (_expand_origin(directory, path) for directory in directories)
     return tuple(directory for directory in expanded if directory.startswith("/"))
 
@@ -183,7 +187,7 @@ def _expand_origin(text: str, path: str) -> str:
 
 
 def _read_cache(path: Path) -> dict[str, list[str]]:
-    """Map names to paths, from the new format of ld.so.cache. Empty if it is absent (musl) or has another format."""
+    """Parse ld.so.cache into a map of library names to paths. A missing or unsupported file gives an empty map."""
     try:
         data = path.read_bytes()
     except OSError:

@@ -30,7 +30,7 @@ from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
-"""Libraries that others open by name at run time."""
+"""Maps a library to the libraries that it loads with dlopen() at run time."""
 _TERMINFO = tuple(
     f"{directory}/terminfo/{name[0]}/{name}"
     for directory in ("/lib", "/usr/share")
@@ -43,7 +43,7 @@ _DATA = {
     "libgnutls": ("/etc/ssl/certs/ca-certificates.crt",),
     "node": ("/usr/share/nodejs/cjs-module-lexer", "/usr/share/nodejs/undici", "/usr/share/nodejs/acorn"),
 }
-"""Files that libraries and programs read, by the prefix of their names. Files that do not exist are skipped."""
+"""Maps the name prefix of a library or program to the data files that it needs. Missing files are skipped."""
 _SHELL = "/bin/sh"
 _COMPANIONS = (_SHELL, "/bin/tar")
 """Programs for every image: ``exec`` and ``system()`` need a shell, and ``ctl cp`` needs tar."""
@@ -131,9 +131,10 @@ class _Packer:
     def add_objects(
         self, paths: Sequence[str], strict: bool = True, optional: Sequence[str] = (), program: str = ""
     ) -> None:
-        """Add files with the libraries that they load, and those of the ``optional`` libraries that the host has.
+        """Add files and their shared libraries to the image, plus any ``optional`` libraries that are installed.
 
-        If ``strict``, raise HostProgramError for a missing library. ``program`` opens the files, if they are plugins.
+        If ``strict`` is set, a missing library raises HostProgramError. If the files are plugins, ``program`` is the
+        executable that loads them.
         """
         for path in paths:
             real = self.layout.add(path)
@@ -175,7 +176,10 @@ class _Packer:
         self.layout.put("/var/tmp", Directory(0o1777))
 
     def variables(self) -> dict[str, str]:
-        """The caller's variables that the packed programs need. LD_LIBRARY_PATH has only the directories in use."""
+        """Return the environment variables that the image needs.
+
+        Unused directories are dropped from LD_LIBRARY_PATH.
+        """
         used = {path.rpartition("/")[0] for path in self._objects}
         variables = {PATH_VARIABLE: ":".join(entry for entry in self._libraries.library_path if entry in used)}
         if self._trust_stores:
@@ -184,7 +188,7 @@ class _Packer:
         return {name: value for name, value in variables.items() if value}
 
     def _add_trust_store(self, default: certificates.TrustStore) -> None:
-        """Add the certificates of an OpenSSL, and those that the caller's variables name."""
+        """Add OpenSSL's default CA certificates, and the certificates in SSL_CERT_FILE and SSL_CERT_DIR."""
         for store in (default, self._callers_store):
             if store not in self._trust_stores:
                 self._trust_stores.add(store)

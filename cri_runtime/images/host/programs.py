@@ -34,7 +34,7 @@ class Program:
 
     name: str
     path: str
-    """Absolute, links not followed."""
+    """The program's absolute path, with symbolic links unresolved."""
 
 
 @dataclass(frozen=True)
@@ -45,9 +45,9 @@ class PythonHome:
     library: str
     search_path: tuple[str, ...]
     cache_tag: str
-    """``cpython-311``: the middle part of the names of compiled modules."""
+    """The interpreter's tag in the names of ``.pyc`` files, such as ``cpython-311``."""
     trust_store: TrustStore
-    """The default paths of its OpenSSL, which may be linked statically."""
+    """The default CA paths of the interpreter's OpenSSL, which may be linked statically."""
 
 
 def find_program(name: str, search: str) -> Program:
@@ -103,7 +103,7 @@ def applets_of(busybox: Program, environment: Mapping[str, str]) -> list[str]:
 
 
 def interpreter_of(path: str) -> list[str]:
-    """The words of a script's ``#!`` line; empty for other files."""
+    """Return the words of a script's ``#!`` line, or an empty list if the file has no such line."""
     with open(path, "rb") as file:  # noqa: PTH123
         line = file.read(_SHEBANG_BYTES_MAX).partition(b"\n")[0]
     return os.fsdecode(line[2:]).split() if line.startswith(b"#!") else []

@@ -1,7 +1,7 @@
-"""Keep the modification times of a layer's directories until the layer is complete.
+"""Records the modification times of a layer's directories, so that they can be set after unpacking.
 
-Creating a file changes the time of its directory, so these times are set last. More than about a thousand of them go to
-a temporary file, so that a layer of a million directories needs no more memory.
+They must be set last because creating a file updates its directory's time. Large lists spill to a temporary file, which
+bounds the memory use.
 """
 
 import os
@@ -17,10 +17,10 @@ _MEMORY_BYTES = 64 << 10
 
 
 class DirectoryTimes:
-    """Modification times by path. The latest time of a path wins. The caller closes it."""
+    """A list of directory modification times to apply later. The caller must close it."""
 
     def __init__(self, near: Path) -> None:
-        """``near``: the directory for the temporary file."""
+        """Create an empty list that spills to a temporary file in the directory ``near``."""
         self._file = tempfile.SpooledTemporaryFile(max_size=_MEMORY_BYTES, dir=str(near))  # noqa: SIM115 (closed by close)
 
     def close(self) -> None:
@@ -33,7 +33,7 @@ class DirectoryTimes:
         self._file.write(_RECORD.pack(mtime_ns, len(path)) + path)
 
     def apply(self, at: Callable[[Rel], int | None]) -> None:
-        """Set all times. ``at`` returns a descriptor of a directory, None if the directory no longer exists."""
+        """Apply the recorded times. ``at`` returns a directory's file descriptor, or None if the directory is gone."""
         self._file.seek(0)
         while record := self._file.read(_RECORD.size):
             mtime_ns, length = _RECORD.unpack(record)
