@@ -156,7 +156,7 @@ def parse_labels(texts: Iterable[str], files: Iterable[Path]) -> dict[str, str]:
 
 def parse_fields(text: str) -> list[tuple[str, str]]:
     """``KEY[=VALUE],...`` with the keys in lower case. A field with a comma is in double quotes."""
-    fields = (field.partition("=") for field in next(csv.reader([text.replace("\n", " ")])))
+    fields = (field.partition("=") for field in next(csv.reader([re.sub("[\r\n]", " ", text)])))
     return [(key.strip().lower(), value) for key, _, value in fields]
 
 
