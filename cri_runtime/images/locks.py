@@ -1,4 +1,4 @@
-"""Locks by key. A task that needs the same result as another waits for it, and then finds the work done."""
+"""Per-key asyncio locks, which keep concurrent tasks from doing the same work twice."""
 
 import asyncio
 from collections.abc import AsyncIterator, Hashable
@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 
 class KeyedLocks:
-    """One lock per key in use. If the holder fails or is canceled, the next waiter does the work."""
+    """A set of asyncio locks, one for each key, that are created on demand and dropped when unused."""
 
     def __init__(self) -> None:
         self._locks: dict[Hashable, tuple[asyncio.Lock, int]] = {}

@@ -15,10 +15,7 @@ _SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.
 
 
 def export(lower: list[Path]) -> Iterator[bytes]:
-    """Yield the merged layers (topmost first) as a tar, sorted by path. The same layers give the same bytes. Blocks.
-
-    Raises OSError.
-    """
+    """Merge the layer directories ``lower`` (topmost first) and yield a reproducible tar stream. Raises OSError."""
     with ExitStack() as cleanup:
         stack = Stack([cleanup.enter_context(Tree(path)) for path in lower])
         links: dict[tuple[int, int], str] = {}

@@ -21,7 +21,7 @@ from knarr.cri_runtime.images.layers.xattrs import XATTR_PREFIX
 
 _BLOCK = tarfile.BLOCKSIZE
 _PAX_BYTES_MAX = 8 << 10
-"""Leave longer extended headers to tarfile."""
+"""The size limit for pax extended headers in the fast parser. Larger headers are parsed by tarfile."""
 _FIELDS = struct.Struct("100s8s8s8s12s12s8sc100s6s82x155s12x")
 _PLAIN = (tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE)
 _POSIX = b"ustar\0"
@@ -31,7 +31,7 @@ _IGNORED = {"atime", "ctime", "uname", "gname", "comment"}
 
 @dataclass(slots=True)
 class Header:
-    """One entry of a layer. ``size`` is the length of the content that follows: 0 for links and directories."""
+    """The tar header of one layer entry. ``size`` is the content length, which is 0 for links and directories."""
 
     name: str
     type: bytes
@@ -43,16 +43,16 @@ class Header:
     linkname: str = ""
     device: tuple[int, int] = (0, 0)
     xattrs: dict[str, bytes] = field(default_factory=dict)
-    """The extended attributes in the tar, by their names in the file system."""
+    """The entry's extended attributes, keyed by name without the pax prefix."""
     sparse: tarfile.TarInfo | None = None
-    """For a file with holes: tarfile's entry, which knows the holes. ``size`` includes them."""
+    """The TarInfo that describes the holes of a sparse file, or None for any other entry."""
 
 
 def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
-    """Yield every entry up to the end marker. Its content comes next in ``layer``; any unread content is skipped.
+    """Yield the header of each tar entry. The caller may then read the entry's content from ``layer``.
 
-    As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file.
-    Raises UnsafeLayer if the layer is not a tar stream or ends inside a file.
+    As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file. Raises
+    UnsafeLayer if the layer is not a tar stream or ends inside a file.
     """
     if not layer.peek(1):
         return
@@ -73,7 +73,7 @@ def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
 
 
 def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
-    """Read the entry at the position of ``layer``, and set ``tar.offset`` to the next one. None at the end."""
+    """Read the next tar header and advance ``tar.offset`` past its entry. Return None at the end of the archive."""
     block = layer.peek(_BLOCK)
     if not tar.pax_headers:  # these are global headers, which apply to every entry: tarfile merges them
         header = _read_fast(layer, tar, block)
@@ -119,7 +119,7 @@ def _from_tarinfo(info: tarfile.TarInfo) -> Header:
 
 
 def _read_fast(layer: LayerReader, tar: tarfile.TarFile, block: bytes) -> Header | None:
-    """Read an entry of the usual form; None leaves it to tarfile."""
+    """Parse the next header with the fast parser. Return None if it is unusual and must be parsed by tarfile."""
     try:
         if block[156:157] != tarfile.XHDTYPE:
             return _take(layer, tar, _parse(block), _BLOCK)
@@ -146,7 +146,7 @@ def _take(layer: LayerReader, tar: tarfile.TarFile, header: Header, size: int) -
 
 
 def _parse(block: bytes) -> Header:
-    """Parse one header block. Raises ValueError, IndexError, struct.error if it does not have the usual form."""
+    """Parse one tar header block. Raises ValueError, IndexError or struct.error if its format is unsupported."""
     name, mode, uid, gid, size, mtime, _, kind, link, magic, prefix = _FIELDS.unpack(block)
     if kind not in _PLAIN or not _has_valid_checksum(block):
         raise ValueError("not plain")
@@ -157,13 +157,17 @@ def _parse(block: bytes) -> Header:
 
 
 def _has_valid_checksum(block: bytes) -> bool:
-    """Whether the checksum is correct. The lower half of Adler-32 is the sum of all bytes plus one."""
+    """Return whether a tar header's checksum is correct."""
     total = _octal(block[148:156]) - 8 * ord(" ") + sum(block[148:156])
+    # The lower half of Adler-32 is the sum of all bytes plus one.
     return zlib.adler32(block) & 0xFFFF == (total + 1) % _ADLER
 
 
 def _extend(header: Header, records: bytes) -> bool:
-    """Apply an extended header; False if it has an unknown key. Raises ValueError for a broken one."""
+    """Apply pax records to ``header``.
+
+    Return False for an unsupported record, and raise ValueError for a corrupt one.
+    """
     at = 0
     while at < len(records) and records[at]:
         length = int(records[at : records.index(b" ", at)])
@@ -177,7 +181,7 @@ def _extend(header: Header, records: bytes) -> bool:
 
 
 def _apply(header: Header, key: str, raw: bytes) -> bool:
-    """Apply one record of an extended header; False if tarfile must read it."""
+    """Apply one pax record to ``header``. Return False if the record is unsupported."""
     if key == "mtime":
         header.mtime_ns = ns_of(raw.decode("ascii"))
     elif key == "path":

@@ -43,7 +43,7 @@ class LayerReader(io.RawIOBase):
     """
 
     def __init__(self, blob: BinaryIO, ahead: int = AHEAD) -> None:
-        """``ahead``: how many chunks the thread may be ahead. 0: no thread, each read decompresses what it needs."""
+        """Read from ``blob``, prefetching up to ``ahead`` chunks in a thread. If ``ahead`` is 0, no thread is used."""
         self._blob = blob
         self._chunks = _decompress(blob)
         self._hasher = Hasher()
@@ -60,18 +60,17 @@ class LayerReader(io.RawIOBase):
         super().close()
 
     def readable(self) -> bool:
-        """True."""
         return True
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
-        """Copy bytes of the next chunk into ``buffer`` and return their number; 0 at the end."""
+        """Read into ``buffer`` and return the number of bytes, which is 0 at the end of the stream."""
         count = min(len(buffer), len(self._buffer) or self._next_chunk())
         buffer[:count] = self._buffer[:count]
         self.skip(count)
         return count
 
     def read(self, size: int = -1) -> bytes:
-        """Read ``size`` bytes, fewer only at the end; all the rest if ``size`` is negative."""
+        """Read ``size`` bytes, or fewer at the end of the stream. A negative ``size`` reads all remaining bytes."""
         if 0 <= size <= len(self._buffer):
             data = bytes(self._buffer[:size])
             self.skip(size)
@@ -101,7 +100,7 @@ class LayerReader(io.RawIOBase):
         self._position += size
 
     def piece(self, size: int) -> memoryview:
-        """Read up to ``size`` bytes of the next chunk without copying them; empty at the end."""
+        """Read up to ``size`` bytes without copying them. The result is empty at the end of the stream."""
         count = min(size, len(self._buffer) or self._next_chunk())
         piece = self._buffer[:count]
         self.skip(count)
@@ -131,7 +130,7 @@ class LayerReader(io.RawIOBase):
         return self._hasher.digest()
 
     def _next_chunk(self) -> int:
-        """Replace the rest of the current chunk by the next chunk, and return its size; 0 at the end."""
+        """Load the next chunk into the buffer and return its size, which is 0 at the end of the stream."""
         if self._worker is None:
             self._buffer = memoryview(self._unpack())
             return len(self._buffer)
@@ -141,7 +140,7 @@ class LayerReader(io.RawIOBase):
         return len(self._buffer)
 
     def _unpack(self) -> bytes:
-        """Decompress the next non-empty chunk; empty at the end. Runs in the thread if there is one."""
+        """Decompress and hash the next chunk. Return empty bytes at the end of the stream."""
         for chunk in self._chunks:
             if chunk:
                 self._hasher.update(chunk)
@@ -219,9 +218,9 @@ class LayerWriter:
         self._blob.__exit__()
 
     def add(self, entry: tarfile.TarInfo, content: BinaryIO | None = None) -> None:
-        """Append one entry; ``content`` holds ``entry.size`` bytes. Owner names are dropped, owner ids are kept.
+        """Append a tar entry and its content. User and group names are dropped, and numeric IDs are kept.
 
-        Raises OSError if ``content`` is shorter.
+        Raises OSError if ``content`` is shorter than ``entry.size``.
         """
         entry.uname = entry.gname = ""
         self._write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8"))
@@ -266,28 +265,28 @@ class LayerWriter:
 
 
 def directory_entry(name: str, mode: int = 0o755, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """The entry of a directory, for :meth:`LayerWriter.add`."""
+    """Return the tar header for a directory."""
     return _entry(name, tarfile.DIRTYPE, mode, uid, gid, mtime)
 
 
 def file_entry(
     name: str, size: int, mode: int = 0o644, uid: int = 0, gid: int = 0, mtime: float = 0
 ) -> tarfile.TarInfo:
-    """The entry of a regular file of ``size`` bytes."""
+    """Return the tar header for a regular file."""
     entry = _entry(name, tarfile.REGTYPE, mode, uid, gid, mtime)
     entry.size = size
     return entry
 
 
 def link_entry(name: str, target: str, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """The entry of a hard link to the file of an earlier entry."""
+    """Return the tar header for a hard link to an earlier entry."""
     entry = _entry(name, tarfile.LNKTYPE, mode, uid, gid, mtime)
     entry.linkname = target
     return entry
 
 
 def symlink_entry(name: str, target: str, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """The entry of a symbolic link."""
+    """Return the tar header for a symbolic link."""
     entry = _entry(name, tarfile.SYMTYPE, 0o777, uid, gid, mtime)
     entry.linkname = target
     return entry
@@ -296,7 +295,7 @@ def symlink_entry(name: str, target: str, uid: int = 0, gid: int = 0, mtime: flo
 def special_entry(
     name: str, st: os.stat_result, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0
 ) -> tarfile.TarInfo:
-    """The entry of a device or FIFO. ``st`` determines the type."""
+    """Return the tar header for the device or FIFO that ``st`` describes."""
     entry = _entry(name, _SPECIAL[stat.S_IFMT(st.st_mode)], mode, uid, gid, mtime)
     entry.devmajor, entry.devminor = os.major(st.st_rdev), os.minor(st.st_rdev)
     return entry

@@ -17,7 +17,7 @@ _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def file_bytes(layer: Path) -> int | None:
-    """The total size of a layer's regular files; None if the tree is too deep or may not be read. Blocks."""
+    """Return the total size of a layer's regular files, or None if the tree is unreadable or too deep."""
     try:
         return sum({info.st_ino: info.st_size for _, info in walk(layer) if stat.S_ISREG(info.st_mode)}.values())
     except OSError:
@@ -25,9 +25,9 @@ def file_bytes(layer: Path) -> int | None:
 
 
 def repair(layer: Path, intact: Path) -> int:
-    """Replace the missing and differing entries of ``layer`` with those of its copy ``intact``.
+    """Replace missing or damaged files in ``layer`` by moving them from the good copy ``intact``.
 
-    Returns their number. Blocks. Raises OSError.
+    Return the number of replaced entries. Raises OSError.
     """
     with Held(os.open(layer, _READ)) as damaged, Held(os.open(intact, _READ)) as source:
         return _repair_directory(damaged, source)
@@ -62,7 +62,7 @@ def _attributes(info: os.stat_result) -> tuple[int, ...]:
 
 
 def _is_equal(name: str, info: os.stat_result, first: int, second: int) -> bool:
-    """Whether two directories have the same content under a name. Both entries are of the type in ``info``."""
+    """Return whether the file ``name`` has the same content in the open directories ``first`` and ``second``."""
     if stat.S_ISLNK(info.st_mode):
         return os.readlink(name, dir_fd=first) == os.readlink(name, dir_fd=second)
     if not stat.S_ISREG(info.st_mode):

@@ -1,7 +1,7 @@
-"""Directory trees read by file descriptor, and stacks of them merged as overlayfs merges them.
+"""Reads unpacked layers through file descriptors, either singly or merged the way overlayfs merges them.
 
-A path inside an image is a tuple of names, ``("usr", "bin")``; ``()`` is the root. This module passes the kernel only
-paths with a single component, so a symbolic link in an image cannot escape its tree.
+A path inside an image is a tuple of names, such as ``("usr", "bin")``, and ``()`` is the root. Paths are opened one
+component at a time, so a symbolic link in an image cannot escape its layer.
 """
 
 import errno
@@ -28,7 +28,7 @@ _BLOCKED = (errno.ENOTDIR, errno.ELOOP)
 
 
 def split(path: str) -> Rel:
-    """Split an image path into names, without empty ones and ``.``. It keeps ``..``, which :func:`resolve` handles."""
+    """Split a path into its components, dropping empty components and ``.`` but keeping ``..``."""
     return tuple(name for name in path.split("/") if name not in ("", "."))
 
 
@@ -38,10 +38,10 @@ def is_whiteout(st: os.stat_result) -> bool:
 
 
 def resolve(path: Rel, readlink: Callable[[Rel], str | None], follow_last: bool = False) -> Rel:
-    """The canonical path of ``path`` in an image: follow links, and stop ``..`` at the root. Pure.
+    """Resolve symbolic links and ``..`` in an image path, without ever leaving the image's root.
 
-    ``readlink`` returns the target of the link at a canonical path, None if there is no link. The last component is
-    followed only with ``follow_last``. Raises UnsafeLayer for more than SYMLINKS_MAX links.
+    ``readlink`` returns a link's target, or None if the path is not a link. The last component is only followed if
+    ``follow_last`` is set. Raises UnsafeLayer if there are too many links.
     """
     resolved: list[str] = []
     todo = list(reversed(path))
@@ -73,7 +73,7 @@ def check_depth(rel: Rel) -> None:
 
 
 class Tree:
-    """A directory of this host as an image tree. Close it, or use it as a context manager."""
+    """An open host directory whose files are accessed without following symbolic links. It must be closed."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -86,9 +86,9 @@ class Tree:
         os.close(self.fd)
 
     def cached_fd(self, rel: Rel) -> int:
-        """A cached descriptor of the directory ``rel``, which the tree owns. Raises OSError.
+        """Return a cached file descriptor for the directory ``rel``, which the caller must not close. Raises OSError.
 
-        The last few descriptors stay open. Callers must call :meth:`forget` when a directory is removed or replaced.
+        Call :meth:`forget` to clear the cache whenever a directory is removed or replaced.
         """
         depth = len(rel)
         fd = self.fd
@@ -115,7 +115,10 @@ class Tree:
 
     @contextmanager
     def directory(self, rel: Rel) -> Iterator[int]:
-        """A descriptor of the directory ``rel``. Raises OSError: ENOENT, or ENOTDIR/ELOOP for another kind of file."""
+        """Open the directory ``rel`` and yield its file descriptor.
+
+        Raises OSError if it is missing or not a directory.
+        """
         fd = os.dup(self.fd)
         try:
             for name in rel:
@@ -127,7 +130,7 @@ class Tree:
             os.close(fd)
 
     def lstat(self, rel: Rel) -> os.stat_result | None:
-        """The attributes of the file itself, without following a link. None if there is no such file."""
+        """Return the lstat() result for ``rel``, or None if the file does not exist."""
         if not rel:
             return os.fstat(self.fd)
         try:
@@ -139,7 +142,7 @@ class Tree:
             raise
 
     def readlink(self, rel: Rel) -> str | None:
-        """The target of the link at ``rel``; None if there is no link."""
+        """Return the target of the symbolic link ``rel``, or None if it is not a link."""
         if not rel:
             return None
         try:
@@ -172,30 +175,31 @@ class Tree:
 
 @dataclass(frozen=True)
 class StackEntry:
-    """A file in a stack: its attributes and the tree it comes from."""
+    """A file in a stack of layers, with its stat result and the layer that contains it."""
 
     st: os.stat_result
     tree: Tree
 
     @property
     def is_dir(self) -> bool:
-        """Whether it is a directory."""
         return stat.S_ISDIR(self.st.st_mode)
 
     @property
     def is_link(self) -> bool:
-        """Whether it is a symbolic link."""
         return stat.S_ISLNK(self.st.st_mode)
 
 
 class Stack:
-    """Trees on top of one another, topmost first, merged as overlayfs merges them. Takes canonical paths."""
+    """A merged view of layer directories (topmost first) that follows the rules of overlayfs.
+
+    Except in :meth:`resolve`, the symbolic links in path arguments must already be resolved.
+    """
 
     def __init__(self, trees: Sequence[Tree]) -> None:
         self.trees = tuple(trees)
 
     def lookup(self, rel: Rel) -> StackEntry | None:
-        """Find the file at ``rel``; None if there is none. Its parents must be directories of the stack."""
+        """Return the visible file at ``rel``, or None. The parents of ``rel`` must not be symbolic links."""
         for tree in self._candidates(rel):
             st = tree.lstat(rel)
             if st is not None:
@@ -203,7 +207,7 @@ class Stack:
         return None
 
     def readlink(self, rel: Rel) -> str | None:
-        """The target of the link at ``rel`` in the merged stack; None if there is no link."""
+        """Return the target of the symbolic link ``rel``, or None if it is not a link."""
         entry = self.lookup(rel)
         return entry.tree.readlink(rel) if entry and entry.is_link else None
 
@@ -228,7 +232,7 @@ class Stack:
         return sorted(names)
 
     def _candidates(self, rel: Rel) -> Iterator[Tree]:
-        """The trees that may contribute to ``rel``, topmost first, down to the first one that hides those below it."""
+        """Yield the layers to search for ``rel``, from the top down, stopping at a layer that hides the lower layers."""
         for tree in self.trees:
             yield tree
             if self._hides(tree, rel):

@@ -43,8 +43,10 @@ class Limits:
     free_bytes: int = 1 << 30
     """Unpacked bytes that are allowed regardless of the compression ratio."""
     ratio: int = 1100
-    """Maximum ratio of unpacked to compressed bytes, beyond ``free_bytes``. Gzip reaches 1030 for zeros, of which a
-    disk image may consist. A higher ratio means a decompression bomb in another format."""
+    """The maximum compression ratio of a large layer, as a defense against decompression bombs.
+
+    It is just above 1030, the ratio that gzip reaches for a file of zeros, such as an empty disk image.
+    """
 
 
 @dataclass(frozen=True)
@@ -54,7 +56,7 @@ class Usage:
     size_bytes: int
     inodes: int
     is_exact: bool = True
-    """False if the layer has replaced some of its own files, which are counted nevertheless."""
+    """Whether the counts are exact. They are too high if the layer overwrote some of its own files."""
 
 
 def unpack(
@@ -88,7 +90,7 @@ def unpack(
 
 
 def _relocate(entry: Header, below: Rel) -> bool:
-    """Move an entry below the directory ``below``. False if the entry is the root, which stands for that directory."""
+    """Prefix the entry's path with the directory ``below``. Return False for the root entry, which must be skipped."""
     names = names_of(entry.name)
     entry.name = "/".join((*below, *names))
     if entry.type == tarfile.LNKTYPE:
@@ -110,7 +112,7 @@ class _Unpacker:
         self.size_bytes = 0
 
     def take(self, entry: Header, tar: tarfile.TarFile) -> None:
-        """Apply one entry."""
+        """Unpack one tar entry."""
         self._charge(entry)
         rel = self._upper.place(entry.name)
         if not rel:
@@ -130,11 +132,9 @@ class _Unpacker:
             raise UnsafeLayer(f'"{entry.name}": a tar header claims {entry.size} bytes')
 
     def _grow(self, entry: Header, size: int) -> None:
-        """Count unpacked bytes and check the compression ratio.
-
-        This happens after reading them, not when a header announces them: the first file of a layer may be the largest,
-        and hardly any compressed bytes have been read by then.
-        """
+        """Add ``size`` to the number of unpacked bytes, and raise UnsafeLayer if the compression ratio is too high."""
+        # Bytes are counted as they are read, not when a header announces them. Otherwise a large first file would
+        # exceed the ratio, because hardly any compressed bytes have been read by then.
         self.size_bytes += size
         if self.size_bytes > self._limits.free_bytes:
             allowed = self._limits.ratio * max(self._layer.compressed_bytes, CHUNK_BYTES)
@@ -178,7 +178,7 @@ class _Unpacker:
         self._upper.times.keep(rel, entry.mtime_ns)
 
     def _file(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
-        """Create a regular file. Its content is next in the layer."""
+        """Create a regular file, reading its content from the layer stream."""
         fd = os.open(rel[-1], _CREATE, entry.mode & 0o777, dir_fd=self._upper.at(rel[:-1]))
         try:
             if entry.sparse is not None:
@@ -281,7 +281,9 @@ class _Unpacker:
         self._upper.inodes += 1
 
     def _set_attributes(self, fd: int, entry: Header) -> None:
-        """Set owner, mode and extended attributes, in this order: a later call does not reset an earlier one."""
+        """Set the owner, then the mode, then the extended attributes, because chown clears setuid bits and
+        capabilities.
+        """
         check_owner(entry.name, entry.uid, entry.gid)
         uid, gid = PRIVILEGES.owner(entry.uid, entry.gid)
         os.fchown(fd, uid, gid)

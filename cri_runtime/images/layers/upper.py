@@ -36,17 +36,14 @@ _KNOWN_DIRECTORIES_MAX = 1024
 _WHITEOUTS_MAX = 4096
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
-"""The layers below, topmost first; or a function that returns them, and may block until they are unpacked."""
+"""The lower layers' directories (topmost first), or a function that waits for them and then returns them."""
 
 
 class Upper:
-    """The directory ``target``, on top of ``lowers``. The caller closes it.
-
-    Invariant: a path in ``_known_directories`` is a directory of this tree, not a link.
-    """
+    """The directory into which a layer is unpacked, on top of its lower layers. The caller must close it."""
 
     def __init__(self, target: Path, lowers: Below, implied_ns: int) -> None:
-        """``implied_ns``: the modification time of directories that have no entry of their own."""
+        """Open ``target``. Directories without their own tar entry get the modification time ``implied_ns``."""
         self._open = ExitStack()
         self.tree = self._open.enter_context(Tree(target))
         self.inodes = 0
@@ -54,23 +51,28 @@ class Upper:
         self._lowers = lowers
         self._implied_ns = implied_ns
         self.inexact, self.owner = _probe_file_defaults(self.tree.fd)
-        """The defaults of new files: which bits of their mode must be set explicitly, and their owner. Not setting
-        the others saves a quarter of the CPU time for a layer with many small files."""
+        """The mode bits that need an explicit chmod on new files, and the default owner of new files.
+
+        Skipping unnecessary chmod and chown calls saves a quarter of the CPU time for a layer with many small files.
+        """
         self.times = DirectoryTimes(target.parent)
         self._open.callback(self.times.close)
+        # Invariant: each of these paths is a real directory in this layer, never a symbolic link.
         self._known_directories: set[Rel] = {()}
         self._hidden: list[tuple[Rel, bool]] = []
-        """Whiteouts to apply once the layers below are known; True: an opaque directory."""
+        """The pending whiteouts, as pairs of a path and whether it is an opaque directory."""
         self._last = _ROOT
-        """The parent directory of the last entry, as text and as a path. The next entry usually has the same one, which
-        saves a fifth of the CPU time for a layer with many small files."""
+        """A cache of the previous tar entry's parent directory, as text and as a resolved path.
+
+        Consecutive entries usually share a parent, so this saves a fifth of the CPU time for many small files.
+        """
 
     def close(self) -> None:
-        """Close the trees."""
+        """Close all open directories and temporary files."""
         self._open.close()
 
     def finish(self) -> None:
-        """Apply the pending whiteouts, then the directories' times, which creating files has changed."""
+        """Apply the pending whiteouts, and then set the directories' modification times."""
         if self._hidden:
             _ = self._lower  # the first access applies them
         self.times.apply(self._maybe_at)
@@ -110,11 +112,13 @@ class Upper:
 
     @cached_property
     def stack(self) -> Stack:
-        """This layer on top of those below."""
+        """The merged view of this layer and its lower layers."""
         return Stack([self.tree, *self._lower.trees])
 
     def at(self, rel: Rel) -> int:
-        """A descriptor of the upper directory ``rel``. Its parents must exist and not be links."""
+        """Return a cached file descriptor for this layer's directory ``rel``, whose path must contain no symbolic
+        links.
+        """
         return self.tree.cached_fd(rel)
 
     def _maybe_at(self, rel: Rel) -> int | None:
@@ -146,17 +150,12 @@ class Upper:
         self._known_directories.add(rel)
 
     def is_known_directory(self, rel: Rel) -> bool:
-        """Whether ``rel`` and all its parents are directories of the upper tree.
-
-        Then links in the layers below do not matter.
-        """
+        """Return whether ``rel`` and all its parents are real directories in this layer."""
         return ".." not in rel and self._maybe_at(rel) is not None
 
     def readlink(self, rel: Rel) -> str | None:
-        """The target of the link at ``rel``, in this layer or one below; None if there is no link.
-
-        Read the layers below only if this layer has nothing there: they may not be unpacked yet.
-        """
+        """Return the target of the symbolic link ``rel`` in the merged layers, or None if it is not a link."""
+        # Check this layer first, because the lower layers may not be unpacked yet.
         present = self.tree.lstat(rel)
         if present is not None and not is_whiteout(present):
             return self.tree.readlink(rel) if stat.S_ISLNK(present.st_mode) else None
@@ -177,7 +176,10 @@ class Upper:
         self.note(rel)
 
     def mkdir(self, rel: Rel, mode: int, hide: bool) -> None:
-        """Create an upper directory. ``hide``: replace a whiteout by it, and make it opaque to hide the same files."""
+        """Create a directory in this layer.
+
+        If ``hide`` is set, the directory replaces a whiteout and is made opaque.
+        """
         parent = self.at(rel[:-1])
         if hide:
             os.unlink(rel[-1], dir_fd=parent)
@@ -196,10 +198,9 @@ class Upper:
         self.times.keep(rel, self._implied_ns or below.st.st_mtime_ns)
 
     def track_setgid(self, mode: int) -> None:
-        """Record the mode of a directory.
+        """Stop relying on the default owner and mode of new files if a directory's ``mode`` has the setgid bit.
 
-        With the set-group-ID bit, new files in it inherit its group, and new directories also the bit. So from then on
-        owner and mode are always set explicitly.
+        Files in such a directory inherit its group, and subdirectories also inherit the bit.
         """
         if mode & stat.S_ISGID:
             self.inexact = 0o7777
@@ -219,7 +220,7 @@ class Upper:
         self._last = _ROOT
 
     def replace_with_directory(self, rel: Rel, mode: int) -> bool:
-        """Create a directory where a file exists. False if that file is a directory, which stays."""
+        """Replace the file at ``rel`` with a directory. Return False if ``rel`` already is a directory."""
         present = self.tree.lstat(rel)
         if present is not None and stat.S_ISDIR(present.st_mode):
             return False
@@ -259,7 +260,7 @@ class Upper:
             os.setxattr(fd, OPAQUE_XATTR, b"y")
 
     def _whiteout(self, rel: Rel) -> None:
-        """Hide what the layers below have at ``rel``, and keep what this layer has there."""
+        """Hide the lower layers' files at ``rel``, without removing this layer's own files."""
         if self._lower.lookup(rel) is None:
             return
         present = self.tree.lstat(rel)
@@ -273,8 +274,8 @@ class Upper:
 def _probe_file_defaults(dir_fd: int) -> tuple[int, tuple[int, int] | None]:
     """Determine the default mode and owner of a new file in the open directory ``dir_fd``.
 
-    Returns the mode bits that must be set explicitly, because the umask or an access control list may remove them, and
-    the owner; None if the owner is not known in advance.
+    Return the mode bits that need an explicit chmod, because the umask or an ACL may clear them, and the owner's (uid,
+    gid). The owner is None if it cannot be predicted.
     """
     if os.fstat(dir_fd).st_mode & stat.S_ISGID:
         return 0o7777, None

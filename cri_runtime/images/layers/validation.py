@@ -1,4 +1,4 @@
-"""Check the headers of untrusted tar entries. Pure; every error names the entry."""
+"""Validates the headers of untrusted tar entries."""
 
 import os
 import tarfile
@@ -49,7 +49,7 @@ def hidden_name(path: str, name: str) -> str:
 
 
 def target_of(name: str, linkname: str) -> str:
-    """The target of the symbolic link ``name``, which may be any path. Raises UnsafeLayer if it is invalid."""
+    """Validate and return the target of the symbolic link ``name``. Raises UnsafeLayer."""
     if not linkname or "\0" in linkname or len(linkname) > _PATH_BYTES_MAX:
         raise UnsafeLayer(f'"{name}": invalid link target')
     return linkname

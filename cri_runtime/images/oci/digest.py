@@ -11,7 +11,7 @@ _FORM = re.compile(r"(sha256|sha512):([0-9a-f]+)\Z")
 
 
 class Digest(str):
-    """``algorithm:hex`` of registered algorithms. Raises InvalidDigest for any other text."""
+    """A content digest of the form ``sha256:<hex>`` or ``sha512:<hex>``. Any other text raises InvalidDigest."""
 
     __slots__ = ()
 
@@ -43,7 +43,7 @@ class Digest(str):
 
 
 class Hasher:
-    """Running digest of a stream."""
+    """Computes a digest incrementally."""
 
     def __init__(self, algorithm: str = "sha256") -> None:
         self.algorithm = algorithm
