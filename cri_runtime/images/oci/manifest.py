@@ -53,7 +53,7 @@ class Platform:
         return "/".join(filter(None, (self.os, self.architecture, self.variant)))
 
     def fits(self, target: "Platform") -> bool:
-        """Whether a program for this platform runs on ``target``. Without a variant it runs on all variants."""
+        """Return whether programs for this platform run on ``target``. An empty variant matches all variants."""
         return (self.os, self.architecture) == (target.os, target.architecture) and (
             not self.variant or self.variant in compatible_variants(target.architecture, target.variant)
         )
@@ -76,12 +76,12 @@ class Platform:
 
 @dataclass(frozen=True)
 class Descriptor:
-    """A typed, sized pointer to a blob (descriptor.md)."""
+    """An OCI content descriptor, which refers to a blob by media type, digest and size."""
 
     media_type: str
     digest: Digest
     size: int
-    """Bytes of the blob."""
+    """The blob's size in bytes."""
     platform: Platform | None = None
     annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
     artifact_type: str = ""
@@ -89,7 +89,7 @@ class Descriptor:
     """Other places to download the blob from, for a layer that registries may not distribute ("foreign")."""
 
     def to_json(self) -> dict[str, Any]:
-        """The specification's JSON form."""
+        """Return the descriptor as OCI JSON."""
         out: dict[str, Any] = {"mediaType": self.media_type, "digest": str(self.digest), "size": self.size}
         if self.artifact_type:
             out["artifactType"] = self.artifact_type
@@ -112,13 +112,13 @@ class Manifest:
     config: Descriptor
     layers: tuple[Descriptor, ...]
     subject: Descriptor | None = None
-    """The manifest that this one refers to."""
+    """The manifest that this manifest is attached to, for example as a signature."""
     artifact_type: str = ""
-    """Empty for an image."""
+    """The OCI artifact type, or an empty string for an image."""
     annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def to_bytes(self) -> bytes:
-        """The bytes to hash and store; equal manifests give equal bytes."""
+        """Serialize the manifest as canonical JSON."""
         return dump(
             {
                 "schemaVersion": 2,
@@ -131,7 +131,7 @@ class Manifest:
 
 @dataclass(frozen=True)
 class Index:
-    """Several images behind one name, one per platform; also the response of the referrers API."""
+    """An OCI image index, which lists an image's manifests for each platform, or the referrers of a manifest."""
 
     media_type: str
     manifests: tuple[Descriptor, ...]
@@ -169,7 +169,7 @@ class Index:
 
 
 def _best_variant(entries: Sequence[Descriptor], target: Platform) -> Descriptor | None:
-    """The entry with the best variant that runs on ``target``; the first one if several are equal."""
+    """Return the first entry with the highest CPU variant that runs on ``target``, or None."""
     order = (*compatible_variants(target.architecture, target.variant), "")
     fitting = [(order.index(e.platform.variant), e) for e in entries if e.platform and e.platform.fits(target)]
     return min(fitting, key=lambda row: row[0])[1] if fitting else None
@@ -177,7 +177,7 @@ def _best_variant(entries: Sequence[Descriptor], target: Platform) -> Descriptor
 
 @dataclass(frozen=True)
 class HistoryEntry:
-    """One build instruction of the image. ``empty_layer``: the instruction created no layer."""
+    """One build step in an image's history. ``empty_layer`` is true if the step created no layer."""
 
     created: str
     created_by: str
@@ -185,7 +185,7 @@ class HistoryEntry:
     empty_layer: bool = False
 
     def to_json(self) -> dict[str, Any]:
-        """The specification's JSON form."""
+        """Return the history entry as OCI JSON."""
         out: dict[str, Any] = {"created": self.created, "created_by": self.created_by}
         if self.comment:
             out["comment"] = self.comment
@@ -196,24 +196,24 @@ class HistoryEntry:
 
 @dataclass(frozen=True)
 class ImageConfig:
-    """How to run an image, and what its layers are (config.md). ``extra`` keeps unknown fields."""
+    """An OCI image config, with the image's run settings and layers. Unknown fields are kept in ``extra``."""
 
     os: str = "linux"
     architecture: str = ""
     variant: str = ""
     created: str = EPOCH
-    """RFC 3339."""
+    """The creation time in RFC 3339 format."""
     author: str = ""
     user: str = ""
     env: tuple[str, ...] = ()
-    """``NAME=value`` entries."""
+    """The environment variables, as ``NAME=value`` strings."""
     entrypoint: tuple[str, ...] | None = None
     cmd: tuple[str, ...] | None = None
     working_dir: str = ""
     stop_signal: str = ""
     volumes: tuple[str, ...] = ()
     exposed_ports: tuple[str, ...] = ()
-    """Entries such as ``8080/tcp``."""
+    """The exposed ports, such as ``8080/tcp``."""
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     shell: tuple[str, ...] | None = None
     healthcheck: Mapping[str, Any] | None = field(default=None, hash=False)
@@ -223,7 +223,7 @@ class ImageConfig:
     history: tuple[HistoryEntry, ...] = ()
     extra: Mapping[str, Any] = field(default_factory=dict, hash=False)
     args_escaped: bool = False
-    """BuildKit sets this flag with every CMD. It has an effect only on Windows."""
+    """Docker's ArgsEscaped flag, which BuildKit sets with every CMD. It only has an effect on Windows."""
 
     @property
     def environment(self) -> dict[str, str]:
@@ -236,7 +236,7 @@ class ImageConfig:
         return Platform(self.os, self.architecture, self.variant)
 
     def to_bytes(self) -> bytes:
-        """The bytes whose digest is the image's id; equal configs give equal bytes."""
+        """Serialize the config as canonical JSON. The digest of the result is the image ID."""
         out: dict[str, Any] = {
             **self.extra,
             "created": self.created,
@@ -277,7 +277,7 @@ def _to_list(value: Sequence[str] | None) -> list[str] | None:
 
 
 def dump(value: object) -> bytes:
-    """JSON with one canonical form: sorted keys, no spaces."""
+    """Serialize a value as canonical JSON, with sorted keys and no whitespace."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -292,7 +292,7 @@ def load_json(data: bytes) -> Any:
 
 
 def chain_ids(diff_ids: Sequence[Digest]) -> list[Digest]:
-    """The chain id of every prefix of ``diff_ids`` (config.md#layer-chainid)."""
+    """Return the OCI chain ID of each layer, given the layers' diff IDs from the bottom up."""
     chain: list[Digest] = []
     for diff_id in diff_ids:
         chain.append(_chain_id(chain[-1], diff_id) if chain else diff_id)
@@ -305,7 +305,7 @@ def _chain_id(parent: Digest, diff_id: Digest) -> Digest:
 
 
 def parse_document(data: bytes, media_type: str = "") -> Manifest | Index:
-    """Parse a manifest or an index. The media type decides which it is, else its fields. Raises InvalidManifest."""
+    """Parse a manifest or an index, telling them apart by media type or by their fields. Raises InvalidManifest."""
     body = _object(data, "manifest")
     kind = body.get("mediaType") or media_type
     if body.get("schemaVersion") != 2:
@@ -331,7 +331,7 @@ def _subject(body: dict[str, Any]) -> Descriptor | None:
 
 
 def _artifact_type(body: dict[str, Any], config: Descriptor) -> str:
-    """The artifact type: ``artifactType``, else the config's media type. Empty for an image."""
+    """Return ``artifactType``, falling back to the config's media type. For an image, return an empty string."""
     if config.media_type in CONFIGS or not config.media_type:
         return ""
     return str(body.get("artifactType") or config.media_type)

@@ -23,7 +23,7 @@ _BARE_ID = re.compile(r"[0-9a-f]{64}\Z")
 
 @dataclass(frozen=True)
 class Reference:
-    """A full reference. After :meth:`with_default_tag` it has a tag, a digest, or both."""
+    """A parsed image reference, such as ``docker.io/library/nginx:1``."""
 
     domain: str
     """Registry host and port, by default ``docker.io``."""
@@ -34,7 +34,7 @@ class Reference:
 
     @property
     def name(self) -> str:
-        """``domain/path``, the repository."""
+        """The full repository name, without a tag or digest."""
         return f"{self.domain}/{self.path}"
 
     def __str__(self) -> str:
@@ -58,7 +58,7 @@ class Reference:
         return self if self.tag or self.digest else replace(self, tag=DEFAULT_TAG)
 
     def by_digest(self, digest: Digest) -> "Reference":
-        """The same repository at ``digest``, without tag."""
+        """Return a reference to ``digest`` in the same repository."""
         return Reference(self.domain, self.path, None, digest)
 
 
@@ -80,7 +80,7 @@ def parse(text: str) -> Reference:
 
 
 def normalize(text: str) -> Reference:
-    """:func:`parse`, with the default tag. Raises InvalidReference."""
+    """Parse an image reference, adding ``latest`` if it has no tag or digest. Raises InvalidReference."""
     return parse(text).with_default_tag()
 
 

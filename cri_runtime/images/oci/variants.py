@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 _ORDERED = {"amd64": ("v1", "v2", "v3", "v4"), "arm": ("v5", "v6", "v7", "v8"), "arm64": ("v8", "v9")}
-"""In ascending order: each variant also runs programs for the variants before it."""
+"""The variants of each architecture, oldest first. Each variant can run programs built for older variants."""
 _DEFAULT_VARIANTS = {"amd64": "v1", "arm": "v7", "arm64": "v8"}
 """The variant that is assumed if none is specified."""
 _AMD64_FEATURES = {
@@ -19,14 +19,14 @@ _AMD64_FEATURES = {
 
 
 def compatible_variants(architecture: str, variant: str) -> tuple[str, ...]:
-    """The variants whose programs run on a CPU of ``variant``, the best first. Pure."""
+    """Return the variants whose programs run on a CPU of ``variant``, newest first."""
     target = variant or _DEFAULT_VARIANTS.get(architecture, "")
     order = _ORDERED.get(architecture, ())
     return order[: order.index(target) + 1][::-1] if target in order else (target,)
 
 
 def amd64_level(features: Iterable[str]) -> str:
-    """The level of a CPU with these features, as Linux names them. Pure."""
+    """Return the x86-64 microarchitecture level (``v1`` to ``v4``) for the CPU flags from /proc/cpuinfo."""
     level = "v1"
     present = set(features)
     for name, needed in _AMD64_FEATURES.items():
@@ -38,7 +38,7 @@ def amd64_level(features: Iterable[str]) -> str:
 
 @cache
 def host_cpu_level() -> str:
-    """The level of this host's CPU, which must be amd64."""
+    """Return the x86-64 microarchitecture level of this host's CPU, such as ``v3``."""
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()
     except OSError:

@@ -24,28 +24,28 @@ class ImageRow:
     manifest: Descriptor
     removed: bool = False
     tagged_ns: int = 0
-    """When it last got a tag; 0 if it never did, or before this was recorded."""
+    """The time when the image was last tagged, or 0 if that is unknown."""
 
 
 @dataclass(frozen=True)
 class ArtifactRow:
-    """An artifact, or a referrer: any manifest with a subject.
+    """The catalog entry of an OCI artifact, or of any manifest that has a ``subject`` field.
 
-    It is kept while it has a name or its subject is in the store. If it is an image's manifest, it is kept as long as
-    the image.
+    The entry is kept while it has a name or its subject is in the store. The entry for an image's manifest is kept as
+    long as the image.
     """
 
     manifest: Descriptor
-    """Includes the artifact type and annotations, as in the referrers API."""
+    """The manifest's descriptor, including the artifact type and annotations."""
     subject: Digest | None = None
 
 
 @dataclass(frozen=True)
 class NameRow:
-    """The target of a full reference: the image, and the index or manifest that has this name in the registry."""
+    """The catalog entry of an image name, with the image ID and the manifest or index that the name points to."""
 
     image_id: Digest
-    """For an artifact: the digest of its manifest."""
+    """The image ID, or the manifest digest if the name belongs to an artifact."""
     target: Descriptor
 
 
@@ -59,7 +59,7 @@ class Table:
     images: Mapping[Digest, ImageRow] = field(default_factory=dict)
     names: Mapping[str, NameRow] = field(default_factory=dict)
     artifacts: Mapping[Digest, ArtifactRow] = field(default_factory=dict)
-    """By the digest of the manifest."""
+    """The artifacts, keyed by manifest digest."""
 
     def names_of(self, image_id: Digest) -> list[str]:
         """The sorted names of an image."""
@@ -72,12 +72,12 @@ class Table:
 
     @property
     def manifests_of_images(self) -> dict[Digest, Digest]:
-        """Map the manifest of every image, and the manifest or index behind each of its names, to the image's id."""
+        """A map from the digests of image manifests and indexes to their image IDs."""
         targets = {row.target.digest: row.image_id for row in self.names.values() if row.image_id in self.images}
         return {row.manifest.digest: image_id for image_id, row in self.images.items()} | targets
 
     def lacks_part_of(self, other: "Table") -> bool:
-        """Whether a name, an image or an artifact of ``other`` is gone or marked as removed."""
+        """Return whether this table has fewer names, images or artifacts than ``other``."""
         return any(mine < theirs for mine, theirs in zip(self._sizes(), other._sizes(), strict=True))
 
     def _sizes(self) -> tuple[int, ...]:
@@ -92,12 +92,12 @@ class Table:
         referrers: Iterable[ArtifactRow] = (),
         tagged_ns: int = 0,
     ) -> "Table":
-        """Add an image and names for it. A name that belonged to another image moves.
+        """Return a table with the image and its names added. Names are taken from other images if necessary.
 
-        ``referrers`` has the image's manifest or index if that has a subject. An image that is already in the table
-        keeps its manifest: another manifest may list the same layers in another compression.
+        ``referrers`` contains entries for the image's manifest or index, if they have a ``subject`` field.
         """
         rows = {name: NameRow(image_id, target) for name, target in names.items()}
+        # An existing image keeps its manifest, because the new manifest may list differently compressed layers.
         current = self.images.get(image_id, ImageRow(manifest))
         artifacts = {**self.artifacts, **{row.manifest.digest: row for row in referrers}}
         images = {**self.images, image_id: ImageRow(current.manifest, tagged_ns=tagged_ns or current.tagged_ns)}
@@ -125,9 +125,10 @@ class Table:
         return replace(self, names={name: row for name, row in self.names.items() if name not in removed})
 
     def without_image(self, image_id: Digest, keep_removed: bool) -> "Table":
-        """Remove an image, its names, and its entries as a referrer.
+        """Return a table without the image, its names and its artifact entries.
 
-        ``keep_removed``: keep the image's row and mark it as removed, for a container that still uses the image.
+        If ``keep_removed`` is set, the image's row stays and is only marked as removed, so containers can keep using
+        the image.
         """
         names = {name: row for name, row in self.names.items() if row.image_id != image_id}
         owners = self.manifests_of_images
@@ -140,7 +141,7 @@ class Table:
 
 
 def load(path: Path) -> Table:
-    """Read the table, empty if there is no file. Raises OSError, and ValueError for a file that is not a catalog."""
+    """Read the catalog, or return an empty table if the file is missing. Raises OSError or ValueError."""
     try:
         body = json.loads(path.read_bytes())
     except FileNotFoundError:

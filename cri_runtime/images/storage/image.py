@@ -24,20 +24,17 @@ class Image:
     repo_tags: tuple[str, ...]
     """Full names with a tag."""
     repo_digests: tuple[str, ...]
-    """Full names with the digest in a registry."""
+    """The image's names of the form ``repository@digest``."""
     size_bytes: int
     """Unpacked bytes of all layers."""
     config: ImageConfig
     layers: tuple[Layer, ...]
-    """Lowest first."""
+    """The image's layers, from the bottom up."""
     manifest: Descriptor
 
     @property
     def is_own(self) -> bool:
-        """Whether a name of the image did not come from a registry.
-
-        The image was then built, loaded or tagged here, and may be the only copy.
-        """
+        """Whether the image has a tag that was created locally, in which case no registry may have a copy."""
         known = {name.partition("@")[0] for name in self.repo_digests}
         return any(name.rpartition(":")[0] not in known for name in self.repo_tags)
 
@@ -47,13 +44,13 @@ class Artifact:
     """Content that is stored and transferred like an image but is not one, such as a chart, a signature or an SBOM."""
 
     manifest: Descriptor
-    """With its artifact type and annotations."""
+    """The manifest's descriptor, including the artifact type and annotations."""
     names: tuple[str, ...]
     """Full names, with a tag or digest."""
     subject: Digest | None
     """The manifest that this artifact refers to."""
     size_bytes: int
-    """Total size of its blobs."""
+    """The total size of the artifact's blobs."""
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ _ID_PREFIX = re.compile(r"(?:sha256:)?([0-9a-f]{1,64})\Z")
 
 
 def find_name(table: Table, reference: str) -> str | None:
-    """The full name in the table for a short or full ``reference``; None if there is none."""
+    """Return the fully qualified form of ``reference``, or None if the catalog does not contain that name."""
     try:
         name = parse(reference)
     except InvalidReference:
@@ -23,9 +23,9 @@ def find_name(table: Table, reference: str) -> str | None:
 
 
 def find_name_or_pinned(table: Table, reference: str) -> str | None:
-    """Like ``find_name``, but REPOSITORY@DIGEST also finds a tag of that repository whose target has the digest.
+    """Look up an image name. REPOSITORY@DIGEST also matches a tag in that repository that points to the digest.
 
-    A loaded image gets no name with a digest, because such a name means that a registry has a copy.
+    This is needed for images loaded from an archive, which usually have only tags in the catalog.
     """
     if (name := find_name(table, reference)) or "@" not in reference:
         return name

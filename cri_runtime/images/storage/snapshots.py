@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 
 _KEY_HEX_DIGITS = 32
 _WORKER_BYTES_MIN = 1 << 18
-"""Smaller blobs are unpacked in a thread, which takes less time than starting a process."""
+"""The minimum blob size for unpacking in a worker process. For smaller blobs, a thread is faster."""
 
 
 @dataclass(frozen=True)
@@ -53,24 +53,24 @@ class Snapshot:
     size_bytes: int
     inodes: int
     is_synced: bool = False
-    """False if an earlier release has unpacked it."""
+    """Whether the files were flushed to disk after unpacking, which older releases did not do."""
     file_bytes: int | None = None
-    """The size of its regular files on disk. Unlike ``size_bytes`` it omits files that the layer itself replaces."""
+    """The total size of the layer's regular files on disk, excluding files that the layer itself overwrote."""
 
 
 StartCallback = Callable[[], None]
 
 
 async def _already_unpacked() -> None:
-    """The default for ``below``: the layers below are already unpacked."""
+    """Return immediately. This is the default callback that waits for the lower layers."""
 
 
 def _do_nothing() -> None:
-    """The default for ``on_start``: do nothing."""
+    """Do nothing. This is the default ``on_start`` callback."""
 
 
 class Snapshots:
-    """Unpacked layers below one directory. One process owns it."""
+    """A directory of unpacked layers, owned by a single process."""
 
     def __init__(self, root: Path, blobs: BlobStore, limits: Limits | None = None) -> None:
         """Open or create the directory. Remove half-unpacked layers of a killed process."""
@@ -79,12 +79,12 @@ class Snapshots:
         self._blobs = blobs
         self._limits = limits
         self.workers = Workers()
-        """While their ``working()`` is active, layers are unpacked in parallel processes."""
+        """The pool of processes that unpack layers in parallel during a pull."""
         self._locks = KeyedLocks()
         self._known: dict[Digest, Snapshot] = {}
         self._checked: set[Digest] = set()  # those whose files this process has found to have the right size
         self.fresh: set[Digest] = set()
-        """Chain ids unpacked since the owner last cleared this set. :meth:`sweep` keeps them."""
+        """The chain IDs of recently unpacked layers, which garbage collection keeps until this set is cleared."""
         make_directory(self._dir, 0o700)
         cleanup.clear(self._unpacking)
         _remove_trees(p for p in self._dir.iterdir() if p.is_dir() and not p.with_suffix(".json").exists())
@@ -94,7 +94,7 @@ class Snapshots:
         return self._dir / chain_id.hex[:_KEY_HEX_DIGITS]
 
     def get(self, chain_id: Digest) -> Snapshot | None:
-        """The snapshot of a chain id; None if it is not unpacked."""
+        """Return the snapshot for a chain ID, or None if the layer is not unpacked."""
         if chain_id not in self._known:
             snapshot = self._load(self.path(chain_id))
             if snapshot is None or snapshot.chain_id != chain_id:
@@ -108,7 +108,7 @@ class Snapshots:
         return snapshot is not None and (snapshot.is_synced or chain_id in self._checked)
 
     async def _is_intact(self, snapshot: Snapshot, verify: bool) -> bool:
-        """False if the snapshot must be compared with its blob."""
+        """Return whether the snapshot can be trusted without comparing it with its layer blob."""
         if verify and not snapshot.is_synced:
             return False
         if snapshot.chain_id not in self._checked and (verify or not snapshot.is_synced):
@@ -168,11 +168,13 @@ class Snapshots:
     async def _unpack_in_process(
         self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, on_start: StartCallback
     ) -> Snapshot:
-        """Like :meth:`_unpack`, in a worker process."""
+        """Unpack a layer in a worker process, and install the resulting snapshot."""
         scratch = self._scratch()
         job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits())
         try:
-            async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
+            # The slot stays held during a retry. Otherwise a higher layer could take it and wait forever for this
+            # layer.
+            async with self.workers.slots:
                 on_start()
                 usage, actual = await self._run_with_retry(job, below)
             # The slot is free, so the next layer is unpacked while this one waits for the disk.
@@ -182,7 +184,7 @@ class Snapshots:
                 await in_thread(_remove_trees, [scratch])
 
     async def _run_with_retry(self, job: Job, below: Below) -> tuple[Usage, Digest]:
-        """Run a job, and once more if its process is killed, for example by the OOM killer."""
+        """Run an unpack job, retrying once if the worker process is killed, for example by the OOM killer."""
         try:
             async with self.workers.one() as worker:
                 return await worker.unpack(job, below)
@@ -239,14 +241,14 @@ class Snapshots:
         return snapshot
 
     def all(self, omit: Iterable[Digest] = ()) -> Iterator[Snapshot]:
-        """Every complete snapshot, in arbitrary order. The records of the chain ids in ``omit`` are not read."""
+        """Yield all complete snapshots in arbitrary order, except for the chain IDs in ``omit``."""
         omitted = {f"{chain_id.hex[:_KEY_HEX_DIGITS]}.json" for chain_id in omit}
         for name in {*os.listdir(self._dir)} - omitted:  # noqa: PTH208 - a Path for each takes ten times as long
             if name.endswith(".json") and (snapshot := self._load(self._dir / name.removesuffix(".json"))):
                 yield snapshot
 
     def sweep(self, keep: set[Digest]) -> int:
-        """Remove every snapshot whose chain id is neither in ``keep`` nor fresh; returns the bytes freed. Blocks."""
+        """Remove the snapshots that are not in ``keep`` or ``self.fresh``, and return the number of bytes freed."""
         unused = [s for s in self.all(omit=keep) if s.chain_id not in self.fresh and not self._locks.held(s.chain_id)]
         for snapshot in unused:
             self._known.pop(snapshot.chain_id, None)

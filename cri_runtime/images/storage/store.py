@@ -53,7 +53,7 @@ Hold = Callable[[Iterable[Digest]], Awaitable[None]]
 
 
 class ImageStore:
-    """The images below one directory. One process and one event loop own it. Reading methods never block for long."""
+    """A directory of images, owned by a single process and event loop. Lookups never block for long."""
 
     def __init__(self, root: Path, limits: Limits | None = None) -> None:
         """Open or create the store. Raises OSError, and ValueError for a catalog of another release."""
@@ -62,9 +62,9 @@ class ImageStore:
         self.blobs = BlobStore(root)
         self.snapshots = Snapshots(root, self.blobs, limits)
         self.root_sources: list[Callable[[], Iterable[Digest]]] = []
-        """Functions that return more blobs and chain ids for sweeps to keep. The build cache adds one."""
+        """Callbacks that return additional digests for garbage collection to keep, such as those of the build cache."""
         self.make_room: Callable[[], None] = lambda: None
-        """Called in a thread before a removal, whose new catalog needs space on a disk that may be full."""
+        """A callback that frees disk space before a removal, so that the catalog can be rewritten on a full disk."""
         self._catalog = root / "catalog.json"
         self._table = catalog.load(self._catalog)
         self._writing = asyncio.Lock()
@@ -90,26 +90,27 @@ class ImageStore:
         return self._image(find_image(self._table, reference, removed))
 
     def images(self) -> list[Image]:
-        """All images, newest first, without those whose manifest or config cannot be read."""
+        """Return all images, newest first, skipping any whose manifest or config is unreadable."""
         rows = self._table.images.items()
         images = [image for image_id, row in rows if not row.removed and (image := self._maybe_image(image_id))]
         return sorted(images, key=lambda image: (image.config.created, image.id), reverse=True)
 
     def artifacts(self) -> list[Artifact]:
-        """All artifacts that have a name or no subject, sorted by name. :meth:`referrers` lists the others."""
+        """Return the artifacts sorted by name, except for unnamed artifacts that are attached to another manifest."""
         rows = self._table.artifacts.items()
         artifacts = [self._artifact(digest) for digest, row in rows if not row.subject or self._table.names_of(digest)]
         return sorted(artifacts, key=lambda artifact: (artifact.names, artifact.manifest.digest))
 
     def maybe_artifact(self, reference: str) -> Artifact | None:
-        """The artifact with this name or digest; None if there is none. Raises InvalidReference as :meth:`get`."""
+        """Return the artifact with this name or digest, or None."""
         digest = find_artifact(self._table, reference)
         return None if digest is None else self._artifact(digest)
 
     def referrers(self, reference: str, artifact_type: str = "") -> list[Descriptor]:
-        """The referrers of the image or artifact with this name or id, all or those of one artifact type.
+        """Return the OCI referrers of an image or artifact, optionally filtered by artifact type.
 
-        For the name of an index: the referrers of the index and of this node's image in it. Raises as :meth:`get`.
+        If ``reference`` points to an index, the referrers of both the index and the local image are returned. Raises
+        the same errors as :meth:`get`.
         """
         descriptors = [d for subject in self.subjects(reference) for d in self._table.referrers_of(subject)]
         return [d for d in descriptors if not artifact_type or d.artifact_type == artifact_type]
@@ -119,18 +120,18 @@ class ImageStore:
         return self._table.referrers_of(subject)
 
     def subjects(self, reference: str) -> list[Digest]:
-        """The manifests that a name refers to: the index, if there is one, and the image or artifact itself."""
+        """Return the digests of the reference's index, if any, and of its image or artifact manifest."""
         artifact = self.maybe_artifact(reference)
         manifest = artifact.manifest if artifact else self.get(reference).manifest
         return [*dict.fromkeys((self.top(reference, manifest).digest, manifest.digest))]
 
     def top(self, reference: str, manifest: Descriptor) -> Descriptor:
-        """The manifest or index behind ``reference`` if that is a name; else ``manifest``."""
+        """Return the manifest or index that ``reference`` points to, or ``manifest`` if it is not a known name."""
         name = find_name_or_pinned(self._table, reference)
         return self._table.names[name].target if name else manifest
 
     def target(self, name: Reference) -> Descriptor | None:
-        """The manifest or index, as the registry sent it, behind a full name; None if the name is unknown."""
+        """Return the manifest or index that a fully qualified name points to, or None if the name is unknown."""
         row = self._table.names.get(str(name))
         return row.target if row else None
 
@@ -146,7 +147,7 @@ class ImageStore:
         return [self.snapshots.path(layer.chain_id) for layer in reversed(layers)]
 
     def usage(self) -> DiskUsage:
-        """Bytes and inodes of blobs and snapshots. Blocks briefly."""
+        """Return the disk space and inodes that blobs and unpacked layers use."""
         size, count = self.blobs.usage()
         snapshots = [*self.snapshots.all()]
         return DiskUsage(size + sum(s.size_bytes for s in snapshots), count + sum(s.inodes for s in snapshots))
@@ -161,7 +162,7 @@ class ImageStore:
         self._pins.setdefault(find_image(self._table, image_id, removed=True), set()).add(holder)
 
     def unpin(self, image_id: str, holder: str) -> None:
-        """Undo :meth:`pin`. Idempotent, and the image need not exist."""
+        """Record that container ``holder`` no longer uses the image. Unknown images and holders are ignored."""
         for key, holders in list(self._pins.items()):
             if key == image_id or image_id in ("", key.hex):
                 holders.discard(holder)
@@ -176,10 +177,11 @@ class ImageStore:
 
     @asynccontextmanager
     async def holding(self, digests: Iterable[Digest] = ()) -> AsyncIterator[Hold]:
-        """Protect everything stored during the block from sweeps, as well as the given blobs and chain IDs.
+        """Protect ``digests``, and everything that is stored during the block, from garbage collection.
 
         To add an image, enter the block before first reading the store, and leave it once the image is added. The
-        block's value is a function that protects more digests: await it before checking whether they exist.
+        context manager yields an async function that protects further digests. Call that function before checking
+        whether they exist.
         """
         held: list[Digest] = []
 
@@ -222,7 +224,7 @@ class ImageStore:
         return self._image(image_id)
 
     def _with_subject(self, documents: Iterable[Descriptor]) -> list[catalog.ArtifactRow]:
-        """The catalog rows of those ``documents`` that are referrers."""
+        """Return catalog entries for the documents that have a ``subject`` field."""
         parsed = (
             (descriptor, parse_document(self.blobs.read(descriptor.digest), descriptor.media_type))
             for descriptor in documents
@@ -230,9 +232,10 @@ class ImageStore:
         return [_row(descriptor, document) for descriptor, document in parsed if document.subject]
 
     async def add_config(self, config: ImageConfig, layers: Sequence[Descriptor], names: Iterable[str]) -> Image:
-        """Create an image from a config and stored layers, and add it under full names. The caller holds the layers.
+        """Create an image from a config and stored layers, and add it under the fully qualified ``names``.
 
-        Raises as :meth:`add`.
+        The caller must protect the layers from garbage collection with :meth:`holding`. Raises the same errors as
+        :meth:`add`.
         """
         documents = ImageDocuments.of(config, layers)
         descriptor = documents.descriptor
@@ -244,18 +247,19 @@ class ImageStore:
             return await self.add(descriptor, dict.fromkeys(names, descriptor))
 
     async def put_config(self, config: ImageConfig, layers: Sequence[Descriptor]) -> Descriptor:
-        """Store a config and a manifest for stored layers, without adding an image. The caller holds the layers.
+        """Store a config and a manifest for stored layers, without adding an image to the catalog.
 
-        Raises OSError.
+        The caller must protect the layers from garbage collection with :meth:`holding`. Raises OSError.
         """
         documents = ImageDocuments.of(config, layers)
         await in_thread(documents.put, self.blobs)
         return documents.descriptor
 
     async def add_artifact(self, manifest: Descriptor, names: Mapping[str, Descriptor]) -> Artifact:
-        """Add a stored artifact, or any manifest with a subject, with or without full names. The caller holds it.
+        """Add a stored artifact to the catalog under ``names``, which may be empty.
 
-        Raises InvalidManifest, BlobNotFound, OSError.
+        The caller must protect its blobs from garbage collection with :meth:`holding`. Raises InvalidManifest,
+        BlobNotFound or OSError.
         """
         document = parse_document(self.blobs.read(manifest.digest), manifest.media_type)
         row = _row(manifest, document)
@@ -287,11 +291,10 @@ class ImageStore:
         await self._commit(change)
 
     async def remove(self, reference: str, force: bool = False) -> Removal:
-        """Remove a name, and the image with its last tag, like ``docker rmi``.
+        """Remove an image name, and also the image if that was its last tag, like ``docker rmi``.
 
-        An id removes the image if it has at most one tag; ``force`` removes it with all its tags. Raises as
-        :meth:`get`, and ImageInUse if a container uses the image. With ``force`` only the names of such an image are
-        removed.
+        Raises ImageInUse if a container uses the image, or if ``reference`` is the ID of an image with several tags.
+        ``force`` overrides both checks, but keeps the content of an image that is in use.
         """
         removal = Removal()
 
@@ -345,9 +348,10 @@ class ImageStore:
         return Removal((*image.repo_tags, *image.repo_digests), () if in_use else (image.id,), freed)
 
     async def prune(self, unused: bool = False, among: Collection[str] = ()) -> Removal:
-        """Remove unused images without a tag, or with ``unused`` all unused images; then sweep.
+        """Remove untagged images that no container uses, and free their disk space.
 
-        ``among``: remove only images with these ids. Empty means all images.
+        If ``unused`` is set, tagged images are removed too. If ``among`` is not empty, only those image IDs are
+        considered.
         """
         pruned: list[Image] = []
 
@@ -508,7 +512,7 @@ def _row(manifest: Descriptor, document: Manifest | Index) -> catalog.ArtifactRo
 
 
 def artifact_type_of(document: Manifest | Index) -> str:
-    """The artifact type as the referrers API reports it: the manifest's own, else the media type of its config."""
+    """Return the artifact type as the referrers API reports it, falling back to the config's media type."""
     return document.artifact_type or (document.config.media_type if isinstance(document, Manifest) else "")
 
 

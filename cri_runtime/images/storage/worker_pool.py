@@ -22,7 +22,7 @@ _EXIT_TIMEOUT_S = 5.0
 _COMMAND = (sys.executable, "-P", "-X", "utf8", "-m", "knarr.cri_runtime.images.worker")
 
 Below = Callable[[], Awaitable[None]]
-"""Returns when the layers below are unpacked."""
+"""An async callback that waits until the lower layers are unpacked."""
 
 
 class WorkerLost(OSError):
@@ -45,13 +45,13 @@ class Workers:
 
     def __init__(self) -> None:
         self.slots = asyncio.Semaphore(min(os.cpu_count() or 1, _COUNT_MAX))
-        """A caller of :meth:`one` must hold a slot."""
+        """A semaphore that limits the number of busy workers. Acquire it before reserving a worker."""
         self._idle: list[_Worker] = []
         self._users = 0
 
     @asynccontextmanager
     async def working(self) -> AsyncIterator[None]:
-        """Allow processes during the block. They are stopped when the last such block exits."""
+        """Enable the pool for the duration of the block. The workers are stopped when the last such block exits."""
         self._users += 1
         try:
             yield
@@ -69,7 +69,7 @@ class Workers:
 
     @asynccontextmanager
     async def one(self) -> AsyncIterator["_Worker"]:
-        """Reserve a process for the block, within :meth:`working`. If the block fails, the process is killed."""
+        """Reserve a worker process for the duration of the block. If the block raises, the process is killed."""
         worker = self._idle.pop() if self._idle else await _Worker.start()
         try:
             yield worker
@@ -96,7 +96,7 @@ class _Worker:
         return cls(process, *await asyncio.open_connection(sock=parent_socket))
 
     async def end(self) -> None:
-        """Kill the process. The caller removes what it was writing."""
+        """Kill the process. The caller must remove any partially unpacked layer."""
         self._writer.close()
         self._process.kill()
         await wait_for_exit(self._process)

@@ -20,17 +20,17 @@ from knarr.storage.files import replace_file
 log = logging.getLogger(__name__)
 
 REPORT_S_MAX = 5.0
-"""How long a prune waits for the kubelet, before it uses the stored names."""
+"""How long an image prune waits for the kubelet to list the workloads' images before it uses the stored list."""
 
 
 class WorkloadImages:
-    """The names for one image store."""
+    """Tracks the images that the cluster's workloads reference, so that pruning keeps them."""
 
     def __init__(self, store: ImageStore) -> None:
         self._store = store
         self._path = store.root / "workload-images.json"
         self._names: list[str] | None = []
-        """None while they are unknown, because their file is damaged."""
+        """The image names that workloads reference, or None if the stored list is corrupt."""
         self._requested = self._reported = self._kubelets = 0
         self._changed = asyncio.Condition()
         self._is_closed = False
@@ -44,7 +44,7 @@ class WorkloadImages:
         self._stored = self._names
 
     def ids(self) -> set[Digest]:
-        """The images of the store that have one of the names. While the names are unknown, that may be any."""
+        """Return the IDs of the images that workloads reference, or of all images if the stored list is corrupt."""
         if self._names is None:
             return {image.id for image in self._store.images()}
         ids = set()
@@ -54,7 +54,7 @@ class WorkloadImages:
         return ids
 
     async def refresh(self) -> None:
-        """Get the current names from the kubelet, if one is connected."""
+        """Ask the kubelet, if it is connected, which images the workloads currently reference."""
         with suppress(TimeoutError):
             async with asyncio.timeout(REPORT_S_MAX), self._changed:
                 self._requested = number = self._requested + 1
@@ -62,7 +62,7 @@ class WorkloadImages:
                 await self._changed.wait_for(lambda: self._reported >= number or not self._kubelets)
 
     async def report(self, names: Iterable[str], prune: int = 0) -> None:
-        """Replace the names. ``prune`` is the number that :meth:`prunes` has yielded, or 0."""
+        """Store the image names that the kubelet reported. ``prune`` is the number of the request it answers, or 0."""
         async with self._changed:
             self._names = sorted(names)
             self._reported = max(self._reported, min(prune, self._requested))
@@ -76,13 +76,13 @@ class WorkloadImages:
                     log.warning("cannot store the images of workloads", extra={"cause": str(err)})
 
     async def aclose(self) -> None:
-        """Stop the iterations over :meth:`prunes`."""
+        """End the kubelets' streams of prune requests."""
         async with self._changed:
             self._is_closed = True
             self._changed.notify_all()
 
     async def prunes(self) -> AsyncGenerator[int, None]:
-        """Yield the number of each prune that waits for a :meth:`report`. The caller counts as a connected kubelet."""
+        """Yield a sequence number whenever an image prune needs the kubelet to call :meth:`report`."""
         seen = self._requested
         self._kubelets += 1
         try:
