@@ -26,7 +26,10 @@ from knarr.cri_runtime.linux.process import prctl
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
 THREAD_BYTES_MIN = 32 << 20
-"""A blob of this size is decompressed in a thread. It usually finishes last, when the other cores are idle."""
+"""The minimum blob size for decompressing in a separate thread.
+
+Such a large layer usually finishes last, when the other CPU cores are idle.
+"""
 
 
 def main() -> None:

@@ -21,7 +21,10 @@ WAITING = (False, "NetworkPluginNotReady", "the control plane has not assigned a
 
 
 class AssignedNetwork:
-    """See :class:`Network`. ``make`` creates the network for a CIDR; ``record`` is the file that stores the CIDR."""
+    """A pod network that is created once the control plane has assigned the node's pod CIDR.
+
+    ``make`` creates the underlying network for a CIDR, and ``record`` is the file that stores the CIDR.
+    """
 
     is_pod_independent = True
 
@@ -47,7 +50,7 @@ class AssignedNetwork:
         return self._inner
 
     async def assign(self, pod_cidr: str) -> None:
-        """Accept a pod CIDR, once. A different one is rejected, since pods use the first. Raises NetworkError."""
+        """Set up the network with ``pod_cidr``. Raises NetworkError if a different CIDR was already assigned."""
         try:
             requested = str(IPv4Network(pod_cidr))
         except ValueError as err:
@@ -65,50 +68,50 @@ class AssignedNetwork:
         await network.reconcile(self._live)
 
     async def setup(self) -> None:
-        """See :class:`Network`."""
+        """Set up the network. Raises NetworkError if no pod CIDR is assigned yet."""
         await self._network.setup()
 
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """See :class:`Network`."""
+        """Connect a pod to the network."""
         return await self._network.attach(sandbox_id, netns, pod, port_mappings)
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """See :class:`Network`."""
+        """Replace a pod's host ports."""
         await self._network.publish(sandbox_id, port_mappings)
 
     async def make_private(self, sandbox_id: str) -> None:
-        """See :class:`Network`."""
+        """Let other hosts reach a sandbox only through its host ports."""
         await self._network.make_private(sandbox_id)
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
-        """See :class:`Network`."""
+        """Disconnect a pod from the network."""
         if self._inner is not None:
             await self._inner.detach(sandbox_id, netns)
 
     async def reconcile(self, live: set[str]) -> None:
-        """See :class:`Network`."""
+        """Free the resources of sandboxes that are not in ``live``, as soon as a pod CIDR is assigned."""
         self._live = live
         if self._inner is not None:
             await self._inner.reconcile(live)
 
     def ready(self) -> tuple[bool, str, str]:
-        """See :class:`Network`."""
+        """Return the status, reason and message of CRI's NetworkReady condition."""
         return self._inner.ready() if self._inner is not None else WAITING
 
     async def keep(self) -> None:
-        """See :class:`Network`."""
+        """Wait for the pod CIDR, and then keep repairing the network until canceled."""
         await self._assigned.wait()
         await self._network.keep()
 
     async def teardown(self) -> None:
-        """See :class:`Network`."""
+        """Remove the network and the stored pod CIDR."""
         if self._inner is not None:
             await self._inner.teardown()
             self._record.unlink(missing_ok=True)
 
     async def aclose(self) -> None:
-        """See :class:`Network`."""
+        """Close the underlying network, if it was created."""
         if self._inner is not None:
             await self._inner.aclose()

@@ -47,8 +47,11 @@ from knarr.cri_runtime.images.storage.store import ImageStore
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"
 _INDEX = "dev.knarr.image.index"
-"""The digest of the index behind a name. The entry itself is the image's manifest, because the store may lack the
-index's other platforms, and some programs refuse an incomplete index."""
+"""The annotation in a saved archive that records the digest of an image's multi-platform index.
+
+The archive lists the image's manifest instead of the index, because the store may lack the other platforms, and some
+programs reject an incomplete index.
+"""
 _REFERRERS_TAG_PREFIXES = tuple(f"{algorithm}-" for algorithm in ALGORITHMS)
 _LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 _ENTRIES_MAX = 100_000
@@ -64,16 +67,16 @@ class _SaveEntry:
     manifest: Descriptor
     image: Image | None
     digests: frozenset[Digest]
-    """The blobs to save for it."""
+    """The digests of the blobs to save."""
     names: Mapping[str, Descriptor] = field(default_factory=dict)
-    """Each with the manifest or index behind it."""
+    """Maps each image name to the manifest or index that it points to."""
 
 
 def select_for_save(store: ImageStore, references: Sequence[str], referrers: bool = False) -> list[_SaveEntry]:
-    """Find what to save for these references. Raises as ``store.get``.
+    """Resolve references to the images and artifacts to save. Raises the same errors as ``store.get``.
 
-    An image chosen by name is saved under that name only; one chosen by id is saved without a name.
-    ``referrers``: include the images' referrers, recursively.
+    An image selected by name is saved under that name only, and an image selected by ID is saved without a name. If
+    ``referrers`` is set, OCI referrers are included recursively.
     """
     selected: dict[Digest, _SaveEntry] = {}
     for reference in references:
@@ -212,7 +215,7 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
 
 @dataclass(frozen=True)
 class _Files:
-    """The content of the archive: blobs of the files by path, targets of the links by path."""
+    """The files of a loaded archive, as maps from paths to blob digests and to link targets."""
 
     blobs: Mapping[str, Digest]
     links: Mapping[str, str]
@@ -259,11 +262,11 @@ def _ingest_file(store: ImageStore, tar: tarfile.TarFile, entry: tarfile.TarInfo
 
 
 _NamedImage = tuple[Descriptor, dict[str, Descriptor]]
-"""A manifest, and its names with the manifest or index behind each."""
+"""A manifest, paired with a map from its names to the manifest or index that each name points to."""
 
 
 def _images(store: ImageStore, files: _Files, stored_layers: Mapping[Digest, Descriptor]) -> list[_NamedImage]:
-    """The images that the archive's OCI index lists, or without one docker's manifest.json."""
+    """Return the images in the archive's OCI index, falling back to Docker's manifest.json."""
     index = files.find("index.json")
     manifest = files.find("manifest.json")
     if index is not None and files.find("oci-layout") is not None:
@@ -303,7 +306,7 @@ def _layout_images(store: ImageStore, index: object) -> Iterator[_NamedImage]:
 
 
 def _top_of(store: ImageStore, entry: Descriptor, manifest: Descriptor) -> Descriptor:
-    """The index through which an entry refers to the image of ``manifest``; without one, ``manifest``."""
+    """Return the multi-platform index that an archive entry belongs to, or ``manifest`` if there is no such index."""
     digest = Digest(entry.annotations.get(_INDEX, entry.digest))
     if digest == manifest.digest or digest not in store.blobs or store.blobs.size(digest) > MANIFEST_BYTES_MAX:
         return manifest
@@ -328,7 +331,7 @@ def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:
 
 
 def _annotated_names(annotations: Mapping[str, str], digest: Digest) -> list[str]:
-    """The image name in the annotations of an index entry: a full name, or a reference name if it is not just a tag."""
+    """Return the image name from an index entry's annotations as a list, which is empty if there is only a bare tag."""
     name = annotations.get(_FULL_NAME) or annotations.get(_REF_NAME, "")
     if _FULL_NAME not in annotations and not (":" in name or "/" in name):
         return []

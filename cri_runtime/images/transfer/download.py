@@ -25,7 +25,7 @@ _CHUNK_BYTES = 1 << 18
 
 
 class _RangeRefused(Exception):
-    """The registry or a proxy does not send the rest of a blob."""
+    """The registry or a proxy did not honor the Range request that resumes a download."""
 
 
 async def download(blobs: BlobStore, remote: Remote, url: str, blob: Descriptor, report: Report) -> None:
@@ -94,7 +94,7 @@ async def _request_rest(remote: Remote, url: str, blob: Descriptor, writer: Blob
 
 
 def _continues_at(response: aiohttp.ClientResponse, offset: int) -> bool:
-    """Whether a response has the whole blob, or its bytes from ``offset`` on without added compression."""
+    """Return whether the response contains either the whole blob or the unencoded range starting at ``offset``."""
     if response.status != 206:
         return response.status == 200
     content_range = response.headers.get("Content-Range", "").lower().removeprefix("bytes").strip()
@@ -102,5 +102,5 @@ def _continues_at(response: aiohttp.ClientResponse, offset: int) -> bool:
 
 
 def _claims_whole_blob(response: aiohttp.ClientResponse) -> bool:
-    """Whether the end of the body is the end of the blob, rather than that of a range or of the connection."""
+    """Return whether this is a 200 response whose length is explicit, so that truncation would have been detected."""
     return response.status == 200 and (response.content_length is not None or "Transfer-Encoding" in response.headers)

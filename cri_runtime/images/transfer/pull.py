@@ -52,7 +52,7 @@ OUTAGE_S = 60.0
 """How long a pull waits for a registry that stops responding. Docker waits for 50 seconds."""
 
 _HEAD_STATUSES = (200, 400, 404, 405, 406, 415, 501)
-"""Accepted status codes of a HEAD request for a manifest. After all but 200 a GET follows, whose error has a reason."""
+"""The status codes that a manifest HEAD request tolerates. After a failure, a GET request obtains the error details."""
 _ENTRIES_MAX = 20
 _REFERRER_DEPTH_MAX = 5
 _REFERRERS_MAX = 1000
@@ -64,7 +64,7 @@ class _Resolved:
 
     remote: Remote
     target: Descriptor
-    """The manifest or index that has the name in the registry."""
+    """The manifest or index that the image name points to in the registry."""
     manifest: Descriptor
     document: Manifest
 
@@ -111,10 +111,10 @@ class Puller:
     async def pull_base(
         self, name: str, platform: Platform | None = None, auth: Auth | None = None, report: Report = ignore_progress
     ) -> Image:
-        """Like :meth:`pull`, for the base image of a build.
+        """Pull the base image of a build.
 
-        An index's image for another platform is named only by its own digest. The tag and the digest of the index
-        still refer to the image that runs on this host.
+        If another platform's image is selected from an index, it is stored only under its own digest. The tag therefore
+        keeps pointing to the image that runs on this host.
         """
         reference = normalize(name)
         host = Platform.host()
@@ -183,7 +183,7 @@ class Puller:
         return image
 
     async def check_login(self, registry: str, auth: Auth) -> None:
-        """Verify credentials with a registry, spelled as in image names. Raises RegistryDenied if they are invalid."""
+        """Verify credentials with a registry such as ``docker.io``. Raises RegistryDenied if they are invalid."""
         await check_login(self._session, self._registries, registry, auth)
 
     async def referrers(self, name: str, artifact_type: str = "", auth: Auth | None = None) -> list[Descriptor]:
@@ -199,7 +199,7 @@ class Puller:
             return await self._first(reference, auth, list_at, ignore_progress)
 
     async def resolve(self, name: str, auth: Auth | None = None) -> tuple[Descriptor, list[Platform]]:
-        """The manifest or index that a name has in the registry, and its platforms. Raises as :meth:`pull`."""
+        """Look up an image name in its registry, and return its manifest or index descriptor and its platforms."""
         reference = normalize(name)
 
         async def resolve_at(remote: Remote) -> tuple[Descriptor, list[Platform]]:
@@ -285,9 +285,9 @@ class Puller:
         raise InvalidManifest(f"{reference.familiar}: its indexes are nested too deeply")
 
     async def _unchanged_digest(self, remote: Remote, reference: Reference, hold: Hold) -> Digest | None:
-        """The digest that the name has in the store, if it has the same one in the registry; else None.
+        """Return the locally stored digest for ``reference`` if the registry reports the same digest, or else None.
 
-        Uses HEAD, because Docker Hub limits pulls per hour and counts each GET of a manifest as one.
+        This uses HEAD, because Docker Hub counts each GET of a manifest against its rate limit.
         """
         known = self._store.target(reference)
         if known is None:
@@ -304,7 +304,7 @@ class Puller:
     async def _select_entry(
         self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
     ) -> Descriptor:
-        """The entry of an index for a platform. For entries without a platform, read it from their image configs."""
+        """Select the index entry for ``platform``. If entries do not declare a platform, check their image configs."""
         selected = index.choose(platform)
         without_platform = [entry for entry in index.images if entry.platform is None]
         if selected.platform is not None or len(index.images) == 1:
@@ -329,7 +329,10 @@ class Puller:
     async def _manifest(
         self, remote: Remote, selector: str, what: str, expected: Digest | None, may_reuse: bool = True
     ) -> tuple[Descriptor, bytes]:
-        """Download a manifest or index and store it, unless the store has the ``expected`` one and ``may_reuse``."""
+        """Download and store a manifest or index.
+
+        If ``may_reuse`` is set, a stored copy of ``expected`` is used instead.
+        """
         if may_reuse and expected is not None and expected in self._store.blobs:
             data = await asyncio.to_thread(self._store.blobs.read, expected)
             return Descriptor(_media_type(data, ""), expected, len(data)), data
@@ -416,7 +419,7 @@ class Puller:
 
 
 async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[bytes, str]:
-    """The body and content type of a manifest or index. Requests it again if the connection is lost."""
+    """Download a manifest or index, retrying after lost connections, and return its body and content type."""
     import aiohttp
 
     url = remote.url(f"manifests/{selector}")

@@ -92,7 +92,7 @@ class Pusher:
 
     @staticmethod
     async def _has_manifest(remote: Remote, top: Descriptor, reference: Reference) -> bool:
-        """Whether the registry has the document under this tag. If so, it also has everything that it refers to."""
+        """Return whether the reference already points to ``top`` in the registry, so that nothing needs to be pushed."""
         url = remote.url(f"manifests/{reference.tag or top.digest}")
         headers = {"Accept": top.media_type}
         async with remote.request(
@@ -101,7 +101,7 @@ class Pusher:
             return response.status == 200 and response.headers.get("Docker-Content-Digest", "") == top.digest
 
     async def _send(self, remote: Remote, content: Content, reference: Reference, report: Report) -> None:
-        """Send the blobs, then the documents. The top document is last, so the tag moves only after a full upload."""
+        """Upload the blobs and then the manifests. The tag is updated last, once everything else is uploaded."""
         top = content.documents[-1]
         async with self._store.holding(content.digests):
             slots = asyncio.Semaphore(_PARALLEL)
@@ -113,7 +113,10 @@ class Pusher:
             await self._manifest(remote, top, reference.tag or top.digest, reference)
 
     def _content(self, source: str, manifest: Descriptor) -> Content:
-        """The content to send: the name's target, which may be an index, if it is complete; otherwise the image."""
+        """Return the content to push.
+
+        This is the whole index if all of it is stored locally, or else the single image.
+        """
         try:
             top = self._store.target(normalize(source))
         except InvalidReference:  # an id
@@ -144,7 +147,10 @@ class Pusher:
 
     @staticmethod
     async def _exists(remote: Remote, blob: Descriptor) -> bool:
-        """Whether the repository has the blob. An unclear response counts as no: the upload reports any real error."""
+        """Return whether the repository has the blob.
+
+        A 403 or 405 counts as missing, since the upload reports real errors.
+        """
         url = remote.url(f"blobs/{blob.digest}")
         async with remote.request(
             "HEAD", url, blob.digest, actions=_PUSH, accept_status=(200, 403, 404, 405)
@@ -170,9 +176,10 @@ class Pusher:
             return await self._begin(remote, blob)
 
     def _repository_with(self, blob: Digest, reference: Reference) -> str | None:
-        """Another repository of the same registry that has the blob, because an image was pulled from or pushed to it.
+        """Return another repository in the same registry that is known to contain the blob, or None.
 
-        Choose the one with the most similar path, which these credentials are most likely to have access to.
+        The repository with the most similar path is preferred, because the same credentials most likely have access to
+        it.
         """
         repositories = {
             name.path
@@ -191,7 +198,7 @@ class Pusher:
         return remote.absolute(location, remote.url_of(response))
 
     async def _upload_with_retries(self, remote: Remote, location: str, blob: Descriptor, report: Report) -> None:
-        """Upload a blob. After a lost connection start a new upload: the old one would append the second try."""
+        """Upload a blob. Each retry starts a new upload session, because the old session would append duplicate data."""
         for attempt in range(_ATTEMPTS - 1):
             try:
                 return await self._upload(remote, location, blob, report)
@@ -286,11 +293,11 @@ _PUSH = "pull,push"
 _ACCEPTED = (200, 201, 202, 204)
 """Status codes for success. The specification says 201, but registries differ."""
 _TOO_LARGE = (400, 404, 405, 411, 413, 415, 416, 501)
-"""Status codes of registries that refuse a monolithic upload. For any other cause, the chunked upload fails too."""
+"""The status codes with which registries reject a single-request upload. A chunked upload is tried next."""
 _HEAD_STATUSES = (200, 400, 404, 405, 406)
-"""Accepted status codes of a HEAD request for a manifest. All but 200 mean that it is absent or has another type."""
+"""The status codes that a manifest HEAD request tolerates. Any code but 200 means that the manifest must be pushed."""
 
 
 def _with_digest(location: str, digest: Digest) -> str:
-    """Append the digest to the location. The rest may be signed and stays unchanged."""
+    """Append the ``digest`` parameter to an upload URL, without re-encoding the URL, which may be signed."""
     return f"{location}{'&' if '?' in location else '?'}digest={quote(digest)}"

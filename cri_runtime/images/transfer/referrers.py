@@ -15,16 +15,16 @@ from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, OCI_INDEX,
 _TAG_CHARACTERS = 64
 _PAGES_MAX = 100
 _NO_API = (400, 404, 405, 406, 501)
-"""How registries without the API respond. The specification says 404."""
+"""The status codes that indicate a registry without the referrers API. The specification requires 404."""
 
 
 def referrers_tag(subject: Digest) -> str:
-    """The tag of the referrers tag schema."""
+    """Return the fallback tag under which the referrers of ``subject`` are listed, such as ``sha256-<hex>``."""
     return f"{subject.algorithm[:32]}-{subject.hex[:_TAG_CHARACTERS]}"
 
 
 async def list_referrers(remote: Remote, subject: Digest, artifact_type: str = "") -> list[Descriptor]:
-    """The referrers of ``subject``, all or those of one artifact type. Raises RegistryError, InvalidManifest."""
+    """List the referrers of ``subject``, optionally filtered by type. Raises RegistryError or InvalidManifest."""
     first = remote.url(f"referrers/{subject}")
     if artifact_type:
         first += f"{'&' if '?' in first else '?'}artifactType={quote(artifact_type, safe='')}"
