@@ -41,9 +41,9 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Reques
 log = logging.getLogger(__name__)
 
 INTERFACE = "eth%d"
-"""The name of the pod's device: the kernel gives it the first free number."""
+"""The name pattern for a pod's network interface. The kernel fills in the first free number."""
 CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
-"""The ranges of all nodes' pods, of services and of load balancers. Pods reach them without masquerade."""
+"""The cluster's pod, Service and load balancer CIDRs. Pod traffic to these ranges is not masqueraded."""
 
 POOLS = ("addresses", "addresses6")
 """The directories with the records of IPv4 and IPv6 addresses."""
@@ -58,10 +58,11 @@ T = TypeVar("T")
 
 
 class BridgeNetwork:
-    """The network of a node whose pods are ports of ``bridge``, with addresses of ``pod_cidr``. See :class:`Network`.
+    """A pod network that connects pods to a Linux bridge and assigns them addresses from ``pod_cidr``.
 
-    ``state_dir`` holds the records; ``mtu`` 0 takes the default route's. The subnets of ``user`` replace
-    ``pod_cidr``. With ``host``, the node has its own host network namespace.
+    Allocations are stored in ``state_dir``. If ``mtu`` is 0, the default route's MTU is used. ``user`` configures a
+    user-defined Docker network, whose subnets replace ``pod_cidr``. ``host`` gives the node a separate namespace for
+    its hostNetwork pods.
     """
 
     is_pod_independent = True
@@ -111,12 +112,12 @@ class BridgeNetwork:
     # --- the contract ------------------------------------------------------------------------------------------------
 
     async def assign(self, pod_cidr: str) -> None:
-        """Do nothing: the pod CIDR is configured."""
+        """Do nothing, because this network's pod CIDR is fixed."""
 
     async def setup(self) -> None:
-        """Create or adopt the bridge, its address and its table; read the records. Raises NetworkError.
+        """Create or reuse the bridge and its nftables table, and load the stored allocations. Raises NetworkError.
 
-        When it fails the node is not ready, and each attach tries again.
+        After a failure, the network is not ready, and the setup is retried whenever a pod is attached.
         """
         try:
             await self._run(self._setup)
@@ -130,8 +131,10 @@ class BridgeNetwork:
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """Give the namespace ``eth0`` with an address, a default route, its host ports, and loopback. Raises
-        NetworkError, having left nothing behind; so does cancellation."""
+        """Set up a pod's ``eth0``, address, default route, host ports and loopback interface.
+
+        Raises NetworkError. All changes are rolled back after an error or a cancellation.
+        """
         return await self.join(sandbox_id, netns, port_mappings=port_mappings, lineage=pod.lineage)
 
     async def join(
@@ -143,8 +146,10 @@ class BridgeNetwork:
         port_mappings: Iterable[PortMapping] = (),
         lineage: str = "",
     ) -> Attachment:
-        """As :meth:`attach`, with a choice of addresses and of the device's name. A user's network sets no default
-        route, since the namespace may be in several."""
+        """Connect a network namespace to the bridge, optionally with specific addresses and an interface name.
+
+        A user-defined Docker network sets no default route, because a container may be in several networks.
+        """
         if not self._state[0]:
             await self.setup()
         try:
@@ -154,8 +159,7 @@ class BridgeNetwork:
             raise
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Replace the host ports of an attached pod, or of one in the node's own host network. Raises NetworkError; the
-        pod may then have none."""
+        """Replace a pod's host ports. If this raises NetworkError, the pod may be left without any host ports."""
         if not self._state[0]:
             await self.setup()
         await self._run(self._publish, sandbox_id, list(port_mappings))
@@ -179,16 +183,16 @@ class BridgeNetwork:
             await self._run(self._reconcile, live)
 
     def addresses_of(self, owner: str) -> list[str]:
-        """The addresses of ``owner``. Call it while no other operation runs."""
+        """Return the IP addresses of ``owner``. This must not run concurrently with other operations."""
         return [str(address) for pool in self._pools if (address := pool.address_of(owner))]
 
     @property
     def has_ipv6(self) -> bool:
-        """Whether its members also get an IPv6 address."""
+        """Whether the network assigns IPv6 addresses in addition to IPv4 addresses."""
         return len(self._pools) > 1
 
     def ready(self) -> tuple[bool, str, str]:
-        """CRI's NetworkReady condition: status, reason, message."""
+        """Return the status, reason and message of CRI's NetworkReady condition."""
         if self._state[0] and (conflict := self._route_conflict):
             return False, "NetworkPluginNotReady", conflict
         return self._state
@@ -198,14 +202,14 @@ class BridgeNetwork:
         await repair_forever({self.table: self})
 
     async def repair(self, with_forwarding: bool = True) -> None:
-        """Restore the bridge, and the host's forwarding in its IP versions. Raises NetworkError."""
+        """Restore the bridge's configuration and, optionally, IP forwarding on the host. Raises NetworkError."""
         if self._state[0]:
             await self._run(self._repair, with_forwarding)
 
     async def check_filters(self, known: list[Table] | None) -> list[Table] | None:
-        """Restore the table, and the rules in other firewalls. Raises OSError.
+        """Restore the bridge's nftables table and its accept rules in other firewalls. Raises OSError.
 
-        ``known`` are those firewalls as the check of another bridge has just returned them, or None.
+        Return the other firewalls' tables. Pass them as ``known`` for the next bridge, to avoid reading them again.
         """
         if not self._state[0]:
             return known
@@ -237,10 +241,11 @@ class BridgeNetwork:
             self._reserved.replace(self._pod_ports)
 
     def _work(self, work: Callable[..., T], *args: object) -> T:
-        """Call ``work``, and then list the host ports that need a socket. The engine has those of containers."""
+        """Call ``work``, and then update the list of pod host ports to reserve with a socket."""
         try:
             return work(*args)
         finally:
+            # The Docker engine reserves the ports of its containers itself.
             owners = [] if self._user or self._host else self._ports.owners()
             self._pod_ports = [
                 (port.protocol, port.host_ip, port.host_port)
@@ -278,7 +283,7 @@ class BridgeNetwork:
             log.warning("another program disabled packet forwarding: re-enabled it, since pods need it")
 
     def _forward(self) -> bool:
-        """Let the node route for the bridge, which has its table by now. Returns whether forwarding was off."""
+        """Enable IP forwarding, and return whether it was off. The bridge's nftables table must already exist."""
         was_off = [family.keep() for family in self._forwarding]
         route_localhost(self._bridge)
         return any(was_off)
@@ -345,14 +350,17 @@ class BridgeNetwork:
         self._check_route()
 
     def _check_route(self) -> str:
-        """Update the conflict that :meth:`ready` reports, and return it. The engine checks its subnets itself."""
+        """Record and return a message about any host route that conflicts with the pod CIDR."""
+        # The Docker engine checks the subnets of user-defined networks itself.
         if not self._user:
             self._route_conflict = route_conflict(self._bridge, IPv4Network(self._pool.network))
         return self._route_conflict
 
     def _ipv6_addresses(self, index: int, addresses: list[Interface]) -> list[Request]:
-        """Give a device the second of its ``addresses``, if any, and the link-local one that neighbor discovery
-        needs."""
+        """Return the netlink requests that add a device's IPv6 address, if the network uses IPv6.
+
+        A link-local address is added too, because neighbor discovery needs it.
+        """
         if not self.has_ipv6:
             return []
         link_local = IPv6Interface((0xFE80 << 112 | int(addresses[0]), 64))
@@ -450,7 +458,7 @@ class BridgeNetwork:
             self._publish_inside()
 
     def _undo(self, sandbox_id: str) -> None:
-        """Detach what was attached so far. What fails here is left to :meth:`reconcile`."""
+        """Roll back a partial attach. Errors are only logged, and :meth:`reconcile` cleans up later."""
         try:
             self._detach(sandbox_id)
         except (OSError, NetworkError) as err:
@@ -508,9 +516,10 @@ class BridgeNetwork:
 
 
 async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
-    """Repair other programs' changes to ``bridges``, with one watcher for all of them. Runs until canceled.
+    """Watch the bridges and undo other programs' changes to them, until canceled.
 
-    The keys are the names of their tables. The caller may add bridges at any time, and removes one before closing it.
+    ``bridges`` is keyed by nftables table name. The caller may add bridges at any time, and must remove a bridge before
+    closing it.
     """
 
     def current() -> Iterable[BridgeNetwork]:
@@ -525,7 +534,7 @@ async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
                 log.warning("cannot check the firewalls", extra={"table": bridge.table, "cause": str(err)})
 
     async def repair(is_complete: bool) -> None:
-        # One bridge keeps forwarding for all, because the cost of that check grows with their number.
+        # Only one bridge checks IP forwarding, because the cost of that check grows with the number of bridges.
         keeper = max(current(), key=lambda bridge: bridge.has_ipv6, default=None)
         for bridge in current():
             try:

@@ -38,7 +38,7 @@ PLUGIN_TIMEOUT_S = 60.0
 
 @dataclass
 class Record:
-    """The record of an ADD that DEL and CHECK need: written before it, completed after it."""
+    """The stored arguments and result of a CNI ADD command, which later DEL and CHECK commands need."""
 
     sandbox_id: str
     netns: str
@@ -75,7 +75,7 @@ class CNINetwork:
         self._busy: dict[str, asyncio.Lock] = {}
 
     async def assign(self, pod_cidr: str) -> None:
-        """Do nothing: the pod CIDR is configured."""
+        """Do nothing, because the CNI configuration determines the pods' addresses."""
 
     async def setup(self) -> None:
         """Create the directory for the records."""
@@ -86,7 +86,7 @@ class CNINetwork:
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """ADD with every plugin, in order. Raises NetworkError after undoing what was done."""
+        """Run the CNI ADD command of each plugin in order. On failure, roll back and raise NetworkError."""
         config = self._config()
         record = Record(
             sandbox_id=sandbox_id,
@@ -121,28 +121,28 @@ class CNINetwork:
             await self._run(config, plugin, "CHECK", record, record.result)
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Raises NetworkError: CNI has no command for it."""
+        """Raise NetworkError, because CNI has no command to change a running pod's host ports."""
         raise NetworkError("CNI plugins cannot change the host ports of a running pod: restart it")
 
     async def make_private(self, sandbox_id: str) -> None:
-        """Do nothing: the plugins decide who reaches their network."""
+        """Do nothing, because the CNI plugins control access to their network."""
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
-        """DEL with every plugin, last first. Idempotent.
+        """Run the CNI DEL command of each plugin in reverse order. This is idempotent.
 
-        Without a namespace, plugins release what they hold elsewhere; what they created inside is gone with it. The
-        recorded path is not used: a process id in it may belong to another pod by now.
+        If ``netns`` is missing, the plugins only release their resources outside the namespace.
         """
         path = self._path(sandbox_id)
         async with self._lock(sandbox_id):
             if path.exists():
                 record = Record.load(path)
+                # The stored namespace path is not used, because the PID in it may belong to another pod by now.
                 record.netns = str(netns) if netns is not None and netns.exists() else ""
                 await self._delete(record, strict=True)
         self._busy.pop(sandbox_id, None)
 
     async def reconcile(self, live: set[str]) -> None:
-        """DEL for every record whose sandbox is not in ``live``. If that fails, the record stays for the next try."""
+        """Detach every sandbox that is not in ``live``. Failures are logged, and retried by the next call."""
         for path in self._records.glob("*.json"):
             if path.stem not in live:
                 try:
@@ -159,15 +159,14 @@ class CNINetwork:
         return True, "", ""
 
     async def keep(self) -> None:
-        """Do nothing: packet filters are up to the plugins."""
+        """Do nothing, because the CNI plugins manage their own firewall rules."""
 
     async def teardown(self) -> None:
-        """Detach all remaining pods. What plugins created for all pods, such as a bridge, stays: CNI has no command
-        for it."""
+        """Detach all remaining pods. Shared resources such as a bridge remain, because CNI cannot remove them."""
         await self.reconcile(set())
 
     async def aclose(self) -> None:
-        """Do nothing: nothing is held between calls."""
+        """Do nothing, because there are no open resources."""
 
     # --- plugins -----------------------------------------------------------------------------------------------------
 
@@ -247,7 +246,7 @@ async def execute(
 
 
 def failure_of(name: str, command: str, code: int, out: bytes, stderr: bytes) -> PluginFailed:
-    """The error that a plugin reported: the error object on its stdout, else its stderr."""
+    """Build the exception for a failed plugin from the JSON error on its stdout, falling back to its stderr."""
     try:
         error = json.loads(out)
         return PluginFailed(name, command, int(error["code"]), str(error["msg"]), str(error.get("details", "")))

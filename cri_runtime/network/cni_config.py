@@ -1,5 +1,4 @@
-"""CNI network configurations: find the one in a directory, and derive a plugin's input from it. Pure, except for
-reading.
+"""Loads CNI network configurations, and builds the input for each plugin.
 
 Source: CNI specification 1.0.0, sections 1 (configuration format) and 3 (execution of network configurations).
 """
@@ -16,13 +15,13 @@ from knarr.cri_runtime.network.types import PodIdentity, PortMapping
 
 VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 BURST_MAX = (1 << 32) - 1
-"""The burst of a bandwidth limit, in bits: the most that the plugin accepts."""
+"""The largest burst size, in bits, that the CNI bandwidth plugin accepts."""
 PROTOCOLS = {0: "tcp", 1: "udp", 2: "sctp"}
 
 
 @dataclass(frozen=True)
 class NetworkConfig:
-    """A configuration list."""
+    """A CNI network configuration with its list of plugins."""
 
     name: str
     version: str
@@ -31,13 +30,13 @@ class NetworkConfig:
 
 
 def find_config(directory: Path) -> NetworkConfig | None:
-    """The first configuration of the directory, by file name; None when it has none. Raises ConfigInvalid."""
+    """Load the directory's alphabetically first CNI configuration, or return None. Raises ConfigInvalid."""
     names = sorted(path for path in directory.glob("*") if path.suffix in (".conflist", ".conf", ".json"))
     return load_config(names[0]) if names else None
 
 
 def load_config(path: Path) -> NetworkConfig:
-    """Read a configuration list, or a single plugin's configuration as a list of one. Raises ConfigInvalid."""
+    """Read a ``.conflist`` file or a single plugin's configuration file. Raises ConfigInvalid."""
     try:
         data = json.loads(path.read_bytes())
     except (OSError, ValueError) as err:
@@ -59,10 +58,9 @@ def load_config(path: Path) -> NetworkConfig:
 def request_of(
     config: NetworkConfig, plugin: Mapping[str, Any], runtime: Mapping[str, Any], previous: Mapping[str, Any] | None
 ) -> dict[str, Any]:
-    """The configuration that one plugin reads from its stdin (section 3, "Deriving execution configuration from plugin
-    configuration").
+    """Build the JSON configuration that a plugin reads from stdin (CNI specification, section 3).
 
-    ``runtime`` has a value per capability; a plugin gets those that it declares.
+    ``runtime`` maps capability names to values. The plugin only receives the capabilities that it declares.
     """
     request = {key: value for key, value in plugin.items() if key not in ("capabilities", "args")}
     request |= {"cniVersion": config.version, "name": config.name}
@@ -75,8 +73,7 @@ def request_of(
 
 
 def runtime_config(pod: PodIdentity, mappings: Iterable[PortMapping]) -> dict[str, Any]:
-    """The pod's value for each capability that it has one for (CNI conventions: portMappings, bandwidth, dns). Raises
-    ConfigInvalid."""
+    """Return the pod's values for the CNI capabilities portMappings, bandwidth and dns. Raises ConfigInvalid."""
     ports = [
         {
             "hostPort": mapping.host_port,
@@ -92,7 +89,7 @@ def runtime_config(pod: PodIdentity, mappings: Iterable[PortMapping]) -> dict[st
 
 
 def _bandwidth(annotations: Mapping[str, str]) -> dict[str, int]:
-    """Bits per second, from Kubernetes' annotations for bandwidth."""
+    """Convert a pod's bandwidth annotations to the settings of the CNI bandwidth plugin."""
     limits: dict[str, int] = {}
     for direction in ("ingress", "egress"):
         name = f"kubernetes.io/{direction}-bandwidth"
@@ -122,7 +119,7 @@ def arguments(pod: PodIdentity, sandbox_id: str) -> str:
 
 
 def addresses_of(result: Mapping[str, Any]) -> tuple[list[str], str, str]:
-    """(IPs, device, MAC) of the pod in a plugin's result: IPv4 first, without devices in other namespaces."""
+    """Return the pod's IP addresses (IPv4 first), interface name and MAC address from a CNI result."""
     interfaces = result.get("interfaces", [])
     inside = {i for i, interface in enumerate(interfaces) if interface.get("sandbox")}
     addresses = [ip["address"].partition("/")[0] for ip in result.get("ips", []) if ip.get("interface", 0) in inside]

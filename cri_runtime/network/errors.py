@@ -12,7 +12,7 @@ NetworkError
 
 
 class NetworkError(Exception):
-    """The base class: the pod has no network, and nothing was left behind."""
+    """The base class of pod network errors."""
 
 
 class AddressesExhausted(NetworkError):

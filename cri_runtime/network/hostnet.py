@@ -33,9 +33,9 @@ EXISTS = frozenset({errno.EEXIST})
 
 
 class HostNamespace:
-    """The namespace and its link to the host. ``gateway`` is the address of the bridge. Not thread-safe.
+    """The network namespace for a node's hostNetwork pods, and its veth link to the real host.
 
-    Its methods get netlink sockets of the host's namespace, and raise OSError.
+    ``gateway`` is the bridge's address. The methods raise OSError and are not thread-safe.
     """
 
     def __init__(self, host: HostNetwork, bridge: str, gateway: str) -> None:

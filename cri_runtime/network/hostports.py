@@ -1,8 +1,6 @@
-"""Host ports: which port of the node leads to which pod. Each sandbox has a record on disk, and entries in the table's
-maps.
+"""Maps host ports to pods, using nftables maps and one JSON file for each sandbox.
 
-:meth:`HostPorts.load` rebuilds the kernel's maps from the records. A record is renamed into place, so it is complete
-or absent.
+The files are replaced atomically, and :meth:`HostPorts.load` rebuilds the nftables maps from them.
 """
 
 import errno
@@ -26,13 +24,13 @@ from knarr.storage.files import TEMP_SUFFIX, replace_file
 from knarr.storage.stored_records import from_stored
 
 PROTOCOLS = {0: 6, 1: 17, 2: 132}
-"""CRI's numbers of protocols, and IP's: TCP, UDP, SCTP."""
+"""Maps CRI's protocol enum to the IP protocol numbers of TCP, UDP and SCTP."""
 NAMES = {6: "TCP", 17: "UDP", 132: "SCTP"}
 
 
 @dataclass(frozen=True)
 class HostPort:
-    """One mapping, in the kernel's terms. An empty ``host_ip`` means every address of the node."""
+    """A mapping from a host port to a pod's port. An empty ``host_ip`` means every address of the node."""
 
     protocol: int
     host_port: int
@@ -47,13 +45,13 @@ class HostPort:
 
     @property
     def key(self) -> bytes:
-        """The key in that map."""
+        """The nftables map key, made of the host address (if any), protocol and host port."""
         address = nft.ipv4(self.host_ip) if self.host_ip else b""
         return address + nft.protocol(self.protocol) + nft.port(self.host_port)
 
     @property
     def target(self) -> bytes:
-        """The value that the key maps to."""
+        """The nftables map value, made of the pod's address and port."""
         return nft.ipv4(self.pod_ip) + nft.port(self.container_port)
 
     def collides(self, other: "HostPort") -> bool:
@@ -84,7 +82,7 @@ def _plan(mapping: PortMapping, pod_ip: Address) -> HostPort:
 
 
 def plan_listening_ports(mappings: Iterable[PortMapping], node_ip: str) -> list[HostPort]:
-    """The ports of a hostNetwork pod that would otherwise be taken for node ports, each mapped to itself."""
+    """Map a hostNetwork pod's ports in the NodePort range to themselves, so that they are not treated as NodePorts."""
     ports = {(PROTOCOLS[mapping.protocol], mapping.container_port) for mapping in mappings}
     return [HostPort(protocol, port, port, "", node_ip) for protocol, port in sorted(ports) if port in NODE_PORTS]
 
@@ -95,7 +93,7 @@ def add_requests(table: str, ports: Iterable[HostPort]) -> list[Request]:
 
 
 def list_host_ports(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
-    """The host ports of this host, without their targets: those of all knarr tables that have ``chain``."""
+    """Yield the host ports in all of knarr's nftables tables that contain ``chain``. The pod fields are left empty."""
     for (_, table), named in chains(kernel.request(nft.dump(nft.GETCHAIN))).items():
         if table.startswith(TABLE_PREFIX) and chain in named:
             with suppress(NetlinkError):  # the network was just removed
@@ -106,9 +104,10 @@ def list_host_ports(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPor
 
 
 class HostPorts:
-    """The host ports of all sandboxes of one bridge. Invariant: records, ``_held`` and the kernel's maps agree.
+    """The host ports of all sandboxes on one bridge, kept in sync between memory, disk and nftables.
 
-    ``on_machine``: they are ports of the host's addresses, as those of containers are.
+    ``on_machine`` is true if the ports are on the real host's addresses, where they can conflict with Docker
+    containers' ports.
     """
 
     def __init__(self, directory: Path, bridge: str, on_machine: bool = True) -> None:
@@ -118,7 +117,7 @@ class HostPorts:
         self._held: dict[str, list[HostPort]] = {}
 
     def load(self) -> list[Request]:
-        """Read the records and return the requests that put them into empty maps."""
+        """Load the stored host ports, and return the netlink requests that add them to the nftables maps."""
         self._directory.mkdir(parents=True, exist_ok=True)
         for draft in self._directory.glob(f"*{TEMP_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()

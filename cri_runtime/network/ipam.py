@@ -15,14 +15,13 @@ from knarr.cri_runtime.network.types import Subnet
 
 
 class AddressPool:
-    """The addresses of a node's pod CIDR, whose first host address is the gateway's, or of a user's :class:`Subnet`.
+    """Allocates IP addresses from a node's pod CIDR or from a Docker network's subnet. It is not thread-safe.
 
-    A pod's address is not reused right after its release, since services may still route to it. A subnet allocates its
-    lowest free address, as Docker does, so a container that restarts usually keeps its address. The exception
-    is a pod with a lineage, which takes over the address of the pod that it replaces. A second directory of links
-    records the lineage of each address, also after its release and until another pod gets it.
+    A released pod address is not reused right away, because Services may still route to it. A Docker subnet allocates
+    its lowest free address, as Docker does, so a restarted container usually keeps its address.
 
-    Not thread-safe. Invariant: ``_owners`` mirrors the directory.
+    An allocation may specify a "lineage", a key that a pod shares with its replacements. A replacement gets its
+    predecessor's address if that is still free. Lineages are stored as symbolic links in a second directory.
     """
 
     def __init__(self, directory: Path, cidr: str | Subnet) -> None:
@@ -33,33 +32,30 @@ class AddressPool:
         self._directory = directory
         self._dynamic = ip_network(subnet.dynamic or subnet.cidr)
         self._reserved = {self.network[0], self.network[-1], self.gateway.ip, *map(ip_address, subnet.reserved)}
+        # Invariant: this mirrors the links in the directory.
         self._owners: dict[Address, str] = {}
         self._lineage_directory = directory.with_name(f"{directory.name}-lineages")
         self._lineages: dict[Address, str] = {}
         self._next = 0
 
     def reserve(self, address: Address) -> None:
-        """Do not allocate ``address``. An owner that already has it keeps it."""
+        """Exclude ``address`` from future allocations, without affecting an existing allocation."""
         self._reserved.add(address)
 
     def load(self) -> None:
-        """Read the records. The search for free addresses continues after the newest, to delay the reuse of released
-        addresses.
-
-        Links that name no address of this pool are left alone: they belong to an earlier CIDR, see :meth:`reconcile`.
-        """
+        """Load the stored allocations, including any from an earlier CIDR."""
         self._directory.mkdir(parents=True, exist_ok=True)
         links = sorted(self._directory.iterdir(), key=lambda link: link.lstat().st_mtime_ns)
         self._owners = {ip_address(link.name): str(link.readlink()) for link in links}
         self._lineages = {ip_address(link.name): str(link.readlink()) for link in self._lineage_directory.glob("*")}
         in_pool = [address for address in self._owners if address in self.network]
+        # Continue after the newest allocation, to delay the reuse of released addresses.
         self._next = (int(in_pool[-1]) - int(self._dynamic[0]) + 1) if in_pool else 0
 
     def allocate(self, owner: str, requested: Address | None = None, lineage: str = "") -> Interface:
-        """Allocate ``requested``, or else a free address, to ``owner``. An owner has one address: a second call returns
-        the same.
+        """Allocate ``requested`` or any free address to ``owner``. Repeated calls return the same address.
 
-        Raises AddressesExhausted, AddressTaken.
+        Raises AddressesExhausted or AddressTaken.
         """
         address = self.address_of(owner)
         if address is None:

@@ -1,4 +1,4 @@
-"""What a pod network has on its node beyond the bridge itself, and the removal of all that."""
+"""Helpers for a bridge's host routes, sysctls and firewall rules, and for removing a bridge."""
 
 import errno
 from ipaddress import IPv4Network
@@ -22,7 +22,7 @@ def table_exists(tables: Netlink, name: str) -> bool:
 
 
 def route_conflict(bridge: str, pods: IPv4Network) -> str:
-    """Describe another device's route that takes the packets for all of ``pods``. Empty if there is none."""
+    """Return an error message if the host routes the pod CIDR to another device, or else an empty string."""
     destination = (int(pods.network_address), pods.prefixlen)
     # The kernel accepts several routes to one network without an error, and uses the one that it lists first.
     devices = (route.device for route in procfs.routes() if (route.destination, route.prefix_length) == destination)
@@ -33,8 +33,10 @@ def route_conflict(bridge: str, pods: IPv4Network) -> str:
 
 
 def route_localhost(bridge: str) -> None:
-    """Let the node's localhost reach host ports. Harmless only with the table's chain ``guard``, which keeps pods from
-    127.0.0.0/8."""
+    """Enable ``route_localnet`` on the bridge, so that host ports are reachable on localhost.
+
+    This is only safe once the nftables chain ``guard`` blocks pod traffic to 127.0.0.0/8.
+    """
     setting = DEVICES / bridge / "route_localnet"
     if setting.read_text().strip() == "0":
         setting.write_text("1")

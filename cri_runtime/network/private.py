@@ -17,11 +17,11 @@ from knarr.linux import nft
 from knarr.linux.netlink import Netlink, Request
 
 _NO_TABLE = frozenset({errno.ENOENT})
-"""Another program has flushed the ruleset. The table is about to be restored from the records."""
+"""The errors to ignore when another program has flushed nftables, since the table is restored soon afterwards."""
 
 
 class PrivateAddresses:
-    """The private sandboxes of one bridge. ``pool`` has their addresses."""
+    """Tracks the sandboxes on a bridge that other hosts may only reach through published ports."""
 
     def __init__(self, directory: Path, bridge: str, pool: AddressPool) -> None:
         self._directory = directory
@@ -33,13 +33,16 @@ class PrivateAddresses:
         return owner in self._owners
 
     def load(self) -> list[Request]:
-        """Read the records, and return the requests that fill an empty set."""
+        """Load the stored sandbox IDs, and return the netlink requests that add their addresses to the nftables set."""
         with suppress(FileNotFoundError):
             self._owners = {path.name for path in self._directory.iterdir()}
         return self._additions(self._owners)
 
     def add(self, owner: str, kernel: Netlink | None) -> None:
-        """Make the address of ``owner`` private. Without ``kernel``, only record that. Idempotent."""
+        """Block direct access to a sandbox from other hosts.
+
+        If ``kernel`` is None, the change is only saved to disk.
+        """
         self._directory.mkdir(parents=True, exist_ok=True)
         (self._directory / owner).touch()
         self._owners.add(owner)
@@ -47,7 +50,7 @@ class PrivateAddresses:
             _send(kernel, self._additions([owner]))
 
     def release(self, owner: str, kernel: Netlink) -> None:
-        """Undo :meth:`add`, before the address is freed. ``owner`` need not be private."""
+        """Remove a sandbox from the private set, if present. Call this before its address is freed."""
         if owner in self._owners:
             _send(kernel, nft.delete_values(self._table, PRIVATE, self._keys([owner])))
             (self._directory / owner).unlink(missing_ok=True)

@@ -26,16 +26,16 @@ FLOWS_MAX = 1024
 PAUSE_S = 0.2
 """How long to stop accepting connections after an error."""
 RETRY_S = 0.01
-"""The pause between attempts to connect to a server that is starting. It also delays the reset of a port probe."""
+"""The delay between attempts to connect to a server that is still starting."""
 
 Endpoint = tuple[str, int]
 
 _connections: set["asyncio.Task[None]"] = set()
-"""The event loop keeps only weak references to tasks."""
+"""Strong references to the connection tasks, because the event loop keeps only weak references."""
 
 
 class Side:
-    """The network namespace of this process. Subclasses open their sockets in another one."""
+    """Opens sockets in this process's network namespace. Subclasses open them in a different namespace."""
 
     def open(self, protocol: int, address: str = "") -> socket.socket:
         """Return a new non-blocking socket of the family of ``address``. Raises OSError."""
@@ -45,7 +45,7 @@ class Side:
 
 
 class Hop(NamedTuple):
-    """Where a client's data go: to ``server`` in the namespace ``side``, from ``source`` if that is given."""
+    """The destination of relayed traffic, as a network namespace, a server address and an optional source address."""
 
     side: Side
     server: Endpoint
@@ -64,7 +64,7 @@ class Hop(NamedTuple):
 
 
 RouteFunc = Callable[[Endpoint, Endpoint], Hop]
-"""Gets the client and the address that it has reached. Raises OSError to refuse the client."""
+"""Chooses a destination, given a client's address and the address it connected to. Raises OSError to refuse."""
 
 
 async def relay_connection(near: socket.socket, connect: Callable[[], Awaitable[socket.socket]]) -> None:
@@ -96,7 +96,7 @@ async def _copy(source: socket.socket, target: socket.socket) -> None:
 
 
 class Relay:
-    """A listening socket. Its connections stay open after :meth:`close`."""
+    """Listens on a TCP or UDP port and forwards its traffic. Open TCP connections survive :meth:`close`."""
 
     def __init__(self, side: Side, protocol: int, endpoint: Endpoint, choose: RouteFunc, startup_s: float = 0) -> None:
         """Listen on ``endpoint`` of ``side``. An IPv6 address must be a specific one. Raises OSError.
@@ -185,7 +185,7 @@ class Relay:
             remote.send(data)
 
     def _forward_reply(self, remote: socket.socket, client: Endpoint, hop: Hop, info: bytes) -> None:
-        """Send a server's datagram to its client, from the address in ``info``, to which the client had sent."""
+        """Forward a server's UDP reply to the client, using the address that the client contacted as the source."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
         with suppress(OSError):
             source = [(SOL_IP, IP_PKTINFO, bytes(4) + info[4:])] if info else []

@@ -1,7 +1,7 @@
-"""Sockets on the ports whose connections the kernel translates.
+"""Reserves NAT-forwarded host ports by binding sockets to them.
 
-Such a socket keeps other programs from binding a port whose connections they would never receive. It listens, because
-Lima and WSL find the ports to forward to macOS and Windows by their listening sockets.
+This keeps other programs from binding a port whose connections they would never receive. The sockets also listen,
+because that is how Lima and WSL discover the ports to forward to macOS and Windows.
 """
 
 import asyncio
@@ -13,17 +13,20 @@ from contextlib import ExitStack, suppress
 from knarr.cri_runtime.network.relay import PAUSE_S
 
 SOCKETS_MAX = 32
-"""How many ports of one container or pod get sockets. A port range would otherwise exhaust the file descriptors."""
+"""The maximum number of ports to reserve per container or pod, so that port ranges cannot exhaust file descriptors."""
 
 Endpoint = tuple[int, str, int]
 """An IP protocol, an IPv4 address ("" for all) and a port."""
 
 
 class ReservedPort:
-    """The socket of one port. It resets the connections that reach it, because no rule has translated them."""
+    """A socket that reserves a host port. It resets any connection that the NAT rules did not redirect."""
 
     def __init__(self, protocol: int, address: str, port: int) -> None:
-        """The kernel chooses the port if it is 0. Any protocol but UDP reserves a TCP port. Raises OSError."""
+        """Bind the port, or any free port if ``port`` is 0.
+
+        Protocols other than UDP use a TCP socket. Raises OSError.
+        """
         is_stream = protocol != socket.IPPROTO_UDP
         kind = socket.SOCK_STREAM if is_stream else socket.SOCK_DGRAM
         self._loop = asyncio.get_running_loop()
@@ -65,7 +68,7 @@ class ReservedPorts:
         self._open: dict[Endpoint, ReservedPort] = {}
 
     def replace(self, endpoints: Iterable[Endpoint]) -> None:
-        """Reserve exactly these ports, except those that another program has: their connections go to the pod."""
+        """Reserve these ports and release all others. Ports that another program has bound are skipped."""
         desired = set(endpoints)
         for endpoint in self._open.keys() - desired:
             self._open.pop(endpoint).close()
