@@ -21,7 +21,7 @@ class Session(Protocol):
     stderr: int | None
     tty: bool
     detaches_at_eof: bool
-    """The end of the client's input does not reach the process, and ends the session instead."""
+    """Whether EOF on the client's input ends the session, instead of being passed to the process."""
 
     def resize(self, width: int, height: int) -> None:
         """Set the terminal's size, in characters."""

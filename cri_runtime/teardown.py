@@ -69,8 +69,10 @@ async def teardown(config: Config) -> None:
 
 
 async def remove_pods(config: Config, network: Network) -> None:
-    """Remove the pods that a daemon left, with their cgroups. Keeps the files of containers that their user may start
-    again. Raises OSError, NetworkError."""
+    """Remove a stopped daemon's pods and cgroups, keeping the files of restartable Docker containers.
+
+    Raises OSError or NetworkError.
+    """
     async with AsyncExitStack() as stack:
         records = Records(config.root)
         stack.callback(records.close)

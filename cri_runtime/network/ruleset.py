@@ -89,7 +89,7 @@ NODE_ADDRESS = "node_address"
 NODE_PORTS = range(30000, 32768)
 TCP, UDP = 6, 17
 CLUSTER_DEVICES = "knarr*"
-"""The bridges of the nodes of this host, and the tunnels to other hosts."""
+"""The name pattern that matches this host's node bridges and its tunnels to other hosts."""
 WSL_LOOPBACK = "loopback0"
 """With the mirrored networking of WSL 2, connections from Windows to localhost arrive on this device."""
 LOOPBACK = IPv4Network("127.0.0.0/8")
@@ -99,12 +99,12 @@ PRIORITY_SRCNAT = 100
 
 
 def table_of(bridge: str) -> str:
-    """The table's name: one per bridge, so that a host can have several networks."""
+    """Return the name of a bridge's nftables table."""
     return f"knarr_{bridge}"
 
 
 def link_of(bridge: str) -> str:
-    """The name of the device that leads to the :class:`HostNetwork` of a bridge's node."""
+    """Return the name of the veth device that links the host to a node's hostNetwork namespace."""
     return f"{bridge}h"
 
 
@@ -116,10 +116,9 @@ def replace_table(
     user: UserNetwork | None = None,
     host: HostNetwork | None = None,
 ) -> list[Request]:
-    """The transaction that replaces the table with the one described above, with ``entries`` in its sets.
+    """Return the netlink transaction that replaces the bridge's nftables table and adds the set ``entries``.
 
-    ``cluster`` are the ranges of other nodes' pods and of services: reached without masquerade, and never host ports.
-    The range of the pods comes first. Its local addresses lead to the host ports of a ``user``'s network, too.
+    ``cluster`` lists the cluster's CIDRs, starting with the pod CIDR. Traffic to these ranges is not masqueraded.
     """
     table = table_of(bridge)
     return nft.transaction(
@@ -129,6 +128,8 @@ def replace_table(
             *(
                 _node_address(table, host, pods[1])
                 if host
+                # Cluster addresses are not matched against host ports. For a Docker network, the pod range is an
+                # exception, so its ports are also published on the local addresses in that range.
                 else _hostports(table, pods, cluster[1:] if user else cluster)
             ),
             *_postrouting(table, bridge, pods, cluster, user),
@@ -148,9 +149,9 @@ def replace_inner_table(
     listening: Iterable[tuple[int, int]],
     entries: Iterable[Request],
 ) -> list[Request]:
-    """The transaction that replaces the table inside the namespace of ``host``, with ``entries`` in its maps.
+    """Return the netlink transaction that replaces the nftables table inside a node's hostNetwork namespace.
 
-    ``listening``: the protocols and ports that hostNetwork pods serve themselves.
+    ``listening`` lists the (protocol, port) pairs that hostNetwork pods serve themselves, which are not redirected.
     """
     local = [*nft.match_local_destination(), *nft.match_ipv4()]
     rules = [
@@ -176,9 +177,10 @@ def replace_inner_table(
 
 
 def _empty_table(table: str) -> list[Request]:
-    """Replace the table by one that has only the maps."""
+    """Return the requests that recreate the table with only its empty host port maps."""
     target = (nft.TYPE_IPV4, nft.TYPE_PORT)
     return [
+        # Adding the table first keeps the deletion from failing if it does not exist.
         nft.add_table(table),
         nft.delete_table(table),
         nft.add_table(table),

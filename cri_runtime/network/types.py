@@ -1,4 +1,4 @@
-"""The types that the runtime and its network share, and the interface that both networks implement."""
+"""The interface and data types shared by the built-in bridge network and the CNI network."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -7,12 +7,11 @@ from typing import Protocol
 
 
 class PortMapping(Protocol):
-    """The shape of CRI's PortMapping message: protocol 0 TCP, 1 UDP, 2 SCTP; host_port 0 maps nothing; an empty
-    host_ip means every address of the node."""
+    """The fields of CRI's PortMapping message."""
 
     @property
     def protocol(self) -> int:
-        """0 TCP, 1 UDP, 2 SCTP."""
+        """The protocol, where 0 is TCP, 1 is UDP and 2 is SCTP."""
 
     @property
     def container_port(self) -> int:
@@ -20,11 +19,11 @@ class PortMapping(Protocol):
 
     @property
     def host_port(self) -> int:
-        """The port on the node; 0 maps nothing."""
+        """The port on the node, or 0 if the container port is not published."""
 
     @property
     def host_ip(self) -> str:
-        """The one address of the node to map; empty for all."""
+        """The node address to publish the port on, or an empty string for all addresses."""
 
 
 @dataclass(frozen=True)
@@ -36,9 +35,9 @@ class PodIdentity:
     uid: str
     annotations: Mapping[str, str] = field(default_factory=dict)
     dns: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """``servers``, ``searches`` and ``options``, if it has its own."""
+    """The pod's DNS settings, if any, under the keys ``servers``, ``searches`` and ``options``."""
     lineage: str = ""
-    """If not empty, it prefers the address of an earlier pod with the same value."""
+    """An optional key that lets this pod reuse the IP address of an earlier pod with the same key."""
 
 
 @dataclass(frozen=True)
@@ -52,49 +51,49 @@ class Attachment:
 
 @dataclass(frozen=True)
 class Subnet:
-    """The addresses of a network in one IP version."""
+    """An IPv4 or IPv6 subnet of a Docker network."""
 
     cidr: str
     gateway: str = ""
-    """The node's address; empty for the first of ``cidr``."""
+    """The gateway address. If empty, the subnet's first host address is used."""
     dynamic: str = ""
-    """The part of ``cidr`` from which addresses are allocated automatically; empty for all of it."""
+    """The range from which addresses are allocated automatically. If empty, the whole subnet is used."""
     reserved: tuple[str, ...] = ()
     """Addresses that are never allocated."""
 
 
 @dataclass(frozen=True)
 class UserNetwork:
-    """How a network of the container engine differs from the pod network. Other networks reach only its host ports."""
+    """The settings of a user-defined Docker network."""
 
     subnets: tuple[Subnet, ...]
     """The subnet for IPv4, and optionally one for IPv6."""
     is_internal: bool = False
-    """No packet is forwarded to or from the network."""
+    """Whether all traffic to and from other networks is blocked."""
     has_icc: bool = True
-    """Its members reach each other."""
+    """Whether containers in this network may connect to each other (inter-container communication)."""
     masquerades: bool = True
     admits_clusters: bool = False
-    """Whether the nodes and pods of this host's other clusters may connect to its members."""
+    """Whether the nodes and pods of this host's other clusters may connect to containers in this network."""
 
 
 @dataclass(frozen=True)
 class HostNetwork:
-    """The host network of a node that has its own network namespace: see ``hostnet.py``."""
+    """The settings of the separate network namespace in which a node's hostNetwork pods run."""
 
     netns: Path
-    """Where its network namespace is mounted."""
+    """The path at which the network namespace is mounted."""
     address: str
     """The node's address, in the pod CIDR."""
     hostname: str
     kubelet_port: int
     """The port on which the kubelet listens at the bridge's address."""
     api_server: str = ""
-    """The ``IP:PORT`` of the host to which port 6443 of the node's address leads, or "" if there is none."""
+    """The ``IP:PORT`` to which the node's port 6443 is forwarded, or an empty string to forward nothing."""
 
 
 class Network(Protocol):
-    """Gives pods their network. Every method may be repeated after a crash, and converges."""
+    """The interface of a pod network. Every method can safely be repeated after a crash."""
 
     is_pod_independent: bool
     """Whether a namespace can be attached before it is known which pod will use it."""
@@ -103,27 +102,27 @@ class Network(Protocol):
         """Accept a pod CIDR from the control plane, unless one is configured. Raises NetworkError."""
 
     async def setup(self) -> None:
-        """Create or adopt what all pods share. Raises NetworkError."""
+        """Create or reuse the resources that all pods share. Raises NetworkError."""
 
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """Connect a network namespace. Raises NetworkError, having left nothing behind."""
+        """Connect a pod's network namespace. On failure, roll back and raise NetworkError."""
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Replace the host ports of an attached pod, or of one in a :class:`HostNetwork`. Raises NetworkError."""
+        """Replace a pod's host ports. Raises NetworkError."""
 
     async def make_private(self, sandbox_id: str) -> None:
         """Let other hosts reach an attached sandbox only through its host ports. Raises NetworkError."""
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
-        """Disconnect a pod and free what it held. Idempotent; the namespace may be gone already."""
+        """Disconnect a pod and free its network resources. This is idempotent, and works if the namespace is gone."""
 
     async def reconcile(self, live: set[str]) -> None:
-        """Free whatever belongs to no sandbox in ``live``: what a crash left behind."""
+        """Free the network resources of all sandboxes that are not in ``live``, for example after a crash."""
 
     def ready(self) -> tuple[bool, str, str]:
-        """CRI's NetworkReady condition: status, reason, message."""
+        """Return the status, reason and message of CRI's NetworkReady condition."""
 
     async def keep(self) -> None:
         """Repair other programs' changes to the pod network, until canceled."""
@@ -132,4 +131,4 @@ class Network(Protocol):
         """Remove what :meth:`setup` created. Call it only when no pods remain."""
 
     async def aclose(self) -> None:
-        """Stop; pods keep their network."""
+        """Release this object's resources, without disconnecting any pods."""

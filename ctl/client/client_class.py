@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def client_class() -> "type[Client]":
-    """Raises CtlError if knarr is installed in another environment than this program."""
+    """Import and return the API client class. Raises CtlError if knarr is installed in another Python environment."""
     if installed.python != sys.executable:
         raise CtlError(
             "client() needs knarr's versions of protobuf and grpcio, and knarr is installed in another environment: "

@@ -1,8 +1,8 @@
-"""Adds the cluster to kubectl's own config at ``ctl up``, and removes it at ``ctl down --purge``.
+"""Adds the cluster to the user's kubeconfig during ``ctl up``, and removes it during ``ctl down --purge``.
 
-As with minikube, the cluster becomes the current context. ``down`` keeps the entries, but restores the previous
-context. X/kubectl.json lists the files that were changed. Each file is changed with the permissions of the invoking
-user, so that ``sudo ctl up`` does not leave root-owned files in a user's home directory.
+As with minikube, the cluster becomes the current context. A plain ``ctl down`` keeps the entries, but restores the
+previous context. The changed files are listed in kubectl.json in the state directory. Each file is written with the
+invoking user's permissions, so that ``sudo ctl up`` does not leave root-owned files in a home directory.
 """
 
 import base64
@@ -42,8 +42,9 @@ class File:
 
 @dataclass(frozen=True)
 class Record:
-    """The content of X/kubectl.json: the choices made at ``ctl up``, and the changed files."""
+    """The kubeconfig options last given to ``ctl up`` and the files it changed, as stored in kubectl.json."""
 
+    # is_told is false after --no-kubeconfig, and is_current is false after --keep-context.
     is_told: bool = True
     is_current: bool = True
     files: tuple[File, ...] = field(default=())
@@ -76,7 +77,10 @@ def names_of(layout: Layout) -> list[str]:
 
 
 def free_name(names: Sequence[str], *configs: Config) -> str:
-    """The first of ``names`` that no entry of ``configs`` has; else the last one with a number."""
+    """Return the first of ``names`` that is unused in ``configs``.
+
+    If all are taken, append a number to the last name.
+    """
     taken = {name for config in configs for section in SECTIONS for name in entries(config, section)}
     return next(name for name in chain(names, (f"{names[-1]}-{number}" for number in count(2))) if name not in taken)
 
@@ -87,17 +91,16 @@ def belongs_to(entry: Config, state_dir: str) -> bool:
 
 
 def own_name(config: Config, section: str, state_dir: str, user: str | None = None) -> str:
-    """The name of the cluster's entry for one of its users, by default the admin; empty if there is none."""
+    """Return the name of the kubeconfig entry that knarr added for ``user`` (by default the admin), or ""."""
     own = ((name, entry) for name, entry in entries(config, section).items() if belongs_to(entry, state_dir))
     return next((name for name, entry in own if mark_of(entry).get("user") == user), "")
 
 
 def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, Config], is_current: bool) -> str:
-    """Put our cluster, user and context into ``config``, replacing those of an earlier ``ctl up``. Returns the
-    context's name.
+    """Add or update the local cluster's cluster, user and context entries, and return the context's name.
 
-    ``new_entries`` has the entry for each section. ``others`` are the other files that kubectl merges with this one.
-    Names that other entries use are avoided. If the user has renamed the context or changed its namespace, keep that.
+    ``others`` is the merged content of the user's other kubeconfig files, which is checked for name collisions. If the
+    user has renamed the context or changed its namespace, those changes are kept.
     """
     state_dir = str(layout.state_dir.absolute())
     names = {section: own_name(config, section, state_dir) for section in SECTIONS}
@@ -134,12 +137,12 @@ def put_current(config: Config, name: str, new_entries: dict[str, Config]) -> No
 
 
 def _with_extension(entry: Config, **fields: str) -> Config:
-    """One of the cluster's entries, with additional fields in its extension."""
+    """Return a copy of a kubeconfig entry with ``fields`` added to knarr's extension."""
     return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
 
 
 def unset(config: Config, others: Config, state_dir: str) -> str:
-    """If the current context is one of the cluster's, go back to the one before it. Returns that one's name, or ""."""
+    """If the current context belongs to this cluster, restore the previous context. Return its name, or ""."""
     contexts = entries(others, "contexts") | entries(config, "contexts")
     if not belongs_to(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
         return ""
@@ -163,11 +166,10 @@ def remove(config: Config, state_dir: str) -> None:
 def add_cluster(
     cluster: LocalCluster, kubeconfig: bool | None, keep_context: bool | None, is_new: bool = True
 ) -> Iterator[str]:
-    """Add the running cluster of ``layout`` to kubectl's config; yields messages for the user.
+    """Add a running cluster to the user's kubeconfig, and yield messages for the user.
 
-    ``kubeconfig`` and ``keep_context`` are the flags; None means the choice of the last time. ``is_new``: something was
-    started. Only the default cluster replaces another current context, because ctl uses it, too, if no cluster is
-    named. Errors are only reported, because the cluster is up anyway.
+    ``kubeconfig`` and ``keep_context`` are the flags of ``ctl up``, where None repeats the previous choice. ``is_new``
+    says whether any component was just started. A failure to edit the kubeconfig only yields a message.
     """
     layout = cluster.layout
     record = _read(layout)
@@ -180,6 +182,7 @@ def add_cluster(
         def edit(config: Config) -> None:
             others = _merge_other_files(file)
             before = str(config.get("current-context") or others["current-context"])
+            # Only the default cluster takes over the current context, because ctl also uses that cluster by default.
             context_name = add(config, others, layout, new_entries, record.is_current and layout.is_default)
             messages.append(
                 _context_message(merge([(Path(), config), (Path(), others)]), before, context_name, file.path)
@@ -211,7 +214,7 @@ def standalone_config(cluster: LocalCluster, name: str, server: str) -> Config:
 
 
 def export(cluster: LocalCluster, name: str, server: str, path: str | None) -> None:
-    """Merge ``standalone_config`` into ``path``, by default kubectl's file. Raises CtlError, OSError."""
+    """Add the cluster's admin context to ``path``, or to the default kubeconfig. Raises CtlError or OSError."""
     own = standalone_config(cluster, name, server)
     new_entries = {section: entries(own, section)[name] for section in SECTIONS}
     file = caller_file(path)
@@ -252,8 +255,10 @@ def _kubeconfig_flag(layout: Layout) -> str:
 
 
 def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
-    """Switch away from the cluster's context where it is the current one; if ``is_purged``, remove all its entries.
-    Yields warnings, and prints which context is current again."""
+    """Switch kubectl away from the cluster's context, and yield any warnings.
+
+    If ``is_purged`` is set, also remove the cluster's kubeconfig entries.
+    """
     state_dir = str(layout.state_dir.absolute())
 
     def edit(config: Config, others: Config) -> str:
@@ -266,8 +271,7 @@ def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
 
 
 def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
-    """Give a user of the cluster a context in each file that has the cluster. Yields warnings, and prints the
-    contexts' names."""
+    """Add a context for ``user`` to each kubeconfig that contains the cluster, and yield any warnings."""
     state_dir = str(layout.state_dir.absolute())
 
     def edit(config: Config, others: Config) -> str:
@@ -318,7 +322,10 @@ def update_certificates(layout: Layout) -> Iterator[str]:
 
 
 def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise: str) -> Iterator[str]:
-    """Edit the files that ``ctl up`` has changed. ``edit`` also gets the other files, and returns a message or ""."""
+    """Apply ``edit`` to each kubeconfig that ``ctl up`` has changed, and yield a warning for each failure.
+
+    ``edit`` receives the file's config and the merged config of the other files. It returns a message to print, or "".
+    """
     for file in _read(layout).files:
         messages: list[str] = []
         try:
@@ -334,7 +341,7 @@ def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise
 
 
 def _merge_other_files(file: File) -> Config:
-    """The other files of $KUBECONFIG, merged. kubectl itself reports those that cannot be read."""
+    """Merge all files in $KUBECONFIG except ``file``, skipping any that cannot be read."""
     configs = []
     for path in kubeconfig_env_files():
         if path.absolute() != Path(file.path):
@@ -344,7 +351,7 @@ def _merge_other_files(file: File) -> Config:
 
 
 def _build_entries(cluster: LocalCluster, tls: TLS) -> dict[str, Config]:
-    """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
+    """Build the cluster, user and context entries. Keys are embedded, because only root can read the key files."""
     ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
     mark = {"extensions": extension(cluster.settings.grpc_server, cluster.layout.state_dir)}
     server = f"https://{cluster.settings.address('rest')}"
@@ -356,7 +363,7 @@ def _build_entries(cluster: LocalCluster, tls: TLS) -> dict[str, Config]:
 
 
 def caller_file(path: str | None = None) -> File:
-    """``path``, or else the file that kubectl would change for the user who called ctl."""
+    """Return ``path`` or the default kubeconfig, with the UID of the user who ran ctl, even through sudo."""
     uid = os.geteuid()
     home = os.environ.get("HOME") or "/"
     if uid == 0 and (user := caller()) is not None:
@@ -366,15 +373,18 @@ def caller_file(path: str | None = None) -> File:
 
 
 def default_file(home: str) -> Path:
-    """The file that kubectl changes: the first in $KUBECONFIG that exists, else the last one there, else
-    ~/.kube/config."""
+    """Return the file that kubectl would edit.
+
+    This is the first existing file in $KUBECONFIG, or the last file listed if none exists. The default is
+    ~/.kube/config.
+    """
     named = [path.absolute() for path in kubeconfig_env_files()]
     return next((path for path in named if path.exists()), named[-1] if named else Path(home, ".kube/config"))
 
 
 @contextmanager
 def _as_user(uid: int) -> Iterator[None]:
-    """Run the block as a user, who could have replaced the file with a link to one that they may not write."""
+    """Drop root privileges to ``uid`` during the block, so that the user's symlinks cannot redirect writes as root."""
     if os.geteuid() != 0 or uid == 0:
         yield
         return

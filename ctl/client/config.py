@@ -1,4 +1,4 @@
-"""The config file: clusters, users and contexts in the shape of a kubeconfig, credentials as file paths."""
+"""Builds ctl's kubeconfig-style config file, and resolves the server and credentials that a command uses."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -22,9 +22,9 @@ class NoCluster(CtlError):
 def render_config(
     server: str, ca: Path, cert: Path, key: Path, name: str = "knarr", marks: Sequence[Any] = ()
 ) -> dict[str, Any]:
-    """The config that ``ctl up`` writes: one cluster, its admin, one context, which is the current one.
+    """Return the config that ``ctl up`` writes, with one cluster, an admin user and a current context.
 
-    ``marks``: the cluster's extensions.
+    ``marks`` becomes the ``extensions`` field of the cluster entry.
     """
     user = "kubernetes-admin"
     cluster = {"server": server, "certificate-authority": str(ca), **({"extensions": [*marks]} if marks else {})}
@@ -39,7 +39,7 @@ def render_config(
 
 
 def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
-    """Return ``fresh`` with the entries that users added to ``old``, and with its current context. Pure."""
+    """Merge a newly generated config with the ``old`` config, keeping user-added entries and the current context."""
     merged = {**fresh, "current-context": old.get("current-context") or fresh["current-context"]}
     for section in ("clusters", "users", "contexts"):
         existing = {entry["name"]: entry for entry in old.get(section) or []}
@@ -50,7 +50,7 @@ def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
 
 
 def target_of(context: "GlobalFlags") -> "Target":
-    """See ``Context.target``."""
+    """Return the server, credentials and namespace that the flags and the config select. Raises NoCluster."""
     from knarr.control.client.config import Target
     from knarr.ctl.client.config_source import UnusableContext
 
@@ -83,7 +83,7 @@ def target_of(context: "GlobalFlags") -> "Target":
 
 
 def configured_target(context: "GlobalFlags") -> "Target":
-    """Server, credentials and namespace of the selected context. Raises ConfigError, and what ``source_of`` raises."""
+    """Return the selected context's server, credentials and namespace, without overrides such as ``--server``."""
     return context.resolve_once("target", _resolve_target)
 
 

@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 
 
 class Source(NamedTuple):
-    """Config files, merged into one config, and the name of the selected context; empty if there is none."""
+    """A merged kubeconfig, the files it came from, and the name of the selected context, if any."""
 
     files: tuple[Path, ...]
     config: dict[str, Any]
     name: str
     warning: str = ""
-    """Why $KUBECONFIG is not used, if the user may expect that it is."""
+    """A warning that explains why $KUBECONFIG was ignored, or an empty string."""
 
     @property
     def has_context(self) -> bool:
@@ -42,20 +42,20 @@ class Source(NamedTuple):
 
     @property
     def cluster(self) -> dict[str, Any]:
-        """The cluster of the selected context; empty if there is none."""
+        """The selected context's cluster entry, or an empty dict if it is missing."""
         name = entries(self.config, "contexts").get(self.name, {}).get("cluster")
         return entries(self.config, "clusters").get(str(name), {})
 
 
 class Addresses(NamedTuple):
-    """The addresses of a cluster's two APIs."""
+    """The addresses of a cluster's gRPC and HTTP APIs."""
 
     grpc: str = ""
     http: str = ""
 
 
 class UnusableContext(CtlError):
-    """The files select no cluster that ctl may use. ``ctl config`` can still show and change ``source``."""
+    """The kubeconfig selects no usable cluster. ``source`` holds the config, so that ``ctl config`` can edit it."""
 
     def __init__(self, message: str, source: Source) -> None:
         super().__init__(message)
@@ -75,13 +75,15 @@ class ExternalClusterError(UnusableContext):
 
 
 def source_of(context: "GlobalFlags") -> Source:
-    """The config files and the context that the global flags select. Raises CtlError, such as UnusableContext, and
-    for the file of ``--config`` or of the state directory ConfigError, DecodeError, OSError."""
+    """Return the kubeconfig and context that the global flags select.
+
+    Raises CtlError, ConfigError, DecodeError or OSError.
+    """
     return context.resolve_once("source", _select)
 
 
 def warn_about_source(context: "GlobalFlags") -> None:
-    """Print the warning of the selected source, once per command. Raises as :func:`source_of`."""
+    """Warn, at most once per command, if $KUBECONFIG is being ignored."""
     if warning := source_of(context).warning:
         context.resolve_once("warning", lambda _: cli.echo(f"Warning: {warning}", err=True))
 
@@ -121,7 +123,7 @@ def _select(context: "GlobalFlags") -> Source:
 
 
 def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
-    """The context of $KUBECONFIG. The local cluster replaces only a valid config that is meant for other programs."""
+    """Select a context from $KUBECONFIG. If the file is meant for another cluster, fall back to the local cluster."""
     source = _read_variable(context)
     if source.has_context:
         if context.context_name or _is_from_ctl_up(source) or _is_local_cluster(context, source):
@@ -159,7 +161,7 @@ def _read_variable(context: "GlobalFlags") -> Source:
 
 
 def _select_local(context: "GlobalFlags") -> Source:
-    """The config of the state directory. If it is unreadable or missing, or lacks ``--context``, one of kubectl's."""
+    """Select the state directory's config. Fall back to kubectl's files if it is unreadable or lacks the context."""
     name = context.context_name or ""
     try:
         source = _source(context.layout.config, name)
@@ -189,7 +191,7 @@ def _find_in_home(context: "GlobalFlags") -> Source | None:
 
 
 def _find_local_context(context: "GlobalFlags") -> Source | None:
-    """A context of the state directory's cluster in kubectl's files: the selected one, or else that of ``ctl up``."""
+    """Find a context for the local cluster in the user's kubeconfig files, preferring the selected context."""
     files = [path for path in (*kubeconfig_env_files(), _home()) if os.access(path, os.R_OK)]
     source = _merged_source(files, context.context_name or "")
     added = [name for name, entry in entries(source.config, "contexts").items() if mark_of(entry)]
@@ -203,7 +205,7 @@ def _with_warning(source: Source, reason: str, remedy: str) -> Source:
 
 
 def _identity(source: Source) -> tuple[object, ...]:
-    """Where a command would act, and as whom. Raises ConfigError, OSError."""
+    """Return a context's server, namespace and credentials as a comparable tuple. Raises ConfigError or OSError."""
     target = target_in(source.files[0], source.config, source.name)
     login = target.login
     access = target.tls or target.login
@@ -213,7 +215,7 @@ def _identity(source: Source) -> tuple[object, ...]:
 
 
 def local_addresses(context: "GlobalFlags") -> Addresses:
-    """The addresses in the state directory's file for kubectl; empty if the cluster has no HTTP API."""
+    """Return the API addresses from the state directory's kubeconfig. They are empty if the HTTP API is disabled."""
     with suppress(OSError, ValueError):
         for cluster in entries(read_config(context.layout.kubeconfig), "clusters").values():
             if mark := mark_of(cluster):
@@ -222,9 +224,10 @@ def local_addresses(context: "GlobalFlags") -> Addresses:
 
 
 def _is_local_cluster(context: "GlobalFlags", source: Source) -> bool:
-    """Whether the selected cluster is that of the state directory. An entry that a user wrote has no mark."""
+    """Return whether the selected context points to the cluster in the state directory."""
     if mark := mark_of(source.cluster):
         return mark.get("state-dir") == str(context.layout.state_dir.absolute())
+    # An entry that a user wrote lacks knarr's extension, so compare its address and CA.
     server = str(source.cluster.get("server") or "").rstrip("/").replace("//localhost:", "//127.0.0.1:")
     if not server or server not in local_addresses(context):
         return False
@@ -233,7 +236,7 @@ def _is_local_cluster(context: "GlobalFlags", source: Source) -> bool:
 
 
 def other_state_dir(context: "GlobalFlags") -> str:
-    """A note for a command on the default state directory, if 'ctl get' would use a cluster in another one."""
+    """Return a note if the command uses the default state directory but the current context uses another, or ""."""
     import shlex
 
     if context.state_dir is not None:
@@ -275,7 +278,7 @@ def _home() -> Path:
 
 
 def _merged_source(files: Sequence[Path], name: str) -> Source:
-    """As in kubectl, a missing file is skipped, and any other that cannot be read is an error. Raises CtlError."""
+    """Read and merge kubeconfig files. As in kubectl, missing files are skipped. Unreadable files raise CtlError."""
     configs = []
     for path in files:
         try:

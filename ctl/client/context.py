@@ -20,16 +20,18 @@ if TYPE_CHECKING:
 
 RUNTIME_SOCKET = f"{RUN_DIR}/cri.sock"
 DEFAULT_STATE_DIR = STATE_DIR
-"""Both are those of the default cluster in ``knarr.ctl.local.state.layout``."""
+"""The default cluster's state directory, which must match ``knarr.ctl.local.state.layout``."""
 RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
-"""crictl's variable. The flag takes precedence."""
+"""The environment variable that selects the CRI endpoint, as in crictl. ``--runtime-endpoint`` overrides it."""
 RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
 """All environment variables that select another runtime."""
 
 
 class Context(GlobalFlags):
-    """The object that every command gets: the global flags, and what they select. Methods import only the modules that
-    they need."""
+    """The global flags of a command, with methods that connect to the selected cluster, runtime and store.
+
+    The methods import their dependencies lazily, to keep startup fast.
+    """
 
     _login: Login | None = None
     _clients: Sequence[Client] = ()
@@ -44,10 +46,12 @@ class Context(GlobalFlags):
         return target_of(self)
 
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
-        """A client of the apiserver; use it with ``async with``. Raises NoCluster as ``target``.
+        """Return an API client for use with ``async with``. Raises NoCluster if no cluster is configured.
 
-        ``blocking``: the caller uses ``knarr.rpc.blocking_client.run_blocking`` instead of an event loop. ``server``:
-        use only this API server. ``timeout_s``: the request timeout, unless the user has set one.
+        Args:
+            blocking: whether the caller uses ``run_blocking`` instead of an event loop.
+            server: the only API server to connect to, if not empty.
+            timeout_s: the request timeout, unless ``--request-timeout`` is given.
         """
         from knarr.control.client import Client
         from knarr.ctl.client.field_managers import manager_of
@@ -79,7 +83,7 @@ class Context(GlobalFlags):
             client.go_over_http(login)
 
     def http_login(self) -> Login | None:
-        """The HTTP API login of a cluster that also has gRPC; None if its address is unknown."""
+        """Return the credentials and URL for the HTTP API of a cluster that is accessed over gRPC, or None if unknown."""
         from knarr.control.client.http.login import Login
         from knarr.ctl.client.config_source import local_addresses
 
@@ -93,7 +97,7 @@ class Context(GlobalFlags):
         return Login(url, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
 
     def servers(self) -> list[str]:
-        """The addresses of all API servers of a multi-host cluster; empty for any other cluster."""
+        """Return the addresses of all API servers of a multi-host cluster, or an empty list for other clusters."""
         return self._fallback_servers(self.target())
 
     def _fallback_servers(self, target: Target) -> list[str]:
@@ -108,12 +112,12 @@ class Context(GlobalFlags):
             return []
 
     def is_own_cluster(self) -> bool:
-        """Whether the command is for the cluster of the state directory."""
+        """Return whether the command targets the local cluster in the state directory."""
         access = self.target().tls or self.target().login
         return access is not None and access.ca == self.layout.pki / "ca.crt" and self.layout.settings.exists()
 
     def current_namespace(self) -> str:
-        """The namespace of a command without ``-A``."""
+        """Return the namespace from ``--namespace``, or else from the current context."""
         return self.namespace or self.target().namespace
 
     @property
@@ -130,7 +134,7 @@ class Context(GlobalFlags):
 
     @property
     def _external_runtime(self) -> str:
-        """The endpoint set by ``ctl up --runtime-endpoint``; empty if the cluster uses the built-in runtime."""
+        """The endpoint given to ``ctl up --runtime-endpoint``, or an empty string for the built-in runtime."""
         try:
             return f"unix://{os.readlink(f'{self._run}/node.sock')}"  # noqa: PTH115 - pathlib takes longer to load
         except OSError:
@@ -138,7 +142,7 @@ class Context(GlobalFlags):
 
     @property
     def _run(self) -> str:
-        """``Layout.run``, without loading pathlib."""
+        """The cluster's socket directory, computed without the slow import of pathlib."""
         directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
         return RUN_DIR if directory == DEFAULT_STATE_DIR else f"{directory}/run"
 
@@ -148,18 +152,19 @@ class Context(GlobalFlags):
 
     @property
     def _explicit_runtime(self) -> str:
-        """The image runtime that the user selected. The variable is ignored if it points to the node's external
-        runtime, because 'ctl env' sets it to that."""
+        """The runtime endpoint that the user explicitly selected for image commands, or an empty string."""
         requested = self._requested_runtime
+        # 'ctl env' sets the variable to the node's external runtime, so that value is not the user's choice.
         return "" if not self.runtime_flag and requested == self._external_runtime else requested
 
     def ensure_runtime(self, is_listing: bool = False) -> str:
-        """Return the endpoint of knarr's runtime, for images and standalone containers. Start the runtime first if
-        nothing listens on the state directory's socket.
+        """Return the endpoint of knarr's container runtime, starting the runtime if necessary.
 
-        A runtime selected by flag or variable is never started. Raises LocalClusterError if the runtime does not start.
-        A list command does not start one if none has ever run there, or if the current context belongs to another
-        cluster: it prints a message and raises Failure.
+        A runtime selected by a flag or variable is never started. Raises LocalClusterError if the runtime fails to
+        start.
+
+        With ``is_listing``, the runtime is not started if it has never run, or if the current context belongs to
+        another cluster. Instead, a message is printed and Failure is raised.
         """
         if explicit := self._explicit_runtime:
             return explicit
@@ -185,7 +190,7 @@ class Context(GlobalFlags):
         return f"{self._run}/docker.sock"
 
     def listening_engine_socket(self) -> str:
-        """The Docker Engine API socket if the state directory's runtime is selected and listens on it; else empty."""
+        """Return the path of the Docker API socket if the local runtime is selected and listening, or else ""."""
         path = self.engine_socket
         return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and is_listening(path) else ""
 
@@ -199,8 +204,10 @@ class Context(GlobalFlags):
         return bool(note)
 
     def neighbors(self) -> list[str]:
-        """The CRI endpoints to which images are replicated: those of the cluster's other nodes, and the node's own if
-        it uses an external runtime. Empty if a flag or variable selects another runtime."""
+        """Return the CRI endpoints of the cluster's other runtimes, to which new images must be copied.
+
+        The list is empty if a flag or variable selects a different runtime.
+        """
         from knarr.containers.image_replication import replica_endpoints
 
         is_own = self._explicit_runtime in ("", f"unix://{self._run}/cri.sock")  # 'ctl env' sets the latter
@@ -236,14 +243,13 @@ class _Warnings:
 
 
 def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
-    """The environment for commands on a cluster that a program owns, without the user's runtime selection."""
+    """Return the environment for running ctl against ``state_dir``, without the user's runtime overrides."""
     inherited = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
     return {**inherited, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
 
 
 def is_listening(path: str) -> bool:
-    """Whether a process accepts connections on the socket ``path``. The socket file of a killed process accepts
-    none."""
+    """Return whether a process accepts connections on the Unix socket ``path``."""
     import _socket  # loads faster than socket
 
     connection = _socket.socket(_socket.AF_UNIX)

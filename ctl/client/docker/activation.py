@@ -1,4 +1,4 @@
-"""Finds the container engine of a runtime, and starts one if the runtime does not do that itself."""
+"""Finds the Docker API socket for a container runtime, and starts a Docker engine if necessary."""
 
 import socket
 import subprocess
@@ -18,9 +18,10 @@ TIMEOUT_S = 60.0
 
 
 def ensure_engine(layout: Layout, endpoint: str) -> Path:
-    """The socket of the engine of the runtime at ``endpoint``. Raises LocalClusterError.
+    """Return the Docker API socket for the runtime at ``endpoint``. Raises LocalClusterError.
 
-    A runtime of ``ctl up`` holds that socket. For any other, an engine is started here, with its files in ``layout``.
+    A runtime started by ``ctl up`` provides the socket itself. For any other runtime, this starts a Docker engine in
+    the state directory.
     """
     adjacent = Path(endpoint.removeprefix("unix://")).with_name(SOCKET)
     path = own_socket(endpoint, layout.state_dir)
@@ -52,7 +53,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
 
 
 def _responds(path: Path) -> bool:
-    """Whether an engine serves the socket. The request also keeps an idle one from exiting."""
+    """Return whether a Docker engine answers a ping on the socket. The ping also keeps an idle engine from exiting."""
     with socket.socket(socket.AF_UNIX) as probe:
         try:
             probe.settimeout(TIMEOUT_S)
