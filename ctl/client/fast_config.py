@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 
 _UNUSUAL = (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration, RecursionError)
-"""The errors from a file that ``ctl up`` did not write."""
+"""The exceptions that indicate a missing or unusual config file, which the fast path leaves to the full parser."""
 
 
 class Access:
@@ -29,9 +29,9 @@ class Access:
 
 
 def access_of(context: Context) -> Access | None:
-    """Return what ``context.target()`` would, if the config comes from ``ctl up`` and nothing overrides it.
+    """Return the current context's connection settings, if the config is as ``ctl up`` wrote it.
 
-    Returns None if a flag or variable selects another cluster or user, or if the config has additional settings.
+    Return None if a flag or variable selects another cluster or user, or if the config has additional settings.
     """
     if context.context_name or context.server or context.act_as or context.act_as_groups:
         return None
@@ -56,7 +56,7 @@ def access_of(context: Context) -> Access | None:
 
 
 def _has_default_kubeconfig(path: str) -> bool:
-    """Whether $KUBECONFIG is ``path``, the cluster's file for kubectl, and selects what ``ctl up`` wrote there."""
+    """Return whether $KUBECONFIG equals ``path`` and its current context is still as ``ctl up`` wrote it."""
     if os.environ.get("KUBECONFIG") != path:
         return False
     try:
@@ -67,7 +67,7 @@ def _has_default_kubeconfig(path: str) -> bool:
 
 
 def has_more_servers(context: Context) -> bool:
-    """Whether ``context.servers()`` may return any. Imports no further modules."""
+    """Return whether the state directory lists the API servers of a multi-host cluster."""
     from knarr.ctl.client.context import DEFAULT_STATE_DIR
 
     try:
@@ -78,7 +78,7 @@ def has_more_servers(context: Context) -> bool:
 
 
 def _read(config: dict[str, Any]) -> Access | None:
-    """The current context. Raises LookupError for an entry that is missing."""
+    """Return the current context's connection settings, or None if they are unusual. Raises LookupError."""
     current = _entry(config, "contexts", "context", config["current-context"])
     cluster = _entry(config, "clusters", "cluster", current["cluster"])
     user = _entry(config, "users", "user", current["user"])
@@ -98,7 +98,7 @@ def _entry(config: dict[str, Any], section: str, member: str, name: str) -> Any:
 
 
 class _ScannerOptions:
-    """The settings for Python's JSON scanner: no conversions."""
+    """The default decoder settings that Python's C JSON scanner expects."""
 
     strict = True
     object_hook = None

@@ -1,7 +1,7 @@
-"""The field managers under which commands write.
+"""The field manager names that ctl's commands use.
 
-They are kubectl's, so that users can alternate between the two, and so that tools that look for these names in
-``managedFields`` treat both alike.
+They match kubectl's names, so that users can alternate between ctl and kubectl, and tools that read ``managedFields``
+treat both alike.
 """
 
 from __future__ import annotations
@@ -21,5 +21,5 @@ MANAGERS = {
 
 
 def manager_of(command_path: Sequence[str]) -> str:
-    """The field manager of a command such as ``["set", "image"]``; ``ctl`` if kubectl has no such command."""
+    """Return kubectl's field manager for a command such as ``["set", "image"]``, or ``ctl`` for other commands."""
     return MANAGERS.get(" ".join(command_path[:2])) or MANAGERS.get("".join(command_path[:1]), "ctl")

@@ -17,14 +17,13 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
-"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
+"""The environment variable that, when set to ``no``, makes ``ctl up`` leave the user's kubeconfig unchanged."""
 DEFAULT_CONTEXT = {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "default"}
 """The context that ``ctl up`` writes to both configs in the state directory."""
 
 
 class PathFlag:
-    """A Path or None that is set as a string. It imports pathlib only when it is read, because many commands do not
-    need it."""
+    """A descriptor that stores a path as a string and returns a Path, so that pathlib is only imported on use."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -47,7 +46,7 @@ class GlobalFlags:
     config = PathFlag()
     """The config file."""
     state_dir = PathFlag()
-    """The directory of the cluster."""
+    """The cluster's state directory."""
     cluster_name: str | None = None
     context_name: str | None = None
     server: str | None = None
@@ -60,13 +59,13 @@ class GlobalFlags:
     act_as: str | None = None
     act_as_groups: Sequence[str] = ()
     given_flags: Sequence[str] = ()
-    """The attributes that the command line sets, as opposed to the environment."""
+    """The names of the attributes that were set on the command line rather than by environment variables."""
     has_local_cluster_flag = False
     """Whether a flag such as ``--state-dir`` selects a local cluster, which no variable may then override."""
     command_path: Sequence[str] = ()
     """The names of the command and of its groups, such as ``["set", "image"]``."""
     of_cri: Mapping[str, Any] = {}
-    """The options of ``ctl cri``, which are crictl's."""
+    """The crictl-compatible options of ``ctl cri``."""
     of_compose: Mapping[str, Any] = {}
     """The options of ``ctl compose``."""
     of_kind: Mapping[str, Any] = {}
@@ -77,7 +76,7 @@ class GlobalFlags:
         self._resolved: dict[str, Any] = {}
 
     def resolve_once(self, key: str, resolve: Callable[[GlobalFlags], T]) -> T:
-        """The first result or CtlError of ``resolve``, so that all parts of a command use the same configuration."""
+        """Call ``resolve`` once per key and cache its result or CtlError, so that a command sees a consistent config."""
         if key not in self._resolved:
             try:
                 self._resolved[key] = resolve(self)

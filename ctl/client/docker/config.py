@@ -1,6 +1,6 @@
-"""Converts the flags of ``run`` and ``create`` into the API's Config, HostConfig and NetworkingConfig.
+"""Converts the flags of ``run`` and ``create`` to the Docker API's Config, HostConfig and NetworkingConfig.
 
-Pure, except for the environment, the terminal and files that flags refer to. Invalid flags raise CtlError.
+Invalid flags raise CtlError.
 """
 
 import os
@@ -12,7 +12,7 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing.parser import BOOLEANS
 
 FlagValues = Mapping[str, Any]
-"""The values of a command line, by the names of its parameters."""
+"""The parsed command-line values, keyed by parameter name."""
 
 CONFIG = {
     "image": "Image",
@@ -62,7 +62,7 @@ LIMITS = {
     "cpuset_cpus": "CpusetCpus",
     "cpuset_mems": "CpusetMems",
 }
-"""The three tables list the fields that take a flag's value unchanged."""
+"""Maps CPU flags to the HostConfig fields that take their values unchanged."""
 HEALTH_TIMES = ("interval", "timeout", "start-period", "start-interval")
 MOUNT_OPTIONS = {
     "bind-propagation": "Propagation",
@@ -72,7 +72,7 @@ MOUNT_OPTIONS = {
     "volume-subpath": "Subpath",
     "image-subpath": "Subpath",
 }
-"""The options of ``--mount`` that are one field in the options of their type."""
+"""Maps ``--mount`` options to their field names in BindOptions, VolumeOptions or ImageOptions."""
 
 
 def config_of(values: FlagValues) -> dict[str, Any]:
@@ -159,7 +159,7 @@ def _health_check(values: FlagValues) -> dict[str, Any] | None:
 
 
 def _networks(values: FlagValues) -> dict[str, dict[str, Any]]:
-    """The EndpointSettings of each network, in the order of the flags. ``--ip`` and the like are for the first."""
+    """Return the EndpointSettings for each ``--network``. Flags such as ``--ip`` apply to the first network."""
     first = [(key, values[key.replace("-", "_")]) for key in ("ip", "ip6", "mac-address")]
     first += [("alias", alias) for alias in values["network_alias"]]
     networks: dict[str, dict[str, Any]] = {}
@@ -182,7 +182,7 @@ def _networks(values: FlagValues) -> dict[str, dict[str, Any]]:
 
 
 def parse_bind(text: str) -> str:
-    """``SOURCE:TARGET[:OPTIONS]`` of ``--volume``, with a SOURCE that begins with . or ~ made absolute."""
+    """Validate a ``--volume`` value, and make its source path absolute if it starts with ``.`` or ``~``."""
     if "" in text.split(":"):
         fail(f"invalid spec: {text}: empty section between colons")
     source, _, rest = text.partition(":")
@@ -196,7 +196,7 @@ def _absolute(source: str) -> str:
 
 
 def parse_mount(text: str) -> dict[str, Any]:
-    """``type=bind|volume|tmpfs,source=...,target=...[,readonly]``, as the API's Mount."""
+    """Parse a ``--mount`` value into a Docker API Mount object."""
     pairs = flags.parse_fields(text)
     kind = dict(pairs).get("type", "volume")
     mount: dict[str, Any] = {"Type": kind}

@@ -18,7 +18,7 @@ MOUNT_CHARACTERS = 15
 
 
 def row_of(container: ContainerSummary, full: bool = False) -> dict[str, Any]:
-    """Pure, except for the clock: the row of a listed container, with docker's field names."""
+    """Return a container's ``docker ps`` row, keyed by Docker's template field names."""
     command = container["Command"]
     mounts = container["Mounts"] or []
     sources = [mount.get("Name") or mount["Source"] for mount in mounts]
@@ -59,14 +59,15 @@ def _short_image(image: str) -> str:
 
 
 def name_of(container: ContainerSummary) -> str:
-    """Pure: the name of a listed container. Its other names are those of links to it."""
+    """Return a container's own name, ignoring the aliases that ``--link`` adds."""
     return min(container["Names"], key=lambda name: name.count("/"))[1:]
 
 
 def ports_text(ports: list[Port]) -> str:
-    """Pure: format ports as docker does, such as ``70-71/tcp, 0.0.0.0:8080->80/tcp``.
+    """Format ports as Docker does, for example ``70-71/tcp, 0.0.0.0:8080->80/tcp``.
 
-    Consecutive ports form a range. The ports that have another number on the host come last, one by one.
+    Consecutive ports are merged into a range. Ports that are published under a different number are listed individually
+    at the end.
     """
     latest: dict[tuple[str, str], list[int]] = {}  # the range that may still grow, by address and protocol
     finished = []

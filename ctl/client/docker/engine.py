@@ -45,8 +45,7 @@ URL_SAFE = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ01234
 
 
 def connect(context: Context, is_listing: bool = False) -> Client:
-    """Return a client for the engine that the global flags select. Starts the runtime and the engine if they are not
-    running, with the exceptions of ``Context.ensure_runtime``."""
+    """Return a client for the selected Docker engine, starting the runtime and the engine if necessary."""
     warn_about_ignored_settings(context.engine_socket)
     if path := context.listening_engine_socket():
         return Client(path)
@@ -64,17 +63,17 @@ def path_of(container: str) -> str:
 
 
 class Client:
-    """Sends requests. Each method raises DaemonError for an error response, and CtlError if there is no response.
+    """A Docker Engine API client. Methods raise DaemonError for error responses, and CtlError for connection errors.
 
-    Paths have no version. Keyword arguments are the query: None and "" are omitted, a list repeats its key, and a
-    dict is sent as JSON, as in ``filters={"label": ["a=b"]}``.
+    Paths omit the API version. Keyword arguments become query parameters. None and "" are omitted, a list repeats its
+    key, and a dict is sent as JSON, as in ``filters={"label": ["a=b"]}``.
     """
 
     def __init__(self, path: str) -> None:
         self.path = path
 
     def get(self, path: str, /, **query: object) -> Any:
-        """The JSON response to a GET."""
+        """Send a GET request and return the decoded JSON response."""
         return self.open("GET", path, **query).json()
 
     def list_containers(self, **query: object) -> list[ContainerSummary]:
@@ -83,7 +82,7 @@ class Client:
         return containers
 
     def inspect_container(self, path: str) -> ContainerDetails:
-        """The container at ``path``; see :func:`path_of`."""
+        """Return the details of the container at the API path ``/containers/NAME``."""
         container: ContainerDetails = self.get(f"{path}/json")
         return container
 
@@ -138,7 +137,7 @@ class Client:
         return usage
 
     def create(self, path: str, body: Mapping[str, object] | None = None, /, **query: object) -> Created:
-        """A POST that creates an object."""
+        """Send a POST request that creates an object, and return the response."""
         created: Created = self.post(path, body, **query)
         return created
 
@@ -153,15 +152,15 @@ class Client:
         return report
 
     def post(self, path: str, body: Any = None, /, **query: object) -> Any:
-        """The JSON response to a POST; None if it is empty, as for 204 and 304."""
+        """Send a POST request and return the decoded JSON response, or None if the body is empty."""
         return self.open("POST", path, body, **query).json()
 
     def delete(self, path: str, /, **query: object) -> object:
-        """The JSON response to a DELETE; None if it is empty."""
+        """Send a DELETE request and return the decoded JSON response, or None if the body is empty."""
         return self.open("DELETE", path, **query).json()
 
     def upgrade(self, path: str, body: Any = None, /, **query: object) -> Response:
-        """A POST after which the connection carries a program's streams. Its input goes to ``Response.socket``."""
+        """Send a POST request that upgrades the connection to a raw stream. Write stdin to ``Response.socket``."""
         return self.open("POST", path, body, {"Connection": "Upgrade", "Upgrade": "tcp"}, **query)
 
     def open(
@@ -207,7 +206,7 @@ class Response:
         self._file = connection.makefile("rb")
         self.status = 0
         self.headers: dict[str, str] = {}
-        """The names are in lower case."""
+        """The response headers, with lowercase names."""
         self._has_body = True
 
     def __enter__(self) -> Response:
@@ -255,15 +254,15 @@ class Response:
                     yield data
 
     def read(self) -> bytes:
-        """The whole body."""
+        """Read the whole response body."""
         return b"".join(self.chunks())
 
     def json(self) -> Any:
-        """The body as one document; None if it is empty."""
+        """Decode the body as JSON, or return None if it is empty."""
         return json.loads(self.read() or b"null")
 
     def lines(self) -> Iterator[Any]:
-        """The documents of a stream with one on each line. Raises DaemonError for one that reports an error."""
+        """Yield the messages of a JSON Lines stream. Raises DaemonError if a message reports an error."""
         rest = b""
         for data in self.chunks():
             *complete, rest = (rest + data).split(b"\n")

@@ -18,7 +18,7 @@ class DaemonError(CtlError):
 
 @contextmanager
 def errors_about(subject: str) -> Iterator[None]:
-    """Begin the engine's errors with ``subject``, such as a service of a Compose file, which the engine cannot name."""
+    """Prefix any DaemonError raised in the block with ``subject``, such as the name of a Compose service."""
     try:
         yield
     except DaemonError as err:

@@ -1,7 +1,4 @@
-"""Parses docker's flag values into Engine API values. The engine validates their meaning.
-
-Pure, except for the environment and files that the user specifies. Each function raises CtlError for an invalid value.
-"""
+"""Parses Docker's flag values into Engine API values. Malformed values raise CtlError."""
 
 import csv
 import os
@@ -44,7 +41,7 @@ def parse_ports(texts: Iterable[str]) -> dict[str, list[dict[str, str]]]:
 
 
 def _protocol(text: str) -> tuple[str, str]:
-    """Ports and protocol of ``PORTS[/PROTOCOL]``."""
+    """Split ``PORTS[/PROTOCOL]`` into the ports and the protocol, which defaults to TCP."""
     ports, slash, protocol = text.partition("/")
     if protocol.lower() not in PROTOCOLS and slash:
         fail(f"invalid publish spec {text}: unknown protocol {protocol}: use tcp, udp or sctp")
@@ -71,7 +68,7 @@ def _range(text: str, spec: str) -> range:
 
 
 def parse_size(text: str, flag: str) -> int:
-    """``512m``, ``1.5g``, ``1073741824`` as bytes; 0 for an empty text."""
+    """Parse a size such as ``512m`` into bytes. An empty string means 0."""
     try:
         size = units.parse_size(text or "0")
     except ValueError as err:
@@ -82,7 +79,7 @@ def parse_size(text: str, flag: str) -> int:
 
 
 def parse_duration(text: str, flag: str) -> int:
-    """``1m30s`` in nanoseconds; 0 for an empty text."""
+    """Parse a duration such as ``1m30s`` into nanoseconds. An empty string means 0."""
     try:
         return units.parse_duration(text or "0")
     except ValueError as err:
@@ -90,7 +87,7 @@ def parse_duration(text: str, flag: str) -> int:
 
 
 def parse_cpus(text: str) -> int:
-    """``--cpus`` in billionths of a CPU; empty means no limit."""
+    """Parse ``--cpus`` into billionths of a CPU. An empty string means no limit."""
     try:
         cpus = float(text or 0)
     except ValueError:
@@ -103,7 +100,7 @@ def parse_cpus(text: str) -> int:
 
 
 def parse_policy(text: str) -> dict[str, Any]:
-    """``--restart`` as RestartPolicy."""
+    """Parse ``--restart`` into a Docker API RestartPolicy."""
     name, colon, number = text.partition(":")
     if colon and not number.removeprefix("-").isdecimal():
         fail("invalid restart policy format: maximum retry count must be an integer")
@@ -126,7 +123,7 @@ def parse_env(texts: Iterable[str], files: Iterable[Path], environment: Mapping[
 
 
 def _env_lines(file: Path, flag: str = "--env-file") -> list[str]:
-    """Read lines as docker does: a name has no whitespace, so ``export A=1`` is rejected. Raises CtlError."""
+    """Read the lines of an env file. As in Docker, names with whitespace (``export A=1``) raise CtlError."""
     try:
         lines = list(env_lines(read_repeatably(file)))
     except (OSError, ValueError) as err:
@@ -150,18 +147,18 @@ def parse_pairs(texts: Iterable[str], flag: str) -> dict[str, str]:
 
 
 def parse_labels(texts: Iterable[str], files: Iterable[Path]) -> dict[str, str]:
-    """The labels of all files, then of the flags."""
+    """Merge the labels from ``--label-file`` and ``--label``, with ``--label`` taking precedence."""
     return parse_pairs([*(line for file in files for line in _env_lines(file, "--label-file")), *texts], "--label")
 
 
 def parse_fields(text: str) -> list[tuple[str, str]]:
-    """``KEY[=VALUE],...`` with the keys in lower case. A field with a comma is in double quotes."""
+    """Parse a CSV line of ``KEY[=VALUE]`` fields into pairs with lowercase keys."""
     fields = (field.partition("=") for field in next(csv.reader([re.sub("[\r\n]", " ", text)])))
     return [(key.strip().lower(), value) for key, _, value in fields]
 
 
 def parse_device(text: str) -> dict[str, str]:
-    """``HOST[:CONTAINER[:rwm]]`` as DeviceMapping."""
+    """Parse ``HOST[:CONTAINER[:rwm]]`` into a Docker API DeviceMapping."""
     host, _, rest = text.partition(":")
     container_path, _, permissions = rest.partition(":")
     if set(container_path) <= set("rwm") and container_path and not permissions:
@@ -172,7 +169,7 @@ def parse_device(text: str) -> dict[str, str]:
 
 
 def parse_gpus(text: str) -> dict[str, Any]:
-    """``all``, a number, or ``count=,device=,driver=,capabilities=``, as DeviceRequest."""
+    """Parse ``--gpus`` into a Docker API DeviceRequest."""
     fields = {key if value else "count": value or key for key, value in parse_fields(text)}
     count = fields.get("count", "0" if "device" in fields else "1")
     if fields.keys() - {"count", "device", "driver", "capabilities"} or not (count == "all" or count.isdecimal()):
@@ -186,7 +183,7 @@ def parse_gpus(text: str) -> dict[str, Any]:
 
 
 def parse_security(text: str) -> str:
-    """``--security-opt``. The API takes a seccomp profile itself, not the name of its file."""
+    """Parse ``--security-opt``, replacing the path of a seccomp profile with its content, as the API requires."""
     if not (match := re.fullmatch("seccomp[=:](.+)", text)) or match[1] in ("unconfined", "builtin"):
         return text
     try:
@@ -196,7 +193,7 @@ def parse_security(text: str) -> str:
 
 
 def parse_ulimit(text: str) -> dict[str, Any]:
-    """``NAME=SOFT[:HARD]``; -1 means no limit."""
+    """Parse a ulimit of the form ``NAME=SOFT[:HARD]``, where -1 means no limit."""
     if not (match := re.fullmatch(r"(\w+)=(-1|[0-9]+)(?::(-1|[0-9]+))?", text)):
         fail(f"invalid argument {text!r} for --ulimit: write NAME=SOFT[:HARD], with numbers or -1 for no limit")
     soft, hard = int(match[2]), int(match[3] or match[2])
@@ -206,7 +203,7 @@ def parse_ulimit(text: str) -> dict[str, Any]:
 
 
 def parse_host(text: str) -> str:
-    """``HOST:IP`` or ``HOST=IP``, as ``HOST:IP``; IP may be ``host-gateway``."""
+    """Validate an ``--add-host`` value and normalize it to ``HOST:IP``."""
     host, _, address = text.partition("=" if "=" in text else ":")
     address = address.removeprefix("[").removesuffix("]")
     if not host or not (address == "host-gateway" or _is_address(address)):
@@ -225,7 +222,7 @@ def _is_address(text: str) -> bool:
 
 
 def parse_addresses(texts: Iterable[str], flag: str) -> list[str]:
-    """IP addresses."""
+    """Check that all values are IP addresses, and return them as a list."""
     addresses = list(texts)
     for text in addresses:
         if not _is_address(text):
@@ -234,7 +231,7 @@ def parse_addresses(texts: Iterable[str], flag: str) -> list[str]:
 
 
 def parse_detach_keys(text: str) -> bytes:
-    """``ctrl-p,ctrl-q`` as the bytes that a terminal sends."""
+    """Convert a key sequence such as ``ctrl-p,ctrl-q`` to the bytes that a terminal sends."""
     if not text:
         return b""
     sequence = b""

@@ -7,7 +7,7 @@ from knarr.ctl.lib.parsing import cli
 
 
 def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, list[str]]:
-    """The values of each key; ``label!=x`` is the key ``label!``. Raises DaemonError for an unknown key."""
+    """Group ``KEY=VALUE`` filters by key, where ``label!=x`` has the key ``label!``. Unknown keys raise DaemonError."""
     filters: dict[str, list[str]] = {}
     for text in texts:
         key, equals, value = text.partition("=")
@@ -20,7 +20,7 @@ def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, li
 
 
 def parse_time(text: str) -> str:
-    """A time, or a duration before now, in the API's form: seconds since the epoch. Raises CtlError."""
+    """Convert a timestamp or a relative duration such as ``10m`` to seconds since the epoch. Raises CtlError."""
     if not text:
         return ""
     from knarr.ctl.lib.parsing.durations import parse_since

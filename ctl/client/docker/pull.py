@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from knarr.containers.docker_responses import JsonMessage
 
 STATES = {"Downloading": "downloading", "Extracting": "unpacking"}
-"""Maps the API's layer states to those of ``Transfer``."""
+"""Maps the Docker API's layer states to the states of ctl's progress display."""
 
 
 def pull(client: Client, image: str, platform: str = "", quiet: bool = False) -> None:
-    """Pull an image with the user's login, or else the runtime's. Raises DaemonError."""
+    """Pull an image, using the user's stored registry credentials if there are any. Raises DaemonError."""
     display = Transfer(sys.stderr, quiet)
     query = {"fromImage": with_default_tag(image), "platform": platform}
     for message in client.open("POST", "/images/create", None, _auth_headers(image), **query).lines():
@@ -27,7 +27,7 @@ def pull(client: Client, image: str, platform: str = "", quiet: bool = False) ->
 
 
 def push(client: Client, image: str, quiet: bool = False) -> None:
-    """Push one tag of an image with the user's login, or else the runtime's. Raises DaemonError."""
+    """Push one image tag, using the user's stored registry credentials if there are any. Raises DaemonError."""
     display = Transfer(sys.stderr, quiet)
     repository, _, tag = with_default_tag(image).rpartition(":")
     for message in client.open("POST", f"/images/{repository}/push", None, _auth_headers(image), tag=tag).lines():
@@ -36,7 +36,7 @@ def push(client: Client, image: str, quiet: bool = False) -> None:
 
 
 def _auth_headers(image: str) -> dict[str, str]:
-    """The header with the stored login for an image. If that cannot be read, a public image still works."""
+    """Return the X-Registry-Auth header for an image. Unreadable credentials only cause a warning."""
     try:
         login = find_login(image)
     except CtlError as err:
@@ -49,12 +49,12 @@ def _auth_headers(image: str) -> dict[str, str]:
 
 
 def with_default_tag(image: str) -> str:
-    """Pure: add ``:latest`` to a name without a tag or digest, for which the API would pull all tags."""
+    """Add ``:latest`` to a name without a tag or digest, because the API would otherwise pull all tags."""
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
 
 
 def _progress(message: "JsonMessage") -> SimpleNamespace:
-    """A message of the API in the form of the runtime's ``Progress``."""
+    """Convert a Docker API progress message to the runtime's ``Progress`` format."""
     status = message.get("status", "")
     detail = message.get("progressDetail")
     if detail is None:

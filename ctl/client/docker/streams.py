@@ -28,7 +28,7 @@ FORCED_AFTER = 3
 
 
 class Detached(Exception):
-    """The user pressed the detach keys, or sent FORCED_AFTER signals."""
+    """The user detached from the container with the detach keys or with repeated interrupts."""
 
 
 def require_terminal(stdin: bool, tty: bool) -> None:
@@ -45,7 +45,7 @@ def detach_keys(flag: str = "") -> str:
 
 
 def console_size() -> list[int] | None:
-    """The terminal size as the API's ``ConsoleSize``: height, then width. None if stdout is not a terminal."""
+    """Return the terminal size as ``[height, width]``, or None if stdout is not a terminal."""
     size = window_size(1)
     return [size.height, size.width] if size else None
 
@@ -53,10 +53,10 @@ def console_size() -> list[int] | None:
 def attach(
     client: Client, name: str, stdin: bool = False, keys: str = "", proxy: bool = True, start: bool = False
 ) -> int | None:
-    """Stay attached to a container until it exits, and return its exit code; None if the user detached.
+    """Attach to a container until it exits. Return its exit code, or None if the user detached.
 
-    ``start`` starts the container once it is attached, so no output is lost. ``proxy`` forwards signals. If the
-    container's process cannot be started, the DaemonError has docker's exit code for that.
+    ``start`` starts the container after attaching, so that no output is lost. ``proxy`` forwards signals to the
+    container. Raises DaemonError if the container cannot start.
     """
     keys = detach_keys(keys)
     container = client.inspect_container(path_of(name))
@@ -94,9 +94,11 @@ def attach(
 
 @contextmanager
 def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Callable[[Callable[[], str]], str]]:
-    """Guard a block that creates and starts a container. The block passes its create call, which returns the ID, to the
-    yielded function. SIGINT and SIGTERM are deferred until that call returns. They remove a temporary container
-    (``--rm``), because the engine only removes containers that have run."""
+    """Remove a ``--rm`` container if the block that creates and starts it is interrupted.
+
+    The engine itself only removes containers that have run. The block must create the container through the yielded
+    function, which defers SIGINT and SIGTERM until the container's ID is known.
+    """
     created: list[str] = []
 
     def create(request: Callable[[], str]) -> str:
@@ -118,8 +120,10 @@ def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Calla
 
 
 def start_container(client: Client, name: str, removal: Response | None = None) -> None:
-    """Start a container. If that fails, wait for the response ``removal``, and raise DaemonError with docker's exit
-    code."""
+    """Start a container, or raise DaemonError with the exit code that Docker would use.
+
+    ``removal`` is an optional pending request that waits for the container's removal. It is awaited before raising.
+    """
     try:
         client.post(f"{path_of(name)}/start")
     except DaemonError as err:
@@ -130,9 +134,9 @@ def start_container(client: Client, name: str, removal: Response | None = None) 
 
 
 def code_of_failed_start(text: str) -> int | None:
-    """Pure: 127 for a program that does not exist, 126 for one that cannot be invoked, None for other failures.
+    """Return exit code 127 if the error says that the command is missing, 126 if it cannot run, or else None.
 
-    The Engine API reports the cause only as text, so docker's own client also chooses the exit code by it.
+    The Engine API reports the cause only as text, so the Docker CLI also matches on the message.
     """
     text = text.lower()
     if "working directory" in text:
@@ -143,9 +147,9 @@ def code_of_failed_start(text: str) -> int | None:
 
 
 def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool = False) -> int:
-    """Run a command in a running container, and return its exit code; 0 if it continues detached.
+    """Run a command in a running container. Return its exit code, or 0 if it keeps running detached.
 
-    ``config`` is the API's ExecConfig: ``Cmd``, and any of ``Tty AttachStdin Env User WorkingDir DetachKeys``.
+    ``config`` is the Docker API's ExecConfig, in which only ``Cmd`` is required.
     """
     tty = bool(config.get("Tty"))
     stdin = bool(config.get("AttachStdin")) and not detach
@@ -164,7 +168,7 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
 
 
 def _explain_exit(client: Client, code: int, output: bytes) -> int:
-    """Print a note if a command has failed because the node has a single user ID. Returns ``code``."""
+    """Return ``code``, after printing a hint if the command failed because the rootless node maps only one UID."""
     if code:
         from knarr.containers import single_id
 
@@ -174,7 +178,7 @@ def _explain_exit(client: Client, code: int, output: bytes) -> int:
 
 
 def has_single_id(client: Client) -> bool:
-    """Whether the engine's node has only one user ID; False if the engine does not respond."""
+    """Return whether the engine reports that its user namespace maps only one UID."""
     from knarr.containers.single_id import SECURITY_OPTION
 
     with suppress(CtlError):
@@ -183,7 +187,7 @@ def has_single_id(client: Client) -> bool:
 
 
 def _copy_streams(client: Client, path: str, stream: Response, stdin: bool, tty: bool, keys: str) -> bytes:
-    """Copy the streams until the output ends, and return its last TAIL_BYTES. Raises Detached."""
+    """Relay stdin, stdout and stderr until the output ends, and return the tail of the output. Raises Detached."""
 
     def resize(*_: object) -> None:
         if size := window_size(1):
@@ -207,7 +211,7 @@ def _copy_streams(client: Client, path: str, stream: Response, stdin: bool, tty:
 
 
 def _send_input(connection: socket.socket, keys: bytes, detached: threading.Event) -> None:
-    """Send stdin until EOF. The engine closes the stream when it reads ``keys``; ``detached`` is set in that case."""
+    """Forward stdin to the connection until EOF, and set ``detached`` if the user types the detach keys."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGTTIN})  # the main thread handles them
     typed = b""
     with suppress(OSError):  # the terminal was closed, or the process has exited

@@ -27,7 +27,7 @@ LOG_LINES = 50
 
 
 def explain(engine: Client, name: str) -> pb.WhyResponse:
-    """Explain the container with this name or ID, or else that of a Compose service. Raises CtlError."""
+    """Explain the state of a container, given its name, its ID or its Compose service. Raises CtlError."""
     containers = _list(engine)
     try:
         container = inspect(engine, name)
@@ -43,7 +43,10 @@ def explain(engine: Client, name: str) -> pb.WhyResponse:
 
 
 def overview(engine: Client, with_finished: bool = True) -> pb.WhyResponse:
-    """The containers that need attention. Without ``with_finished``, stopped ones count only if they are services."""
+    """Report the containers that have problems.
+
+    Unless ``with_finished`` is set, stopped containers are only included if they belong to a Compose service.
+    """
     containers = _list(engine)
     results = [
         _explain(engine, item, containers)
@@ -68,7 +71,7 @@ def _list(engine: Client) -> list[Container]:
 
 
 def inspect(engine: Client, name: str) -> Container:
-    """A container with its uptime and its sockets. Raises DaemonError."""
+    """Inspect a container, and add its uptime and listening sockets. Raises DaemonError."""
     container = Container(engine.inspect_container(path_of(name)))
     if not container.is_running:
         return container
@@ -93,7 +96,7 @@ def _explain(engine: Client, container: Container, containers: Sequence[Containe
 
 
 def _diagnose(engine: Client, container: Container) -> InspectResponse | None:
-    """The facts about a container's files; None if the engine is not knarr's, or the container is being replaced."""
+    """Fetch diagnostics about a container's files, or return None if the engine cannot provide them."""
     try:
         diagnosis = engine.get(f"/knarr{path_of(container.details['Id'])}/diagnosis")
     except DaemonError:
@@ -105,7 +108,7 @@ def _diagnose(engine: Client, container: Container) -> InspectResponse | None:
 
 
 def _read_sockets(container: Container) -> list[tuple[str, int]] | None:
-    """The listening TCP sockets; None if the engine's process ID is not that of the container in this PID namespace."""
+    """Return the container's listening TCP sockets, or None if its process is not visible in this PID namespace."""
     pid = container.state["Pid"]
     try:
         if container.details["Id"] not in procfs.read(pid, "mountinfo"):

@@ -1,11 +1,10 @@
-"""Reads the revisions of a release, which helm stores in Secrets, and repairs them after a failure.
+"""Reads the revisions of a Helm release from their Secrets, and repairs them after a failure.
 
-| the release | helm by itself | the repair |
-| --- | --- | --- |
-| is pending, because helm was killed | refuses every operation | ``unlock`` records the revision as failed |
-| was never installed successfully | upgrades, and so skips the install hooks | ``forget`` allows a new installation |
+- If helm was killed, the release stays pending and helm refuses to change it. ``unlock`` marks the revision as failed.
+- If the first installation failed, helm would upgrade the release and skip its install hooks. ``forget`` deletes the
+  history, which allows a new installation.
 
-Neither deletes an object: a new installation adopts those that have the release's annotations.
+Neither repair deletes the release's objects. A new installation adopts them by their annotations.
 """
 
 import gzip
@@ -31,12 +30,12 @@ Record = dict[str, Any]
 
 
 def is_revision(obj: object) -> bool:
-    """Whether an object is the Secret of a revision."""
+    """Return whether an object is a Secret that stores a Helm release revision."""
     return isinstance(obj, Secret) and obj.type == "helm.sh/release.v1"
 
 
 def release_of(obj: ApiObject) -> tuple[str, str]:
-    """The namespace and the name of the release that owns an object or a revision; empty if there is none."""
+    """Return the namespace and name of the Helm release that owns an object, or two empty strings."""
     metadata = obj.metadata
     if is_revision(obj):
         return metadata.namespace, metadata.labels.get("name", "")
@@ -44,7 +43,7 @@ def release_of(obj: ApiObject) -> tuple[str, str]:
 
 
 def record_of(revision: Secret) -> Record:
-    """The content of a revision. Raises CtlError."""
+    """Decode the Helm release record in a revision's Secret. Raises CtlError."""
     try:
         return dict(json.loads(gzip.decompress(b64decode(revision.data["release"]))))
     except (ValueError, OSError, EOFError, zlib.error):
@@ -75,14 +74,14 @@ class History:
 
     @property
     def deployed(self) -> Secret | None:
-        """The last successful revision, with which an upgrade is compared. Without one, an install is needed."""
+        """The last successfully deployed revision, or None if the release needs to be installed."""
         if self.revisions and status_of(self.revisions[-1]).startswith("uninstall"):
             return None
         return next((item for item in self.revisions[::-1] if status_of(item) in ("deployed", "superseded")), None)
 
     @property
     def failed(self) -> list[Secret]:
-        """The revisions at the end that have failed or were interrupted, oldest first."""
+        """The most recent consecutive revisions that failed or were interrupted, oldest first."""
         return [*takewhile(lambda item: status_of(item).startswith(("failed", "pending")), self.revisions[::-1])][::-1]
 
     async def unlock(self) -> None:
@@ -99,13 +98,13 @@ class History:
         revision.CopyFrom(await self.client.update(revision))
 
     async def forget(self) -> None:
-        """Delete all revisions, but none of their objects."""
+        """Delete the release's history, but keep the objects that it deployed."""
         while self.revisions:
             with suppress(errors.NotFound):
                 await self.client.delete(Secret, self.revisions.pop(0).metadata.name, self.namespace)
 
     async def adopt(self, obj: ApiObject) -> None:
-        """Give an existing object the metadata without which helm refuses to make it part of the release."""
+        """Add Helm's ownership label and annotations to an existing object, so that the release can adopt it."""
         annotations = {RELEASE_NAME: self.name, RELEASE_NAMESPACE: self.namespace}
         patch = {"metadata": {"labels": {"app.kubernetes.io/managed-by": "Helm"}, "annotations": annotations}}
         await self.client.patch(type(obj), obj.metadata.name, patch, obj.metadata.namespace)

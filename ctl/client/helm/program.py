@@ -18,18 +18,18 @@ INSTALL_HINT = (
     "and put it on your PATH"
 )
 OLDEST = (3, 13)
-"""The first version with ``--dry-run=server`` and ``--labels``."""
+"""The oldest supported Helm version, which introduced ``--dry-run=server`` and ``--labels``."""
 TIMEOUT_S = 120
 _WITH_PARENT = 'exec 3<&0; (read -r _ <&3; kill -9 0) & exec helm "$@" </dev/null 3<&-'
-"""Kills helm when the pipe on stdin closes. After a SIGKILL of ctl, it would otherwise race with the next run."""
+"""A shell script that runs helm and kills it when ctl exits, so that an orphaned helm cannot race with a later run."""
 
 
 class HelmError(CtlError):
-    """helm has failed. The text is its own message."""
+    """A helm command failed."""
 
 
 class Helm:
-    """A helm process. It uses the cluster of ``kubeconfig``, whichever the user's variables select."""
+    """A helm subprocess that uses ``kubeconfig``, regardless of the user's environment variables."""
 
     def __init__(self, args: Sequence[str], kubeconfig: Path) -> None:
         if not shutil.which("helm"):
@@ -54,13 +54,13 @@ class Helm:
             self._cleanup = stack.pop_all()
 
     def wait(self, seconds: float | None) -> bool:
-        """Wait for helm to exit, and return whether it has."""
+        """Wait up to ``seconds`` for helm to exit, and return whether it has exited."""
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(seconds)
         return self._process.returncode is not None
 
     def result(self) -> str:
-        """The output of a process that has exited. Raises HelmError."""
+        """Return helm's stdout after it has exited, or raise HelmError if it failed."""
         file = self._stderr if self._process.returncode else self._stdout
         file.seek(0)
         text = file.read().decode(errors="replace")

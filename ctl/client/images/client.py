@@ -25,10 +25,10 @@ __all__ = ["images_at", "pb"]
 
 
 class _Images(Service, ImagesStub):
-    """The client. A pull without a login gets the stored login for the image's registry."""
+    """An image service client that adds the user's stored registry credentials to pull requests."""
 
     def Pull(self, request: pb.PullRequest, /, **options: object) -> StreamCall[pb.Progress]:
-        """See images.proto."""
+        """Pull an image, using the stored credentials if the request contains none."""
         if "auth" not in vars(request):
             from knarr.ctl.client.images.credentials import find_login
 
