@@ -30,7 +30,7 @@ LOCK_RETRY_S = 0.05
 
 
 class RawScalar(str):
-    """A scalar that keeps its source form: ``0755`` is not 493, and a quoted ``"true"`` is not true."""
+    """A YAML scalar that remembers its source form, so that ``0755`` or a quoted ``"true"`` is written back unchanged."""
 
     node: yaml_reader.Node
 
@@ -70,7 +70,7 @@ def parse(text: str, warn: yaml_reader.Warn | None = None) -> Config:
 
 
 def _is_json(text: str) -> bool:
-    """YAML may begin with a brace too."""
+    """Return whether ``text`` is a JSON object. A leading brace is not enough, because YAML allows it too."""
     try:
         return isinstance(json.loads(text), dict)
     except ValueError:
@@ -90,7 +90,7 @@ def _to_raw(node: yaml_reader.Node) -> Any:
 
 
 def render(config: Config, as_json: bool = False) -> str:
-    """The text of a config. Entries keep their order."""
+    """Serialize a kubeconfig as YAML or JSON, preserving the order of its entries."""
     if as_json:
         return json.dumps(config, indent=2) + "\n"
     return str(yaml.dump(config, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=float("inf")))
@@ -126,9 +126,11 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
 
 
 def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path:
-    """Let ``edit`` change several files as one merged config, by kubectl's rules: new entries go into the first file
-    that exists, and an existing entry is changed in the file that defines it. Returns that first file. Raises CtlError,
-    OSError."""
+    """Apply ``edit`` to several merged kubeconfig files, and return the path that receives new entries.
+
+    As in kubectl, new entries go into the first existing file, and other entries are changed in the file that defines
+    them. Raises CtlError or OSError.
+    """
     existing = [path for path in files if path.exists()] or [files[-1]]
     if len(existing) == 1:
         change(existing[0], edit)

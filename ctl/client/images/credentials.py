@@ -46,9 +46,9 @@ class Login(SimpleNamespace):
 
 
 def find_login(name: str) -> Login | None:
-    """The login that docker or podman would use to pull or push ``name``; None if there is none.
+    """Return the credentials that Docker or Podman would use for the image ``name``, or None.
 
-    Warns about damaged files and entries. Raises CtlError if the registry's credential helper cannot be run.
+    Corrupt files and entries cause a warning. Raises CtlError if the registry's credential helper cannot be run.
     """
     repository = repository_of(name)
     for path, config in _configs():
@@ -59,14 +59,14 @@ def find_login(name: str) -> Login | None:
 
 
 def has_helpers() -> bool:
-    """Whether a file with logins names a credential helper."""
+    """Return whether any Docker or Podman config file specifies a credential helper."""
     return any(config.get("credsStore") or config.get("credHelpers") for _, config in _configs())
 
 
 def all_logins(images: Iterable[str] | None = None) -> dict[str, Login]:
-    """All logins, by registry (``docker.io``) or a part of one (``quay.io/team``), because a build may need any.
+    """Return all stored credentials, keyed by registry (``docker.io``) or repository prefix (``quay.io/team``).
 
-    With ``images``, helpers are asked only for the logins of these. Logins that a helper does not return are omitted.
+    If ``images`` is given, credential helpers are only queried for those images.
     """
     logins: dict[str, Login] = {}
     for repository in dict.fromkeys(map(repository_of, images or ())):
@@ -92,7 +92,7 @@ def all_logins(images: Iterable[str] | None = None) -> dict[str, Login]:
 
 
 def _configs() -> Iterator[tuple[str, dict[str, Any]]]:
-    """The name and the content of each source of logins, in order of precedence."""
+    """Yield the name and content of each credentials source, in order of precedence."""
     if text := os.environ.get("DOCKER_AUTH_CONFIG", "").strip():
         try:
             yield "DOCKER_AUTH_CONFIG", {"auths": _table(_parse_config("DOCKER_AUTH_CONFIG", text), "auths")}
@@ -110,7 +110,7 @@ def docker_config_file() -> str:
 
 
 def login_files() -> list[str]:
-    """The files with logins, in order of precedence. New logins are stored in the first."""
+    """Return the paths of the credentials files in order of precedence. New logins are stored in the first file."""
     environment = os.environ
     docker = docker_config_file()
     runtime = environment.get("XDG_RUNTIME_DIR")
@@ -121,8 +121,7 @@ def login_files() -> list[str]:
 
 
 def _sudo_user_login(repository: str) -> Login | None:
-    """The login of the user who called ctl with sudo, since root usually has none. Never runs a credential helper
-    that this user's file specifies."""
+    """Return the credentials of the user who ran ctl with sudo. That user's credential helpers are never run."""
     user = os.environ.get("SUDO_USER", "")
     home = os.path.expanduser(f"~{user}") if user and os.getuid() == 0 and "/" not in user else ""
     path = f"{home}/.docker/config.json"
@@ -132,7 +131,7 @@ def _sudo_user_login(repository: str) -> Login | None:
 
 
 def read_config(path: str) -> dict[str, Any]:
-    """Read a file with logins; empty if there is none. Raises CtlError."""
+    """Read a Docker or Podman config file, or return an empty dict if it is missing. Raises CtlError."""
     try:
         text = read_repeatably(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -143,7 +142,7 @@ def read_config(path: str) -> dict[str, Any]:
 
 
 def read_config_or_warn(path: str) -> dict[str, Any]:
-    """Like :func:`read_config`, but as in docker, a file that cannot be read counts as empty after a warning."""
+    """Read a Docker or Podman config file. If it is unreadable, warn and return an empty dict, as Docker does."""
     try:
         return read_config(path)
     except CtlError as err:
@@ -169,7 +168,7 @@ def _table(config: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 def registry_scope(key: str) -> str:
-    """The registry, or the part of one, that an entry is for. Old entries are URLs and are for the whole host."""
+    """Normalize a key of ``auths`` to ``host`` or ``host/path``. Legacy keys are URLs, which cover the whole host."""
     rest = key.strip().removeprefix("https://").removeprefix("http://")
     host, _, path = rest.partition("/")
     host = host.lower()
@@ -179,8 +178,7 @@ def registry_scope(key: str) -> str:
 
 
 def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
-    """The keys that match a repository, the most specific first. Then the keys for other parts of its host, which
-    docker uses, too."""
+    """Yield the keys that match a repository, most specific first, followed by other keys for the same host."""
     host = repository.partition("/")[0]
     scopes = {key: registry_scope(key) for key in table if key not in HUB_SESSION_KEYS}
     for key in sorted(scopes, key=lambda key: -len(scopes[key])):
@@ -192,7 +190,7 @@ def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
 
 
 def _find(path: str, config: dict[str, Any], repository: str) -> Login | None:
-    """Find a login in one file. Raises CtlError for a helper that cannot run, if there is no entry either."""
+    """Find credentials in one config. Raises CtlError if its helper cannot run and there are no inline credentials."""
     failure = None
     try:
         login = _find_with_helper(config, repository)
@@ -219,7 +217,7 @@ def _find_with_helper(config: dict[str, Any], repository: str) -> Login | None:
 
 
 def helper_for(config: dict[str, Any], repository: str) -> tuple[str, str]:
-    """The credential helper for a repository (empty if there is none), and the key of its registry there."""
+    """Return the name of a repository's credential helper (or ""), and the registry address to pass to the helper."""
     helpers = _table(config, "credHelpers")
     host = repository.partition("/")[0]
     for key in _entries(helpers, repository):
@@ -241,7 +239,7 @@ def _read(path: str, key: str, entry: dict[str, Any]) -> Login | None:
 
 
 def query_helper(helper: str, registry: str) -> Login | None:
-    """Ask a helper for a login; None if it has none. Raises CtlError."""
+    """Return a registry's credentials from a credential helper, or None if it has none. Raises CtlError."""
     code, output = run_helper(helper, "get", registry)
     if code:
         words = output.decode(errors="replace").strip()
@@ -263,7 +261,7 @@ def query_helper(helper: str, registry: str) -> Login | None:
 
 
 def warn_once(text: str) -> None:
-    """Print a warning, unless this process has printed it before: a command reads the files several times."""
+    """Print a warning, unless this process has already printed the same text."""
     from knarr.ctl.lib.sanitize import printable
     from knarr.formats.redaction import redact
 
@@ -273,7 +271,7 @@ def warn_once(text: str) -> None:
 
 
 def run_helper(helper: str, verb: str, text: str) -> tuple[int, bytes]:
-    """Exit code and output of a credential helper, or else its errors. Raises CtlError when it cannot be run."""
+    """Run a credential helper, and return its exit code and output. Raises CtlError if it cannot be run."""
     import subprocess  # here, because nothing else needs it
 
     program = f"docker-credential-{helper}"

@@ -15,13 +15,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 PLATFORM = "DOCKER_DEFAULT_PLATFORM"
-"""The variable with the default of ``--platform``."""
+"""The environment variable that sets the default for ``--platform``."""
 _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 
 
 def preference(key: str) -> str:
-    """A setting such as ``psFormat`` or ``detachKeys``; empty if it is not set. As in docker, a file that cannot be
-    read causes only a warning."""
+    """Return a setting such as ``psFormat`` from Docker's config.json, or an empty string if it is not set."""
     path = docker_config_file()
     value = read_config_or_warn(path).get(key) or ""
     if not isinstance(value, str):
@@ -31,8 +30,10 @@ def preference(key: str) -> str:
 
 
 def with_prune_filters(filters: Sequence[str]) -> tuple[str, ...]:
-    """The filters of a prune command, and the ``pruneFilters`` whose label they do not negate. Raises CtlError, also
-    for a file that cannot be read: its filters may protect data."""
+    """Add the ``pruneFilters`` from Docker's config.json to ``filters``, skipping label filters that conflict.
+
+    Raises CtlError if the file is unreadable, because its filters might protect data from being pruned.
+    """
     path = docker_config_file()
     try:
         defaults = read_config(path).get("pruneFilters") or []
@@ -46,7 +47,7 @@ def with_prune_filters(filters: Sequence[str]) -> tuple[str, ...]:
 
 
 def default_proxies() -> dict[str, str]:
-    """Variables such as ``HTTP_PROXY``: those for ``DOCKER_HOST``, or else the default ones."""
+    """Return the proxy variables, such as ``HTTP_PROXY``, that Docker's config.json sets for the current daemon."""
     path = docker_config_file()
     try:
         by_host = read_config_or_warn(path).get("proxies") or {}
@@ -58,7 +59,7 @@ def default_proxies() -> dict[str, str]:
 
 
 def with_proxies(variables: Sequence[str] | None) -> list[str]:
-    """The ``Env`` of a new container, with each proxy in upper and lower case unless it is set."""
+    """Add the configured proxy variables, in upper and lower case, to a container's environment unless already set."""
     names = {variable.partition("=")[0] for variable in variables or ()}
     spellings = ((name, value) for upper, value in default_proxies().items() for name in (upper, upper.lower()))
     return [*(variables or ()), *(f"{name}={value}" for name, value in spellings if name not in names)]

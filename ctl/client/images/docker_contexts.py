@@ -22,7 +22,7 @@ def context_file(name: str) -> str:
 
 
 def selects(name: str, engine_socket: str) -> bool:
-    """Whether a context exists, and its endpoint is this socket."""
+    """Return whether the Docker context ``name`` exists and points to ``engine_socket``."""
     if name == "default":
         host = os.environ.get("DOCKER_HOST") or DEFAULT_HOST
     else:

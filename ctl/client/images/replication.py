@@ -10,10 +10,10 @@ from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator
 
 
 async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
-    """Copy the named images of ``endpoint`` to ``others``, if they lack them or have another image of that name.
+    """Copy tagged images from the runtime at ``endpoint`` to the other runtimes where they are missing or differ.
 
-    ``pull_records``: the directory in which the node's kubelet marks the images that it pulled with a pod's secret.
-    These are not replicated, because every pod could use a copy. Raises CtlError.
+    ``pull_records`` is the directory in which the kubelet records images pulled with a pod's secret. Those images are
+    skipped, because any pod could use a copy. Raises CtlError.
     """
     private = {f"sha256:{path.stem}" for path in pull_records.glob("*.private")} if pull_records else set()
     local = {name: image for name, image in (await ids_by_name(endpoint)).items() if image not in private}

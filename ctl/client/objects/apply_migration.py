@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 ANNOTATION_MANAGER = "kubectl-last-applied"
-"""Owns the annotation of client-side apply, so that a migration to the default manager does not remove it."""
+"""The field manager that owns the last-applied annotation, so that switching to server-side apply keeps it."""
 ATTEMPTS = 5
 
 
 async def migrate(client: Client, obj: ApiObject, manager: str) -> bool:
-    """Migrate an object that ``manager`` has just applied. Returns whether it must be applied again."""
+    """Transfer the fields of client-side apply to ``manager``. Return whether the object must be applied again."""
     if LAST_APPLIED not in obj.metadata.annotations:
         return False
     cls = type(obj)
@@ -60,7 +60,7 @@ def _annotation_owners(obj: ApiObject, operation: str) -> set[str]:
 
 
 def _migration_patch(obj: ApiObject, manager: str) -> list[dict[str, Any]]:
-    """A JSON patch that gives ``manager`` the fields of the client-side managers; empty if there are none. Pure."""
+    """Return a JSON patch that transfers the client-side managers' fields to ``manager``. It may be empty."""
     names = _annotation_owners(obj, UPDATE)
     entries = managedfields.read(obj)
     client_side = [entry for entry in entries if entry.manager.name in names and _is_of_object(entry, UPDATE)]

@@ -33,25 +33,25 @@ INSTALL_EVENTS = {"pre-install", "post-install"}
 UPGRADE_EVENTS = {"pre-upgrade", "post-upgrade"}
 NO_CLUSTER = Path(os.devnull)
 OFFLINE_VERSION = "1.36.0"
-"""The Kubernetes version of a preview without a cluster. Some builds of helm default to 1.20."""
+"""The Kubernetes version to assume when rendering without a cluster. Some helm builds would default to 1.20."""
 ESTABLISHED_S = 30
 # helm exits with 1 for every error, so only its text tells them apart.
 _MISSING_DEPENDENCY = re.compile("missing in charts/ directory")
 _FINAL_ERROR = re.compile("cluster unreachable|connection refused|error calling lookup|execution error at")
-"""The cluster is down, or a template has rejected what it found there. Rendering without it would hide that."""
+"""Matches helm errors that must be reported, instead of being hidden by rendering again without the cluster."""
 _FIRST_TEMPLATE = re.compile(r"^(?=---\n# Source: [^/\n]+/(?:charts/[^/\n]+/)*templates/)", re.MULTILINE)
 
 
 class ChartError(CtlError):
-    """helm is missing, or cannot process a chart. With a cluster, a chart may still render."""
+    """helm is not installed, or cannot process a chart."""
 
 
 @dataclass(frozen=True)
 class Release:
-    """One Helm release. The default name is the chart's."""
+    """A Helm release. Its name defaults to the chart's name."""
 
     kubeconfig: Path
-    """``NO_CLUSTER`` renders the chart without a cluster."""
+    """The kubeconfig to pass to helm, or ``NO_CLUSTER`` to render the chart offline."""
     namespace: str
     name: str = ""
     flags: Sequence[str] = ()
@@ -61,15 +61,15 @@ class Release:
     repo: str = ""
     version: str = ""
     updates_dependencies: bool = True
-    """Whether ``ctl dev`` may change the chart's directory charts/."""
+    """Whether ``ctl dev`` may update the dependencies in the chart's charts/ directory."""
 
     def arguments(self) -> list[str]:
-        """The last arguments of ``helm install``, ``upgrade`` and ``template``."""
+        """Return the arguments that ``helm install``, ``helm upgrade`` and ``helm template`` have in common."""
         *flags, chart = _source(self)
         return [f"--namespace={self.namespace}", *self.flags, *flags, self.name, chart]
 
     def files(self) -> list[Path]:
-        """The local files that ``flags`` name. helm splits each flag at commas."""
+        """Return the local files that the ``--values`` and ``--set-file`` flags refer to."""
         names = []
         for flag, _, text in (word.partition("=") for word in self.flags):
             if flag == "--values":
@@ -80,7 +80,7 @@ class Release:
 
 
 class Preview(NamedTuple):
-    """The objects of a chart's directories crds/, and those of its templates, with all hooks."""
+    """A rendered chart, split into the objects from its crds/ directories and from its templates, including hooks."""
 
     definitions: list[Document]
     objects: list[Document]
@@ -92,18 +92,18 @@ def is_chart(path: Path) -> bool:
 
 
 def hook_events(document: Document) -> set[str]:
-    """When helm creates an object, such as ``pre-install``; empty unless it is a hook."""
+    """Return an object's Helm hook events, such as ``pre-install``. The set is empty for an ordinary object."""
     annotations = (document.get("metadata") or {}).get("annotations") or {}
     return {event.strip().lower() for event in str(annotations.get(HOOK) or "").split(",")} - {""}
 
 
 def is_auxiliary(document: Document) -> bool:
-    """Whether an object is a hook that no installation runs, such as a test."""
+    """Return whether an object is a Helm hook that does not run during installation, such as a test."""
     return bool(events := hook_events(document)) and not events & INSTALL_EVENTS
 
 
 def with_name(release: Release) -> Release:
-    """The release with its default name, if it has no other. Raises CtlError, also if helm cannot process it."""
+    """Return the release, with the chart's name filled in if it has no name. Raises CtlError."""
     if not shutil.which("helm"):
         raise ChartError(f"{release.chart} is a Helm chart, which needs helm: {INSTALL_HINT}")
     for file in release.files():
@@ -114,7 +114,7 @@ def with_name(release: Release) -> Release:
 
 
 def preview(release: Release) -> Preview:
-    """Render a named release as an installation. Raises ChartError, and other CtlErrors."""
+    """Render the objects that installing the release would create. Raises CtlError."""
     try:
         definitions, *objects = _FIRST_TEMPLATE.split(_template(release), maxsplit=1)
         return Preview(parse_objects(definitions), parse_objects("".join(objects)))
@@ -139,7 +139,7 @@ def parse_objects(text: str) -> list[Document]:
 
 
 def in_namespace(documents: Sequence[Document], namespace: str) -> list[Document]:
-    """The objects of known kinds, each with the namespace in which helm creates it."""
+    """Set each object's namespace as helm would, and drop objects of unknown kinds."""
     placed = []
     for document in documents:
         with suppress(UnknownKind):
@@ -152,7 +152,7 @@ def in_namespace(documents: Sequence[Document], namespace: str) -> list[Document
 
 
 def wait_until_established(client: Client, documents: Sequence[Document]) -> None:
-    """Wait until helm can find the kinds that these applied objects define. The client is a blocking one."""
+    """Wait until the CRDs among ``documents`` are established. ``client`` must be a blocking client."""
     deadline = time.monotonic() + ESTABLISHED_S
     for document in (item for item in documents if item["kind"] == "CustomResourceDefinition"):
         cls = by_kind(document["apiVersion"], document["kind"]).message
@@ -181,14 +181,15 @@ def _template(release: Release) -> str:
 
 
 def _source(release: Release) -> list[str]:
-    """The arguments that select the chart. helm could take a relative path for REPOSITORY/NAME."""
+    """Return the helm arguments that select the chart."""
     if not release.repo and is_chart(Path(release.chart)):
+        # helm could mistake a relative path for REPOSITORY/NAME.
         return ["--", str(Path(release.chart).absolute())]
     return [f"--repo={release.repo}", f"--version={release.version}", "--", release.chart]
 
 
 def _chart_name(release: Release) -> str:
-    """Objects are named after the release, so helm reads the name if our stricter parser cannot."""
+    """Return the chart's name from Chart.yaml, falling back to ``helm show chart``."""
     with suppress(DecodeError, LookupError, TypeError):
         if (file := Path(release.chart, CHART_FILE)).is_file():
             return _name_in(read_text(file))

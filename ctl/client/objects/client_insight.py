@@ -42,7 +42,7 @@ ROUTING_KINDS = ("Service", "Ingress")
 
 
 def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
-    """The objects of a kind, as ``ClusterView`` reads them."""
+    """List all objects of a kind, or return None if that is forbidden."""
     objects: list[Any] = []
     token = ""
     try:
@@ -63,7 +63,7 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
 
 
 async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
-    """Explain an object's state; without a name, list all problems. ``client`` blocks. Raises ApiError."""
+    """Explain an object's state, or list all problems if no name is given. ``client`` must be a blocking client."""
     ref = request.object
     read = cache(partial(_read, client))
     allows = cache(partial(_allows, client))
@@ -74,7 +74,8 @@ async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
 
     results: dict[NodeQuery, Any] = {}
     for rounds_left in reversed(range(ROUNDS + 1)):
-        cluster = ClusterView(read, time.time(), allows=allows)  # a new one: the old one has cached what it lacked
+        # Each round needs a new view, because the previous view has cached its missing answers.
+        cluster = ClusterView(read, time.time(), allows=allows)
         cluster.is_passive = request.passive
         cluster.responses = results
         if obj is None:
@@ -91,7 +92,7 @@ async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
 
 
 def _allows(client: Client, account: str, verb: str, group: str, resource: str, namespace: str) -> bool:
-    """See ``cluster_view.Allows``."""
+    """Return whether a service account may perform an action, using a SubjectAccessReview."""
     groups = ["system:authenticated", "system:serviceaccounts", f"system:serviceaccounts:{account.split(':')[2]}"]
     attributes = {"verb": verb, "group": group, "resource": resource, "namespace": namespace}
     review = SubjectAccessReview(spec={"user": account, "groups": groups, "resourceAttributes": attributes})
@@ -101,7 +102,7 @@ def _allows(client: Client, account: str, verb: str, group: str, resource: str, 
 
 
 async def _query(client: Client, cluster: ClusterView, question: NodeQuery) -> object:
-    """The result of a query to a node; None if it is not known."""
+    """Run a diagnostic query against a node. Return None if the request fails."""
     with suppress(errors.ApiError):
         if question.topic.endswith("log"):
             return log_lines(b"".join([chunk.data async for chunk in client.log(log_request(question))]))
@@ -111,7 +112,7 @@ async def _query(client: Client, cluster: ClusterView, question: NodeQuery) -> o
 
 
 class _NodeProxy:
-    """The ``Kubelets`` behind the API server's node proxy (``knarr.control.kubelet.api.diagnostics``)."""
+    """Calls the kubelets' diagnostic endpoints through the API server's node proxy."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -132,7 +133,7 @@ class _NodeProxy:
 
 
 async def tree(client: Client, ref: pb.ObjectRef) -> pb.TreeResponse:
-    """The objects that an object owns or routes to. ``client`` blocks. Raises ApiError."""
+    """Return the tree of objects that an object owns or routes to. ``client`` must be a blocking client."""
     obj = await client.get(by_kind(ref.api_version, ref.kind).message, ref.name, ref.namespace)
     is_routing = ref.kind in ROUTING_KINDS or bool(gateway_kind(obj))
     if gateway_kind(obj) or (ref.kind == "Service" and is_gateway_service(obj)):

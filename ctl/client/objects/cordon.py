@@ -9,7 +9,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 async def set_unschedulable(client: Client, nodes: Sequence[str], unschedulable: bool, dry_run: str = "none") -> None:
-    """Change the nodes that differ, and print the result for each. ``dry_run`` is the value of the flag."""
+    """Cordon or uncordon nodes, and print the result for each node."""
     word = "cordoned" if unschedulable else "uncordoned"
     for name in nodes:
         node = await client.get(core.Node, name.removeprefix("node/"))

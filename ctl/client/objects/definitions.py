@@ -20,7 +20,7 @@ POLL_S = 0.05
 
 
 def definitions_first(manifests: Sequence[Manifest]) -> list[Manifest]:
-    """The manifests in their order, except that a definition moves before the first object of its kind."""
+    """Reorder manifests so that each CRD comes before the first object of its kind."""
     positions: dict[str, int] = {}
     for position, manifest in enumerate(manifests):
         positions.setdefault(_definition_of(manifest.obj), position)
@@ -34,19 +34,22 @@ def definitions_first(manifests: Sequence[Manifest]) -> list[Manifest]:
 
 
 class NewDefinitions:
-    """The definitions that a command has written. Kubernetes serves a new kind only a moment later."""
+    """Tracks the CRDs that a command has just written, so that it can wait until their kinds are served."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._pending: dict[str, type[Any]] = {}
 
     def note(self, obj: Message, name: str) -> None:
-        """Record that an object was written."""
+        """Remember a written object if it is a CRD."""
         if by_message(obj).kind == DEFINITION:
             self._pending[name] = type(obj)
 
     async def wait_for_kind(self, obj: Message) -> None:
-        """Wait until the object's definition is established, if it is new. If it never is, the write reports why."""
+        """Wait until the object's CRD is established, if this command just wrote that CRD.
+
+        A timeout is not an error.
+        """
         name = _definition_of(obj)
         if (message := self._pending.pop(name, None)) is None:
             return

@@ -8,13 +8,14 @@ from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.targets import Target
 
 WATCH_S = 300
-"""The duration of one watch for a deletion. After that, another one starts."""
+"""The timeout, in seconds, of each watch request while waiting for a deletion."""
 
 
 async def wait_until_gone(client: Client, target: Target, uid: str, deadline: float = math.inf, node: str = "") -> None:
-    """Return when the object with ``uid`` no longer exists. Raises TimeoutError at the monotonic time ``ends_at``.
+    """Wait until the object with ``uid`` is deleted. Raises TimeoutError at the monotonic time ``deadline``.
 
-    ``node``: the node of a pod. A node's certificate may only watch pods with this field selector.
+    For a pod, ``node`` adds a ``spec.nodeName`` field selector, which is required when watching with a node's
+    credentials.
     """
     fields = f"metadata.name={target.name}" + (f",spec.nodeName={node}" if node else "")
     while True:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class KindDiscovery:
-    """Context manager: inside it, unknown kinds are looked up on the server, each name once."""
+    """A context manager in which unknown kinds are looked up on the API server, once for each name."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -25,7 +25,10 @@ class KindDiscovery:
         KNOWN.ask = None
 
     def _look_up(self, name: str) -> None:
-        """Raises Unavailable or NoCluster, unless the name looks like a misspelt built-in kind."""
+        """Look up a kind on the server.
+
+        Connection errors are ignored if the name looks like a typo for a known kind.
+        """
         if name in self._looked_up:
             return
         self._looked_up.add(name)
@@ -49,7 +52,7 @@ class KindDiscovery:
 
 
 async def discover_gateway_api(client: "Client") -> None:
-    """Define the Gateway API kinds that the server has, for reading. Discovery is much smaller than their CRDs."""
+    """Register the server's Gateway API kinds using discovery data, which is much smaller than their CRDs."""
     from knarr.control.api.custom.definitions import kinds_of
     from knarr.control.api.gateway.names import GROUP
     from knarr.control.client.http.discovery import synthesize_definitions

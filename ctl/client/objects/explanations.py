@@ -1,11 +1,11 @@
-"""Gets an explanation from the API server or, if that has none, computes it in this process."""
+"""Gets the result of ``ctl why`` from the API server, or computes it locally if the server cannot."""
 
 from knarr.control.client import Client
 from knarr.protos.knarr import insight_pb2 as pb
 
 
 async def explain_object(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
-    """``Client.why`` for any cluster. ``client`` blocks. Raises ApiError."""
+    """Explain an object's state on any Kubernetes cluster. ``client`` must be a blocking client. Raises ApiError."""
     if client.is_http and not request.verb:
         from knarr.ctl.client.objects import client_insight
 

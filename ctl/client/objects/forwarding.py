@@ -17,15 +17,15 @@ CHUNK_BYTES = 32 << 10
 
 
 async def service_of(client: Client, name: str, namespace: str) -> core.Service | None:
-    """The service ``name``; None if it names another kind."""
+    """Fetch the Service that a ``TYPE/NAME`` argument refers to, or return None if it refers to another kind."""
     kind, object_name = one_object([name], default="pods")
     return await client.get(core.Service, object_name, namespace=namespace) if kind.native == "Service" else None
 
 
 def find_port(requested: int | str, pod: core.Pod, service: core.Service | None) -> tuple[int, int]:
-    """The number of the port ``requested``, and the pod's port behind it, which may differ for a service.
+    """Resolve a port name or number to a pair of the requested port number and the pod's target port.
 
-    Raises CtlError if there is none.
+    Raises CtlError if the pod or Service has no such port.
     """
     if service is None:
         port = requested if isinstance(requested, int) else _find_named_port(pod, requested)
@@ -34,6 +34,7 @@ def find_port(requested: int | str, pod: core.Pod, service: core.Service | None)
         return port, port
     for entry in service.spec.ports:
         if requested in (entry.port, entry.name):
+            # An IntOrString of type 1 holds a string, here the name of a container port.
             by_name = (
                 _find_named_port(pod, entry.targetPort.strVal)
                 if entry.targetPort.type == 1

@@ -43,7 +43,7 @@ def check_port(port: int, flag: str) -> int:
 
 
 def parse_pair(text: str, flag: str) -> tuple[str, str]:
-    """The key and the value of ``a=b``. The value may contain commas. Raises CtlError."""
+    """Split ``KEY=VALUE`` into its key and value. The value may contain commas. Raises CtlError."""
     key, equals, value = text.partition("=")
     if not equals or not key:
         raise CtlError(f'{flag} "{text}" is not of the form KEY=VALUE')
@@ -51,12 +51,12 @@ def parse_pair(text: str, flag: str) -> tuple[str, str]:
 
 
 def parse_pairs(pairs: Sequence[str], flag: str) -> dict[str, str]:
-    """``a=b`` texts, also comma separated, as a mapping. Raises CtlError."""
+    """Parse comma-separated ``KEY=VALUE`` arguments into a dict. Raises CtlError."""
     return dict(parse_pair(part, flag) for text in pairs for part in text.split(",") if part)
 
 
 def parse_selector(text: str) -> LabelSelector:
-    """A label selector such as ``app=web,tier in (a,b)``, as it is written in an object. Raises CtlError."""
+    """Parse a selector such as ``app=web,tier in (a,b)`` into a LabelSelector. Raises CtlError."""
     selector = LabelSelector()
     try:
         terms = sorted(label_terms(text), key=itemgetter(0))
@@ -103,7 +103,7 @@ def container(
 def replication_controller(
     name: str, run: core.Container, replicas: int, labels: Mapping[str, str] | None = None
 ) -> core.ReplicationController:
-    """A controller of ``replicas`` pods labeled ``run=name``, or with ``labels``. Raises CtlError."""
+    """Build a ReplicationController. Its labels default to ``run=NAME``. Raises CtlError."""
     if replicas < 0:
         raise CtlError(f"--replicas {replicas} is out of range: it cannot be negative")
     pod_labels = dict(labels or {"run": check_name(name, "replicationcontroller")})
@@ -118,7 +118,7 @@ def replication_controller(
 
 
 def pod(name: str, run: core.Container, restart: str, labels: Mapping[str, str] | None = None) -> core.Pod:
-    """One pod labeled ``run=name``, or with ``labels``."""
+    """Build a pod with a single container. Its labels default to ``run=NAME``."""
     result = core.Pod()
     result.metadata.name = check_name(name, "pod")
     result.metadata.labels.update(labels or {"run": name})
@@ -146,7 +146,10 @@ def selector_of(obj: Any) -> dict[str, str]:
 
 
 def ports_of(obj: Any, numbers: Sequence[int] = (), protocol: str = "") -> list[core.ServicePort]:
-    """The ports of a service for ``obj``, named as by kubectl. Numbers and protocols default to those it declares."""
+    """Build the Service ports that expose ``obj``.
+
+    Port numbers and protocols default to the object's declared ports.
+    """
     if isinstance(obj, core.Service):
         pairs = [(port.port, port.protocol or "TCP") for port in obj.spec.ports]
     elif isinstance(obj, core.Pod) or hasattr(getattr(obj, "spec", None), "template"):
@@ -201,23 +204,23 @@ def service(
 
 
 def target_port(text: str, flag: str) -> IntOrString:
-    """A port of a pod, by number or name. Raises CtlError."""
+    """Parse a target port, which may be a number or a name. Raises CtlError."""
     if text.isdigit():
         return IntOrString(type=0, intVal=check_port(int(text), flag))
     return IntOrString(type=1, strVal=text)
 
 
 UNITS = {"cpu": "m", "memory": "Mi"}
-"""The unit of a number that has none, as in kubectl."""
+"""The default units for CPU and memory targets that are given as plain numbers, as in kubectl."""
 
 
 def autoscaler(
     target: Kind, target_name: str, name: str, min_replicas: int | None, max_replicas: int, targets: Mapping[str, str]
 ) -> HorizontalPodAutoscaler:
-    """The autoscaler that ``autoscale`` creates. ``targets``: for each resource a percentage of the request, or an
-    amount per pod.
+    """Build the HorizontalPodAutoscaler for ``ctl autoscale``.
 
-    Raises CtlError for any other target.
+    ``targets`` maps each resource to a utilization percentage or to an average amount per pod. Other values raise
+    CtlError.
     """
     result = HorizontalPodAutoscaler()
     result.metadata.name = check_name(name, "horizontalpodautoscaler")

@@ -22,7 +22,7 @@ from knarr.ctl.lib.parsing import cli
 
 KUSTOMIZE = "kustomize.config.k8s.io/"
 HEAD_BYTES = 4 << 20
-"""How much of a file is searched for an object, which the API limits to 3 MiB."""
+"""How many bytes of a file are read to decide whether it is a manifest. API objects are limited to 3 MiB."""
 _KEYS = [re.compile(key + rb"""["']?\s*:""") for key in (b"apiVersion", b"kind")]
 
 
@@ -31,12 +31,15 @@ class Kustomization(str):
 
 
 class Rendered(str):
-    """The name of manifests that a program has printed, with their ``text``."""
+    """Generated manifests that can be passed in place of a file name.
+
+    The string is a label, and ``text`` is the YAML.
+    """
 
     text: str
 
     def __new__(cls, name: str, text: str) -> Rendered:
-        """Like ``Kustomization``, it can be part of a list of file names."""
+        """Attach the manifests' ``text`` to their display name."""
         rendered = super().__new__(cls, name)
         rendered.text = text
         return rendered
@@ -58,7 +61,7 @@ def manifest_paths(path: Path) -> list[Path]:
 
 
 def read_objects(files: Sequence[str], recursive: bool = False, validation: str = "strict") -> list[Any]:
-    """The decoded objects of ``read_manifests``."""
+    """Read manifests and return their decoded API objects."""
     return [manifest.obj for manifest in read_manifests(files, recursive, validation)]
 
 
@@ -69,13 +72,15 @@ def read_manifests(
     selector: str = "",
     sources: set[Path] | None = None,
 ) -> list[Manifest]:
-    """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
+    """Read all objects in ``files``, in order. The name ``-`` means stdin.
 
-    ``validation``: the value of ``--validate``, which controls unknown fields. ``selector``: return
-    only the objects whose labels in the file match it. ``sources`` receives the local files and directories
-    that are read.
+    Args:
+        recursive: whether to include subdirectories.
+        validation: the value of ``--validate``, which controls how unknown fields are handled.
+        selector: a label selector that the objects must match.
+        sources: a set that receives the local files and directories that were read.
 
-    Raises CtlError, which names file and field, also if there is no object at all.
+    Raises CtlError if a manifest is invalid or if the files contain no objects.
     """
     texts = list(_texts(files, recursive, set() if sources is None else sources))
     for _, text in texts:

@@ -36,7 +36,7 @@ class Rules:
 
 @dataclass(frozen=True)
 class Plan:
-    """``evicted``: the pods to remove. ``warnings`` and ``refusals`` map messages to the pods that they are about."""
+    """The pods that a drain will evict, and its warnings and errors, each mapped to the affected pods."""
 
     evicted: Sequence[core.Pod]
     warnings: Mapping[str, Sequence[core.Pod]]
@@ -108,11 +108,11 @@ class Removal:
     grace_period_s: int | None
     disable_eviction: bool
     skip_wait_s: int = 0
-    """Do not wait for a pod that has been terminating for longer; 0: wait for all."""
+    """Pods that have been terminating for more than this many seconds are skipped. The value 0 disables skipping."""
     dry_run: str = "none"
 
     async def remove(self, pod: core.Pod) -> None:
-        """Remove a pod; returns when it is gone."""
+        """Evict or delete a pod, and wait until it is gone."""
         namespace, name = pod.metadata.namespace, pod.metadata.name
         word = "deleting" if self.disable_eviction else "evicting"
         cli.echo(f"{word} pod {namespace}/{name}{dry_run_note(self.dry_run)}")

@@ -23,13 +23,13 @@ EXAMPLES = {
 }
 """Formats that need an argument, each with an example."""
 ALIASES = {"template": "go-template", "templatefile": "go-template-file"}
-"""Aliases of formats."""
+"""Alternative names for output formats."""
 DOCUMENTS = ("yaml", "kyaml", "json")
-"""Formats with all fields."""
+"""The output formats that print whole objects."""
 
 
 class Output(NamedTuple):
-    """A parsed ``-o``: the format and its argument (a template or columns). ``owners``: print managedFields, too."""
+    """A parsed ``-o`` value, with its format, its template or columns, and whether to show managedFields."""
 
     form: str = ""
     argument: str = ""
@@ -42,12 +42,12 @@ class Output(NamedTuple):
 
     @property
     def wide(self) -> bool:
-        """Whether to print all of these columns."""
+        """Whether the format is ``-o wide``."""
         return self.form == "wide"
 
 
 def parse_output(text: str) -> Output:
-    """Read a ``-o``. Raises CtlError for an unknown form or a missing argument."""
+    """Parse the value of ``-o``. Raises CtlError for an unknown format or a missing argument."""
     form, equals, argument = text.partition("=")
     form = ALIASES.get(form, form)
     owners = getattr(text, "owners", False)
@@ -73,7 +73,7 @@ def _template(form: str, path: Path) -> str:
 
 
 def format_objects(output: Output, objects: Sequence[Any], as_list: bool, headers: bool = True) -> str:
-    """``objects`` in a format other than a table. ``as_list``: print a List even for a single object."""
+    """Render objects in a non-table format. If ``as_list`` is set, even a single object is wrapped in a List."""
     if output.form == "name":
         return "".join(f"{full_name(obj)}\n" for obj in objects)
     items = [document_of(output, obj) for obj in objects]
@@ -82,7 +82,7 @@ def format_objects(output: Output, objects: Sequence[Any], as_list: bool, header
 
 
 def document_of(output: Output, obj: "ApiObject") -> dict[str, Any]:
-    """The JSON object to print. Like kubectl, only whole documents omit managedFields; templates can select them."""
+    """Convert an object to JSON data. As in kubectl, YAML and JSON output omit managedFields by default."""
     from knarr.control.api.serialization.encode import to_json, without_managed_fields
 
     if output.form in DOCUMENTS and not output.owners:
@@ -91,7 +91,7 @@ def document_of(output: Output, obj: "ApiObject") -> dict[str, Any]:
 
 
 def format_document(output: Output, document: dict[str, Any], headers: bool = True) -> str:
-    """JSON data in a format other than a table or names."""
+    """Render JSON data as JSON, YAML, KYAML or custom columns, or with a template."""
     if output.form == "json":
         return json_text(document, indent=4) + "\n"
     if output.form == "yaml":
@@ -104,7 +104,7 @@ def format_document(output: Output, document: dict[str, Any], headers: bool = Tr
 
 
 def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
-    """A key for ``--sort-by``: numbers before text, quantities and times by value, objects without the field first."""
+    """Return the key function for ``--sort-by``. Missing values sort first, then numbers and quantities, then text."""
     from knarr.control.api.formats import jsonpath
     from knarr.control.api.serialization.encode import to_json
 
@@ -137,8 +137,7 @@ def echo_objects(output: Output, objects: Sequence[Any], verb: str, note: str = 
 
 
 def warnings_about(obj: Any) -> str:
-    """Warnings about parts of a written object that the server ignores, one per line. Only definitions of custom kinds
-    have any."""
+    """Return warning lines about the parts of a CRD that the server ignores, or "" for any other kind."""
     if by_message(obj).native != "CustomResourceDefinition":
         return ""
     from knarr.control.api.custom.status import warnings_of
@@ -147,7 +146,7 @@ def warnings_about(obj: Any) -> str:
 
 
 def dry_run_note(mode: str) -> str:
-    """`` (dry run)`` or `` (server dry run)``."""
+    """Return the message suffix for a ``--dry-run`` mode, such as `` (server dry run)``."""
     return {"none": "", "client": " (dry run)", "server": " (server dry run)"}[mode]
 
 
