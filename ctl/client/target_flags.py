@@ -30,7 +30,7 @@ FLAGS = {
     "runtime_flag": "--runtime-endpoint",
     "endpoints": "--endpoints",
 }
-"""The global flags that select a target or an identity, by their attribute of the context."""
+"""Maps Context attributes to the global flags that select a cluster, a namespace or an identity."""
 
 LOCAL = ("--cluster", "--state-dir")
 CONFIG = ("--context", "--kubeconfig")
@@ -48,7 +48,7 @@ READ_BY: Mapping[str, Sequence[str]] = {
     "config": (*CONFIG, *LOCAL),
     "kind": (),
 }
-"""The flags that a command or a group reads. All other commands read those of ``API``."""
+"""Maps commands to the global flags that they honor. Unlisted commands honor the API server flags."""
 
 READING = {
     "": "get describe logs diff events explain wait why tree trace history top url auth port-forward cluster-info "
@@ -103,7 +103,7 @@ REMOVING = {
 }
 """The commands that can remove many things at once. A user may expect a flag such as ``-n`` to limit the damage."""
 BULK_OPTIONS = ("every", "everything", "prune")
-"""The parameters that make any other command act on many things at once."""
+"""The parameter names of flags such as ``--all``, which make a command act on many objects at once."""
 
 
 def flags_read_by(path: Sequence[str]) -> Sequence[str]:
@@ -198,9 +198,9 @@ def _conflicts(context: Context, given: Mapping[str, object], values: Mapping[st
 
 
 def _selects_local_cluster(context: Context) -> bool:
-    """Whether the config file and the context lead to the cluster of the state directory.
+    """Return whether the selected kubeconfig context points to the cluster in the state directory.
 
-    The CA is the proof, since a cluster on another host may have the same directory and address.
+    The CA certificates are compared, because a cluster on another host may have the same directory and address.
     """
     layout = context.layout
     if context.config in (layout.config, layout.kubeconfig) and not context.context_name:

@@ -25,10 +25,10 @@ WORKLOADS = ("deployments", "statefulsets", "daemonsets", "replicationcontroller
 async def resolve_object(
     client: Client, word: str, namespace: str, others: Sequence[str] = WORKLOADS, quiet: bool = False
 ) -> Any:
-    """The object that ``TYPE/NAME`` names. A name alone means the pod or, if there is none, the first object of the
-    kinds ``others``; that choice is printed on stderr, unless ``quiet``.
+    """Fetch the object for a ``TYPE/NAME`` or ``NAME`` argument. Raises NotFound.
 
-    Raises NotFound.
+    A bare name refers to a pod. If no such pod exists, the kinds in ``others`` are tried in order, and the match is
+    reported on stderr unless ``quiet`` is set.
     """
     kind, name = one_object([word], default="pods")
     try:
@@ -46,10 +46,10 @@ async def resolve_object(
 async def resolve_pod(
     client: Client, word: str, namespace: str, announce: bool = False, quiet: bool = False
 ) -> core.Pod:
-    """The named pod, or the best pod of the named controller or service. ``announce``: print that choice on
-    stderr. ``quiet``: as for :func:`resolve_object`.
+    """Return the named pod, or choose a pod of the named workload or Service.
 
-    Raises NotFound, and CtlError if the object selects no pod.
+    ``announce`` reports the chosen pod on stderr. ``quiet`` suppresses the note that a bare name matched a workload.
+    Raises NotFound, or CtlError if the object has no pods.
     """
     obj = await resolve_object(client, word, namespace, quiet=quiet)
     if isinstance(obj, core.Pod):
@@ -102,7 +102,7 @@ def _pod_rank(pod: core.Pod) -> tuple[bool, int, bool, bool, int, int, int]:
 
 
 def container_of(pod: core.Pod, name: str) -> str:
-    """The container ``name``, or the pod's default container. Raises CtlError, which lists the pod's containers."""
+    """Validate a container name, or return the pod's default container if ``name`` is empty. Raises CtlError."""
     names = container_names(pod)
     if name:
         if name not in names:
@@ -113,7 +113,7 @@ def container_of(pod: core.Pod, name: str) -> str:
 
 
 def container_names(pod: core.Pod) -> Sequence[str]:
-    """Every container, the ordinary ones first."""
+    """Return the names of a pod's regular, init and ephemeral containers, in that order."""
     spec = pod.spec
     main = [container.name for container in (*spec.containers, *spec.initContainers)]
     return main + [container.ephemeralContainerCommon.name for container in spec.ephemeralContainers]

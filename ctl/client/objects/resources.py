@@ -19,20 +19,20 @@ class MisspelledType(CtlError):
 
 
 class Request(NamedTuple):
-    """Objects of one kind: those named, or all when ``names`` is empty."""
+    """A selection of objects of one kind. If ``names`` is empty, all objects of the kind are selected."""
 
     kind: Kind
     names: tuple[str, ...] = ()
     namespace: str = ""
-    """Their namespace, if a manifest names it."""
+    """The objects' namespace, if they were selected through a manifest."""
 
     def within(self, namespace: str) -> str:
-        """The namespace to search when the command uses ``namespace``; "" for kinds without namespaces."""
+        """Return the namespace to search, defaulting to ``namespace``. It is empty for cluster-scoped kinds."""
         return self.namespace or (namespace if self.kind.namespaced else "")
 
 
 def parse_requests(arguments: Sequence[str]) -> list[Request]:
-    """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]``, ``[all]`` as requests. Raises CtlError in kubectl's words."""
+    """Parse resource arguments such as ``po a b``, ``po/a svc/b``, ``po,svc`` or ``all``. Raises CtlError."""
     if not arguments:
         raise CtlError("Required resource not specified: specify a resource type ('ctl api-resources' lists them)")
     if any("/" in argument for argument in arguments):
@@ -73,7 +73,7 @@ def _kinds(word: str) -> list[Kind]:
 
 
 def resolve_kind(word: str) -> Kind:
-    """The kind that ``word`` names. Raises CtlError."""
+    """Look up a resource type such as ``po`` or ``pods``. Raises CtlError."""
     try:
         return by_name(word)
     except UnknownKind as err:
@@ -86,7 +86,10 @@ def resolve_kind(word: str) -> Kind:
 
 
 def one_object(arguments: Sequence[str], default: str | None = None) -> tuple[Kind, str]:
-    """Exactly one object: ``[pod, x]``, ``[pod/x]`` or, with a ``default`` kind, ``[x]``. Raises CtlError."""
+    """Parse ``TYPE NAME`` or ``TYPE/NAME`` into a kind and a name. Raises CtlError.
+
+    A bare ``NAME`` is accepted if a ``default`` kind is given.
+    """
     if default is not None and len(arguments) == 1 and "/" not in arguments[0]:
         return by_name(default), arguments[0]
     requests = parse_requests(arguments)

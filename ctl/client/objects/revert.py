@@ -28,7 +28,7 @@ def body(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def revert_change(before: Mapping[str, Any], after: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """``now`` without the change from ``before`` to ``after``. Raises RevertConflict."""
+    """Undo the change from ``before`` to ``after`` in the current object ``now``. Raises RevertConflict."""
     conflicts: list[str] = []
     result: dict[str, Any] = _revert("", body(before), body(after), body(now), conflicts)
     if conflicts:
@@ -61,7 +61,7 @@ def _revert(path: str, before: Any, after: Any, now: Any, conflicts: list[str]) 
 
 
 def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
-    """A deleted object prepared for re-creation, without the state of its previous instance."""
+    """Prepare a deleted object for re-creation by removing its status, finalizers and server-set metadata."""
     keys = (*USER_METADATA, "name", "namespace", "ownerReferences")
     metadata = {key: value for key, value in data.get("metadata", {}).items() if key in keys and key != "finalizers"}
     result = {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}

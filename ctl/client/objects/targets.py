@@ -19,7 +19,7 @@ __all__ = ["Target", "find_targets", "requests_of", "selection"]
 
 
 class Target(NamedTuple):
-    """One object, which may not exist. ``namespace`` is "" for kinds without namespaces."""
+    """A reference to an object that may or may not exist. ``namespace`` is empty for cluster-scoped kinds."""
 
     kind: Kind
     name: str
@@ -49,10 +49,10 @@ async def find_targets(
     all_namespaces: bool = False,
     by_file_labels: bool = False,
 ) -> list[Target]:
-    """The objects that ``words`` and the options of :func:`selection` select. Raises CtlError, ApiError.
+    """Return the objects that a command's arguments and selection flags refer to. Raises CtlError or ApiError.
 
-    With files, ``selector`` filters their objects by the live labels, or with ``by_file_labels`` by those in the files.
-    kubectl does the latter for delete and scale.
+    With ``files``, the selector matches the live objects' labels. If ``by_file_labels`` is set, it matches the labels
+    in the files instead, as in ``kubectl delete`` and ``kubectl scale``.
     """
     if everything:
         refuse_with("--all", {"--selector": selector, "--field-selector": field_selector})
@@ -83,8 +83,10 @@ async def find_targets(
 def requests_of(
     context: Context, words: Sequence[str], files: Sequence[str], recursive: bool, selector: str = ""
 ) -> list[Request]:
-    """The objects that ``words`` or the manifests in ``files`` name. Raises CtlError, also if both or neither are
-    given. ``selector`` filters the manifests."""
+    """Return the objects requested by the arguments ``words`` or by the manifests in ``files``.
+
+    Raises CtlError unless exactly one of the two is given. ``selector`` filters the manifests by label.
+    """
     if not files:
         return parse_requests(words)
     if words:
@@ -103,7 +105,7 @@ def requests_of(
 
 
 async def _filter_by_labels(client: Client, targets: Sequence[Target], selector: str) -> list[Target]:
-    """The targets whose live labels match. Raises NotFound for one that does not exist."""
+    """Return the targets whose live labels match ``selector``. Raises NotFound if a target does not exist."""
     from knarr.control.api.formats.selectors import parse_labels
 
     labels = parse_labels(selector)

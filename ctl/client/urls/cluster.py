@@ -1,4 +1,4 @@
-"""Read the objects that lead to a URL from the API server. Only the object itself and its Gateways must be readable."""
+"""Reads the Services, Ingresses, Gateways and routes that determine an object's URLs."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -34,7 +34,8 @@ def has_url(kind: Kind) -> bool:
 
 async def withdraw_stale_requests(client: Client, report_dir: Path) -> None:
     """Make the port forwarder forget the ports of Services that no longer exist."""
-    if requests := service_ports.requested(report_dir):  # before the list, which a later request may be missing from
+    # Read the requests first, because a later request may be for a Service that the list lacks.
+    if requests := service_ports.requested(report_dir):
         with suppress(errors.Forbidden):
             specs = [service.spec for service in (await client.list(Service, "")).items]
             existing = {(address, port.port) for spec in specs for address in spec.clusterIPs for port in spec.ports}
@@ -43,9 +44,10 @@ async def withdraw_stale_requests(client: Client, report_dir: Path) -> None:
 
 
 class ClusterObject:
-    """A Service, an Ingress, a Gateway or a route. ``server`` is the API server's host, which may be a node.
+    """A Service, Ingress, Gateway or route whose URLs are being looked up.
 
-    ``is_local``: the shell is on the cluster's host. ``runtime``: the endpoint of its first node, if known.
+    ``server`` is the API server's host, which is used if the nodes cannot be listed. ``is_local`` says whether ctl runs
+    on the cluster's host. ``runtime`` is the first node's CRI endpoint, if known.
     """
 
     def __init__(
@@ -60,7 +62,7 @@ class ClusterObject:
         self._invalid_reference = ""
 
     async def targets(self) -> list[Target]:
-        """Where the object is served now. Raises NotReady, CtlError, ApiError."""
+        """Return the addresses at which the object is currently served. Raises NotReady, CtlError or ApiError."""
         obj = await self._get(self._kind.message, self._key)
         nodes = await self._node_addresses()
         if self._kind.native == "Service":
@@ -74,7 +76,7 @@ class ClusterObject:
         return await self._route_targets(obj, nodes)
 
     async def check_backends(self, target: Target) -> str:
-        """Why some requests for a target will fail, as in ``NotReady``; "" if no reason is known."""
+        """Describe a problem with the target's backends, such as "has no ready pods", or return an empty string."""
         for key in target.backends:
             namespace, name = meta.split_key(key)
             try:
@@ -106,7 +108,7 @@ class ClusterObject:
         return found
 
     async def _publishing_services(self, service: Service) -> list[Service]:
-        """For the headless Service of a Compose service, the Services that have its published TCP ports."""
+        """Given the headless Service of a Compose service, return the Services that publish its TCP ports."""
         if service.spec.ports or not (workload := service.spec.selector.get("app")):
             return []
         keys = (f"{service.metadata.namespace}/{service_name(workload, for_public)}" for for_public in (True, False))
@@ -120,7 +122,7 @@ class ClusterObject:
         ]
 
     async def _route_targets(self, route: "CustomObject", nodes: list[str]) -> list[Target]:
-        """The targets on all Gateways that are ready. Raises the first parent's NotReady if there is none."""
+        """Return a route's addresses on all its ready Gateways. If no Gateway is ready, raise the first error."""
         result = []
         failures = []
         self._invalid_reference = ""

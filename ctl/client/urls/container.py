@@ -10,7 +10,7 @@ from knarr.ctl.local.host.port_forwarder.plan import ANY
 
 
 def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:
-    """The targets of an inspected container, by its own TCP port. Pure."""
+    """Map each published TCP port of a container to its addresses on the host."""
     ports: dict[str, Any] = details["NetworkSettings"]["Ports"] or {}
     published = {int(port[:-4]): bindings for port, bindings in ports.items() if port.endswith("/tcp") and bindings}
     return {
@@ -20,14 +20,14 @@ def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:
 
 
 class Container:
-    """A container of the Docker Engine API."""
+    """A Docker container whose URLs are being looked up."""
 
     def __init__(self, engine: Client, name: str) -> None:
         self._engine = engine
         self._name = name
 
     async def targets(self) -> list[Target]:
-        """One target per published TCP port. Raises NotReady, CtlError."""
+        """Return the host addresses of each published TCP port. Raises NotReady or CtlError."""
         container = self._engine.inspect_container(path_of(self._name))
         if container["State"]["Status"] == "restarting":
             raise NotReady("is restarting")
@@ -38,5 +38,5 @@ class Container:
         return [*published.values()]
 
     async def check_backends(self, target: Target) -> str:
-        """A container has none."""
+        """Return an empty string, because a container has no backends to check."""
         return ""

@@ -1,4 +1,4 @@
-"""Finds the port at which this host serves the HTTPS names of ``ctl dev``, by a verified handshake."""
+"""Finds the local port that serves the HTTPS host names of ``ctl dev``, by attempting a TLS handshake."""
 
 import socket
 import ssl
@@ -15,16 +15,16 @@ from knarr.ctl.local.state.local_https import ca_directory, dev_ports
 from knarr.ctl.local.state.settings_file import read_settings
 
 SETTLE_S = 1.0
-"""How long the preferred port may open later than the spare one."""
+"""How long to keep waiting for the preferred HTTPS port once the fallback port is open."""
 
 
 def https_url(host: str, port: int) -> str:
-    """The URL of a name. Pure."""
+    """Return the HTTPS URL for a host name and port."""
     return str(Url(Target("https", (), hostname=host), Socket(LOCALHOST, port), is_named=True))
 
 
 class HttpsPorts:
-    """The ports of one cluster. ``ca`` is its local CA, as of the last ``find``."""
+    """Probes a cluster's local HTTPS ports, verifying their certificates against its local CA."""
 
     def __init__(self, layout: Layout) -> None:
         """Create the CA if it is missing. Raises OSError."""
@@ -34,9 +34,9 @@ class HttpsPorts:
         self._spare_since: float | None = None
 
     def find(self, host: str) -> int:
-        """The best port of loopback that serves a name. Call it again if it raises Unreachable.
+        """Return the localhost port that serves HTTPS for ``host``. If this raises Unreachable, retry later.
 
-        Once it has returned the spare port, it no longer connects to the program that has the other one.
+        Once the fallback port has been chosen, the preferred port is no longer probed.
         """
         self._load_ca()  # 'ctl trust' may have replaced it
         failures = []
@@ -67,7 +67,7 @@ class HttpsPorts:
             raise Unreachable(failures[0])
 
     def _on_host(self, port: int) -> int:
-        """The host's port for one of the cluster's loopback, which differs without root. Raises Unreachable."""
+        """Translate a cluster port to its port on the host, which may differ in rootless mode. Raises Unreachable."""
         report_dir = forwarder_report_dir(self._layout.state_dir)
         if report_dir is None:
             return port

@@ -18,12 +18,12 @@ TIMEOUT_S = 5.0
 
 
 class Observation(NamedTuple):
-    """What the runtime knows of a pod, which may be newer than the pod's status."""
+    """A pod's state according to the container runtime, which may be more recent than the pod's status."""
 
     has_exited: bool = False
-    """Whether a container has exited that the status calls running."""
+    """Whether a container has exited although the pod's status still shows it as running."""
     ports: set[int] | None = None
-    """The TCP ports on which it accepts connections from outside; None if they are not known."""
+    """The TCP ports on which the pod accepts outside connections, or None if they are unknown."""
 
 
 async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
@@ -40,7 +40,7 @@ async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
 
 
 async def observe(pod: Pod, runtimes: Sequence[str]) -> Observation:
-    """Ask the one of the ``runtimes`` that has the pod's containers."""
+    """Ask the container runtimes whether the pod's containers are running, and find their listening ports."""
     pids = [await _find_pid(container_id, runtimes) for container_id in _running_ids(pod)]
     if not any(pids):
         return Observation(has_exited=0 in pids)
@@ -57,7 +57,7 @@ def _running_ids(pod: Pod) -> list[str]:
 
 
 async def _find_pid(container_id: str, runtimes: Sequence[str]) -> int | None:
-    """0 if the container has exited, and None if no runtime reports its process."""
+    """Return a container's PID, 0 if the container has exited, or None if no runtime reports a PID."""
     from knarr.protos.cri import runtime_pb2 as cri
 
     methods = methods_of(cri.DESCRIPTOR.services_by_name["RuntimeService"])

@@ -17,21 +17,21 @@ from knarr.ctl.lib.parsing import cli
 EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
 POLL_S = 0.2
 SETTLE_S = 2.0
-"""How long to wait for an object's first address once a fallback works, and before a wait is announced."""
+"""How long to wait for the preferred address once a fallback works. It also delays the "Waiting" message."""
 
 
 class Subject(Protocol):
-    """Something that has URLs."""
+    """An API object or container whose URLs can be looked up."""
 
     async def targets(self) -> list[Target]:
-        """Where it is served now. Raises NotReady."""
+        """Return the addresses at which the object is currently served. Raises NotReady."""
 
     async def check_backends(self, target: Target) -> str:
-        """Why some requests for a target will fail, as in ``NotReady``; "" if no reason is known."""
+        """Describe a problem with the target's backends, such as "has no ready pods", or return an empty string."""
 
 
 class Result(NamedTuple):
-    """The URLs that work now. ``problem`` is what is still missing, as in ``NotReady``."""
+    """The URLs that currently work, and a description of any remaining problem."""
 
     urls: list[Url]
     problem: str = ""
@@ -50,7 +50,10 @@ async def wait_for_urls(
     timeout_s: float,
     warn: Callable[[str], object] = _warn,
 ) -> list[Url]:
-    """The URLs of ``subject``. After the timeout, a problem is a warning if there are URLs, and else a CtlError."""
+    """Wait until ``subject`` is reachable, and return its URLs.
+
+    If a problem remains at the timeout, warn about it, or raise CtlError if no URL works.
+    """
     started = time.monotonic()
     is_announced = False
     settled_after = timeout_s
@@ -101,7 +104,7 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
 
 
 def forwarder_report_dir(state_dir: Path) -> Path | None:
-    """The directory of the port forwarder's report, if this shell is outside of the cluster's network namespace."""
+    """Return the directory in which a rootless cluster lists its forwarded ports, or None if no forwarding is needed."""
     from knarr.ctl.local.state.layout import Layout
 
     layout = Layout(state_dir)
@@ -109,7 +112,10 @@ def forwarder_report_dir(state_dir: Path) -> Path | None:
 
 
 async def find_type(context: Context, name: str) -> str:
-    """Whether a Service, an Ingress or a container has this name, in this order. Raises CtlError if none has."""
+    """Return ``service``, ``ingress`` or ``container``, whichever first has an object with this name.
+
+    Raises CtlError.
+    """
     from knarr.control.client import errors
     from knarr.ctl.client.docker.engine import connect, path_of
     from knarr.protos.k8s.core_v1_pb2 import Service
@@ -136,7 +142,10 @@ async def find_type(context: Context, name: str) -> str:
 async def object_urls(
     context: Context, words: Sequence[str], every: bool, timeout_s: float, warn: Callable[[str], object] = _warn
 ) -> list[Url]:
-    """The URLs of the object that ``words`` name, such as ``["service/web"]``. Run it with ``run_blocking``."""
+    """Return the URLs of the object that arguments such as ``["service/web"]`` refer to.
+
+    Call this through ``run_blocking``, without an event loop.
+    """
     from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
     from knarr.ctl.client.objects.resources import one_object
     from knarr.ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests

@@ -1,4 +1,7 @@
-"""Targets, and their URLs and client commands. Pure."""
+"""Data types for an object's addresses, and their formatting as URLs and curl commands.
+
+This module is pure (it does no I/O).
+"""
 
 import shlex
 from dataclasses import dataclass
@@ -31,7 +34,7 @@ SCHEME_ALIASES = {"postgres": "postgresql", "mariadb": "mysql", "mongo": "mongod
 
 
 class NotReady(Exception):
-    """The object has no URL yet. The message follows the object's name in a sentence."""
+    """The object has no URL yet. The message is a phrase such as "is restarting", to follow the object's name."""
 
 
 class NeedsPortForwardError(CtlError):
@@ -50,22 +53,22 @@ class Socket(NamedTuple):
 
 @dataclass(frozen=True)
 class Target:
-    """A request that reaches an object.
+    """The addresses and request details with which a client can reach an object.
 
     Attributes:
-        sockets: where to send it, as the cluster sees it. All but the first are fallbacks.
-        node_port: the port of those sockets that are at the addresses of nodes.
-        hostname: the host that the request must name; "" for any.
-        path: with the query.
+        sockets: the addresses inside the cluster, in order of preference.
+        node_port: the NodePort, if any of the sockets is on a node's address.
+        hostname: the required Host header, or "" if any host matches.
+        path: the URL path, including the query.
         pattern: a regular expression that the request must match as well.
-        backends: the keys of the Services that get the request.
-        is_on_host: whether the proxy also listens on this port at the host's own addresses, where it is free.
-        is_provisional: whether a better socket is expected soon, such as the address of a load balancer.
-        is_extra: whether it is listed only among all URLs, because clients may not trust its certificate.
-        internal_remedy: for a cluster IP, what to do if the shell has no route to it.
-        is_listening: for a host port, which must not be checked with a connection: whether its server listens.
-        cluster_ips: the addresses of those sockets that are a Service's cluster IPs.
-        external_ips: those that a manifest has chosen, and that another cluster may therefore have too.
+        backends: the ``namespace/name`` keys of the Services that receive the request.
+        is_on_host: whether the proxy also listens on this port on the host's own addresses, if the port is free.
+        is_provisional: whether a better address, such as a load balancer's, is expected soon.
+        is_extra: whether the URL is hidden by default, because clients may not trust its certificate.
+        internal_remedy: the advice to show if the target is a cluster IP that the user cannot reach.
+        is_listening: whether the server behind a host port listens. If set, no test connection is made.
+        cluster_ips: the socket addresses that are a Service's cluster IPs.
+        external_ips: the socket addresses that a manifest specifies, which another cluster may also use.
     """
 
     scheme: str
@@ -89,7 +92,7 @@ class Target:
 
 @dataclass(frozen=True)
 class Url:
-    """A target as the user's shell reaches it. ``is_named``: its hostname resolves to ``socket`` on this host."""
+    """A URL for use on the user's host. ``is_named`` says whether its host name resolves to ``socket`` locally."""
 
     target: Target
     socket: Socket
@@ -105,7 +108,7 @@ class Url:
         return not (self._needs_options or self.target.pattern)
 
     def notes(self) -> list[str]:
-        """What a client needs besides the URL."""
+        """Return notes about any host name, method or headers that requests need in addition to the URL."""
         target = self.target
         notes = []
         if self._needs_options:
@@ -120,7 +123,7 @@ class Url:
         return notes
 
     def with_command(self) -> str:
-        """The URL on one line, with the command that sends the right hostname and headers if it needs one."""
+        """Return the URL, followed by a curl or grpcurl command if requests need a special host name, method or header."""
         command = self._grpcurl() if self.target.is_grpc else self._curl()
         return f"{self} (use: {shlex.join(command)})" if self._needs_options else str(self)
 
@@ -164,7 +167,7 @@ class Url:
 
 
 def scheme_of(port: int, protocol: str = "", target_port: int = 0) -> str:
-    """The likely scheme of a port. ``protocol`` is its appProtocol or its name, ``target_port`` the server's own."""
+    """Guess a port's URL scheme from its numbers and from ``protocol``, which is its appProtocol or name."""
     word = protocol.lower().partition("-")[0]
     word = SCHEME_ALIASES.get(word, word)
     if word in DEFAULT_PORTS or (word in OTHER_SCHEMES.values() and word != "tcp"):

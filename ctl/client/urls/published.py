@@ -1,12 +1,14 @@
-"""The Services for the published ports of a Compose service, which the conversion writes and ``ctl url`` reads."""
+"""Naming conventions for the Kubernetes Services that publish a Compose service's ports."""
 
 from collections.abc import Mapping
 
 PUBLIC_SUFFIX, LOCAL_SUFFIX = "-published", "-local"
-"""Of the Services for the ports on all addresses of the host, and for those that are bound to one."""
+"""The Service name suffixes for ports published on all host addresses and on a single address, respectively."""
 HOST_PORTS = "knarr.dev/host-ports"
-"""Annotation of such a Service: a JSON object with the names of the ports that its pod also has as host ports, and for
-each the host's address, or "" for all."""
+"""A Service annotation that lists the ports that are also published as the pod's host ports.
+
+Its value is a JSON object that maps port names to host addresses, where "" means all addresses.
+"""
 
 
 def is_public(port: Mapping[str, object]) -> bool:
@@ -15,7 +17,7 @@ def is_public(port: Mapping[str, object]) -> bool:
 
 
 def service_name(workload: str, for_public: bool) -> str:
-    """The name of the Service for the public ports of a workload, or for its others."""
+    """Return the name of the Service for a workload's public ports, or for its ports bound to a single address."""
     return workload[:50].rstrip("-") + (PUBLIC_SUFFIX if for_public else LOCAL_SUFFIX)
 
 

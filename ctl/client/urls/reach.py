@@ -16,17 +16,16 @@ from knarr.linux.port_holder import servers
 
 CONNECT_S = 1.0
 RESET_S = 0.05
-"""How long to watch a new connection. A proxy or the port forwarder accepts it first, and resets it if nothing is
-behind the port."""
+"""How long to wait for a new connection to be reset, which is how a proxy signals that it has no backend."""
 RESPONSE_S = 3.0
-"""How long to wait for the reaction to a half-close. On a busy host, a proxy's reset takes longer than RESET_S."""
+"""How long to wait for a response after half-closing a connection. A proxy can be slow on a busy host."""
 PARALLEL_MAX = 64
 """How many connections are attempted at once."""
 HOSTS = Path("/etc/hosts")
 
 
 class Unreachable(Exception):
-    """A socket accepts no connection. ``is_refused``: the shell has a route to it, so it may accept one soon."""
+    """An address does not accept connections. If ``is_refused`` is set, it is routable and may accept them soon."""
 
     def __init__(self, text: str, is_refused: bool = False) -> None:
         super().__init__(text)
@@ -34,7 +33,7 @@ class Unreachable(Exception):
 
 
 class Shell:
-    """The network of the user's shell at one moment. It connects to each socket at most once."""
+    """Checks which cluster addresses are reachable from the user's shell, caching the result for each address."""
 
     def __init__(
         self,
@@ -44,11 +43,14 @@ class Shell:
         is_quick: bool = False,
         state_dir: Path | None = None,
     ) -> None:
-        """``report_dir`` has the port forwarder's report, if the shell is outside of a cluster without root.
+        """Describe how this host relates to the cluster.
 
-        ``is_member``: this host runs a proxy of the cluster. ``is_remote``: it is known not to be part of the cluster,
-        so an address that it has belongs to another cluster. ``is_quick``: do not wait for a slow proxy to reset a
-        connection. ``state_dir``: that of a member's cluster, which distinguishes its proxy from those of others.
+        Args:
+            report_dir: the directory in which a rootless cluster lists its forwarded ports.
+            is_member: whether this host runs one of the cluster's service proxies.
+            is_remote: whether this host is known to be outside the cluster, so that its own addresses do not count.
+            is_quick: whether to skip waiting for a slow proxy to reset a connection.
+            state_dir: the cluster's state directory, used to tell its proxy from other clusters' proxies.
         """
         self._forwarded = forwarded_ports(report_dir) if report_dir else None
         self._report_dir = report_dir
@@ -63,7 +65,10 @@ class Shell:
         return bool(self._report_dir and self._cluster_port(target) and accepts_requests(self._report_dir))
 
     def open(self, target: Target) -> None:
-        """Have the port forwarder open a port for a target, if ``can_open``. Raises CtlError, OSError."""
+        """Ask the rootless port forwarder to open a host port for the target, if possible.
+
+        Raises CtlError or OSError.
+        """
         if self._report_dir is None or (port := self._cluster_port(target)) is None or not self.can_open(target):
             return
         if not service_ports.request(self._report_dir, port):
@@ -75,9 +80,9 @@ class Shell:
         self._forwarded = forwarded_ports(self._report_dir)
 
     def prefetch(self, objects: Sequence[Sequence[Target]]) -> None:
-        """Check the targets of several objects in parallel, so that ``reach`` does not wait for one after another.
+        """Probe the addresses of several objects in parallel, and cache the results.
 
-        The other sockets of an object get a connection only if its first one fails.
+        An object's fallback addresses are only probed if its first address fails.
         """
         from concurrent.futures import ThreadPoolExecutor  # imported late: 'ctl url' does not need it
 
@@ -94,7 +99,7 @@ class Shell:
             check([place for target in rest for inside in target.sockets if (place := self._place(target, inside))])
 
     def reach(self, target: Target) -> Url:
-        """The URL at the first socket that accepts a connection. Raises the first socket's Unreachable."""
+        """Return the URL for the target's first reachable address. Raises Unreachable if all addresses fail."""
         failures = []
         for index, inside in enumerate(target.sockets):
             try:
@@ -111,7 +116,7 @@ class Shell:
         raise failures[0]
 
     def _place(self, target: Target, inside: Socket) -> Socket | None:
-        """The socket that ``reach`` connects to for one of a target's sockets, if there is one."""
+        """Return the host address to probe for the cluster address ``inside``, or None if it should not be probed."""
         with suppress(Unreachable):
             return self._places(target, inside)[0] if target.is_listening is None else None
         return None
@@ -123,7 +128,7 @@ class Shell:
         return places
 
     def _cluster_port(self, target: Target) -> Port | None:
-        """The IPv4 socket at the cluster IP, if the target has no other, or if the host cannot have its node port."""
+        """Return the cluster IP and port to forward to the host, or None if the target needs no such forwarding."""
         places = [place for place in target.sockets if target.internal_remedy or place.host in target.cluster_ips]
         first = target.sockets[0]
         is_in_node_network = first.port == target.node_port and not is_local(first.host)
@@ -137,11 +142,9 @@ class Shell:
         return not is_own and any(server.port == port for server in servers(socket.IPPROTO_TCP))
 
     def _check_cluster(self, target: Target, inside: Socket) -> None:
-        """The clusters of a host share node ports and external IPs, and the first one to listen gets them.
-
-        Without root, the port forwarder's report already shows which ports are this cluster's.
-        """
+        """Raise Unreachable if another cluster on this host has already taken the node port or external IP."""
         is_node_port = inside.port == target.node_port and inside.host not in target.cluster_ips
+        # A rootless cluster needs no check, because its port forwarder reports which ports it owns.
         if (
             self._state_dir is None
             or self._forwarded is not None
@@ -152,7 +155,7 @@ class Shell:
             raise Unreachable(f"{inside} leads to another cluster, the one in {other}", is_refused=True)
 
     def _translate(self, inside: Socket) -> list[Socket]:
-        """The sockets of this host that lead to one of the cluster, the most stable first. Raises Unreachable."""
+        """Translate a cluster address to the host addresses that reach it, most stable first. Raises Unreachable."""
         if self._forwarded is None:
             if self._is_remote and is_local(inside.host):
                 raise Unreachable(f"{inside.host} is an address of this host, which is not part of the cluster")
@@ -170,7 +173,7 @@ class Shell:
         return sorted(places, key=lambda place: place.host == LOCALHOST)  # load balancers compete for localhost
 
     def _check_owner(self, inside: Socket, is_node_port: bool) -> None:
-        """A program such as nginx, on all addresses, gets the connections that the proxy does not redirect."""
+        """Raise Unreachable if another program on this host, such as nginx, would receive the connections."""
         is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
         if is_proxied and is_node_port and (conflict := find_node_port_conflict(inside.port)):
             raise Unreachable(f"{conflict} listens on the node port {inside.port}", is_refused=True)
@@ -178,7 +181,7 @@ class Shell:
             raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)
 
     def _find_by_name(self, target: Target, inside: Socket, places: list[Socket]) -> Socket | None:
-        """A socket of the target at an address that its hostname has on this host."""
+        """Return a reachable address of the target that its host name resolves to locally, or None."""
         addresses = local_addresses(target.hostname, _read_hosts()) if target.hostname else []
         if target.hostname == inside.host:
             addresses.append(inside.host)
@@ -192,7 +195,7 @@ class Shell:
         return None
 
     def _on_localhost(self, inside: Socket) -> list[Socket]:
-        """The proxy's socket for Ingresses on the loopback address, unless another program has that port."""
+        """Return the localhost address that serves Ingresses, or an empty list if another program owns that port."""
         loopback = Socket(LOCALHOST, inside.port)
         if self._forwarded is None:
             return [loopback] if have_same_listener(inside, loopback) else []
@@ -223,7 +226,7 @@ def _connect(place: Socket, is_quick: bool) -> Unreachable | None:
 
 
 def _receives_data(connection: socket.socket, timeout_s: float) -> bool:
-    """Whether the server speaks first. Raises ConnectionError if the connection is closed instead."""
+    """Return whether the server sends data within the timeout. Raises ConnectionError if it closes the connection."""
     connection.settimeout(timeout_s)
     try:
         if not connection.recv(1):
@@ -234,7 +237,7 @@ def _receives_data(connection: socket.socket, timeout_s: float) -> bool:
 
 
 def _accepts_half_close(connection: socket.socket) -> bool:
-    """Half-close a connection, and return False if it is reset. A proxy passes on only a server's orderly close."""
+    """Half-close a connection, and return False if it is then reset, which suggests a proxy without a backend."""
     connection.settimeout(RESPONSE_S)
     try:
         connection.shutdown(socket.SHUT_WR)
@@ -257,7 +260,7 @@ def is_local(host: str) -> bool:
 
 
 def local_addresses(hostname: str, hosts: str) -> list[str]:
-    """The addresses that clients find for a name without DNS. ``hosts`` is the text of /etc/hosts. Pure."""
+    """Resolve a host name without DNS, using ``hosts`` (the content of /etc/hosts) and the ``.localhost`` domain."""
     if hostname.rpartition(".")[2] == "localhost":  # RFC 6761; curl and browsers do not look these up
         return [LOCALHOST]
     lines = (line.partition("#")[0].lower().split() for line in hosts.splitlines())

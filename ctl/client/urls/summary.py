@@ -18,14 +18,15 @@ UNPRIVILEGED_PORTS = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
 async def url_text(context: Context, client: Client, kind: Kind, namespace: str, name: str) -> str:
-    """``url_texts`` for one object."""
+    """Return an object's first URL, the reason why it is unreachable, or an empty string if it has no URL."""
     return (await url_texts(context, client, [(kind, namespace, name)]))[0]
 
 
 async def url_texts(context: Context, client: Client, objects: Sequence[tuple[Kind, str, str]]) -> list[str]:
-    """For each kind, namespace and name: the first URL with what a request needs besides, or why this shell has none.
+    """Return the first URL of each (kind, namespace, name), or the reason why the object is unreachable.
 
-    It is "" for an object without an address, and for one of a cluster on another host, where a check may take seconds.
+    The text is empty for objects without an address. It is also empty for remote clusters, where a check may take
+    seconds.
     """
     if not any(has_url(kind) for kind, _, _ in objects) or (state_dir := local_state_dir(context)) is None:
         return [""] * len(objects)
@@ -66,7 +67,7 @@ def _summarize(shell: Shell, targets: list[Target], namespace: str, name: str, i
 
 
 def _expected_url(target: Target, is_rootless: bool) -> Url:
-    """The URL that a target will have. The port of a Service is open only while it has ready pods."""
+    """Return the URL that a currently unreachable target is expected to have once its pods are ready."""
     host, port = target.sockets[0]
     if is_rootless:
         lowest = int(UNPRIVILEGED_PORTS.read_text())
