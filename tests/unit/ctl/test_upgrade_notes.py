@@ -23,6 +23,11 @@ def state(path, *files, is_old=True):
     return layout
 
 
+def upgrade_guide():
+    docs = Path(__file__).parents[3] / "docs"
+    return (docs / "upgrading.md").read_text() + (docs / "upgrading-older.md").read_text()
+
+
 def printed_notes(layout):
     lines = []
     with upgrade_notes.report_after(layout, lines.append):
@@ -57,12 +62,12 @@ def test_notes_remain_pending_after_a_failed_upgrade(tmp_path):
 
 
 def test_the_manual_has_a_section_for_each_older_version():
-    manual = (Path(__file__).parents[3] / "docs/upgrading.md").read_text()
+    manual = upgrade_guide()
     minor = int(VERSION.split(".")[1])
     assert f"the manual of knarr 0.{minor}." in manual
     assert re.findall(r"^## From (.*)", manual, re.MULTILINE) == [f"0.{older}" for older in range(minor - 1, 0, -1)]
 
 
-def test_the_manual_has_a_row_for_each_note():
-    manual = (Path(__file__).parents[3] / "docs/upgrading.md").read_text()
-    assert [note.title for note in upgrade_notes.NOTES if f"| {note.title} |" not in manual] == []
+def test_the_manual_has_a_paragraph_for_each_note():
+    manual = upgrade_guide()
+    assert [note.title for note in upgrade_notes.NOTES if f"**{note.title}.**" not in manual] == []
