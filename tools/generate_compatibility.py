@@ -26,17 +26,31 @@ from knarr.ctl.projects.compose.project import RESOURCES
 PAGE = Path(__file__).parents[1] / "docs/reference/compatibility.md"
 WIDTH = 120
 KEYS_PER_ROW = 8
+IGNORED = "The setting is ignored with a warning."
+REFUSED = "The request is **refused**."
+LOWERCASE_NAMES = ("knarr", "ctl ", "kubectl ", "kustomize ")
+
+OMITTED_PODS = (
+    "Pods with a failing liveness probe and a startup probe that cannot be run. After Kubernetes' kubelet restarts, it"
+    " may briefly run the liveness probe, although the startup probe has never passed. knarr's kubelet does not.",
+    "Pods in a crash loop whose environment variables come from a ConfigMap or Secret that is then deleted. Each"
+    " kubelet notices the deletion only when its own back-off ends.",
+    "Pods that mount a `subPath` of an optional ConfigMap that is created just before the container starts. knarr may"
+    " already mount the file, while Kubernetes creates an empty directory.",
+)
+"""The pods that `tests/support/pod_twin/generator.py` avoids, because their outcome depends on timing."""
 
 POD_DIFFERENCES = (
-    "Most steps are faster, and a start that fails is retried at least every 10 s.",
-    "The messages of events and of waiting containers differ. Those of `BackOff` and `DNSConfigForming` are the same,"
-    " and so are those of `FailedMount` for a missing object, key or host path.",
-    "A container that waits for a volume has the message of the `FailedMount` event in its status, too.",
-    "Events are not limited for each pod. Kubernetes' kubelet drops most after the first 25 of a type.",
-    "A container that cannot be created gets no crash-loop back-off. A restart of the kubelet resets none.",
-    "The previous instance of a container is kept for its log and `lastState`, also after the container has finished.",
+    "knarr's kubelet is faster at most steps, and retries a failed start at least every 10 seconds.",
+    "Events and waiting containers have differently worded messages. The wording is identical only for "
+    "`BackOff`, for `DNSConfigForming`, and for `FailedMount` when an object, key or host path is missing.",
+    "If a container is waiting for a volume, knarr also shows the `FailedMount` message in its status.",
+    "knarr does not limit a pod's events. Kubernetes drops most events after the first 25 of each type.",
+    "knarr applies no crash-loop back-off to a container that cannot be created. Restarting the kubelet "
+    "does not reset a back-off.",
+    "knarr keeps a container's previous log and `lastState` even after the container has finished.",
     "The log of a container that could not start is empty, as with containerd.",
-    "A container that has just exited is not probed.",
+    "knarr does not probe a container that has just exited.",
     "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",
     "The downward API does not add the annotations `kubernetes.io/config.seen` and `kubernetes.io/config.source`.",
     "Container statuses lack `allocatedResourcesStatus`.",
@@ -47,6 +61,12 @@ POD_DIFFERENCES = (
 def paragraph(text: str) -> str:
     """Wrap text to the width of the page."""
     return textwrap.fill(" ".join(text.split()), WIDTH, break_long_words=False, break_on_hyphens=False)
+
+
+def sentence(text: str) -> str:
+    """Turn a clause from a warning message into a sentence. Each part after a semicolon becomes another sentence."""
+    clauses = (part if part.startswith(LOWERCASE_NAMES) else part[0].upper() + part[1:] for part in text.split("; "))
+    return ". ".join(clauses) + "."
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -89,36 +109,49 @@ def _format_fields(names: Iterable[str], annotation: str = "") -> str:
 
 
 def _format_gap(gap: Gap) -> tuple[str, str, str]:
-    result = f"**refused**: {gap.effect}" if gap.is_refused else gap.effect
-    return _format_fields(gap.fields.split(), gap.annotation), gap.case or "any", result
+    result = f"{REFUSED} {sentence(gap.effect)}" if gap.is_refused else sentence(gap.effect)
+    return _format_fields(gap.fields.split(), gap.annotation), gap.case or "any value", result
 
 
 def kubernetes_fields() -> Iterator[str]:
     """Yield the sections on unsupported Kubernetes fields and other differences from Kubernetes."""
     yield "## Kubernetes fields"
     yield paragraph("""
-        The server of `ctl envtest` agrees with kube-apiserver 1.36.2 on whether to accept a request in 99.9% of 11,776
-        generated requests, each of which changes one field or option. In 96%, the whole response is the same, apart
-        from the order of causes, dumps of Go structs, and differences that also occur without the change.
-        `tests/contract/envtest/known_differences.yaml` lists the differences that the tests find, with their reasons.
-        """)
+        knarr's API server, as started by `ctl envtest`, was compared with kube-apiserver 1.36.2 on 11,776 generated
+        requests. Each request changed one field or option. The servers agreed on whether to accept 99.9% of the
+        requests, and returned the same response for 96%.
+    """)
     yield paragraph("""
-        The built-in kinds have all fields of Kubernetes 1.36. Setting one of the following causes a warning, which
-        `kubectl` and `ctl` print, and an `UnsupportedField` event on the object. The rows for Pod also apply to pod
-        templates, and each row to all other places with the same type, such as init containers. `kubectl explain` and
-        `ctl explain` show the same notes.
+        The comparison with kube-apiserver ignores the order of validation errors, Go structs that are printed in
+        messages, and differences that are unrelated to the changed field. The known differences and their reasons are
+        listed in `tests/contract/envtest/known_differences.yaml`.
+    """)
+    yield paragraph("""
+        knarr knows all the fields of Kubernetes 1.36, but does not implement those in the table below. An entry applies
+        wherever the same field appears, so the entries for pods also cover pod templates and init containers. `kubectl
+        explain` and `ctl explain` show the same notes.
+    """)
+    yield paragraph("""
+        If you set an unsupported field, `kubectl` and `ctl` print a warning, and the object gets an `UnsupportedField`
+        event. To list these events, run:
     """)
     yield "```\nkubectl get events -A --field-selector reason=UnsupportedField\n```"
-    yield table(("field", "unsupported value", "what happens"), map(_format_gap, GAPS))
+    yield table(("Field", "Unsupported values", "What happens if you set it"), map(_format_gap, GAPS))
     yield paragraph("""
-        Fields that Kubernetes itself ignores on Linux, such as `windowsOptions`, and fields for other programs, such as
-        the `parameters` of a CSI driver's StorageClass, cause no warning. Annotations of other programs are only
-        stored. Kinds that Kubernetes has only in alpha or beta versions are not served. A TokenRequest can be bound
-        only to a Pod; other kinds are refused.
+        knarr does not warn about fields that Kubernetes itself ignores on Linux, such as `windowsOptions`. It also
+        silently stores fields and annotations that are meant for other programs, such as the `parameters` for a CSI
+        driver.
+    """)
+    yield paragraph("""
+        knarr does not serve kinds that are still alpha or beta in Kubernetes. It also rejects a TokenRequest that is
+        bound to anything other than a Pod.
     """)
     yield "### Supported with a difference"
-    yield "These cause no warning."
-    yield table(("field", "in knarr"), ((_format_fields([name]), text) for name, text in LIMITS.items()))
+    yield "The following fields work, but not exactly as in Kubernetes. They cause no warning."
+    yield table(
+        ("Field", "How it behaves in knarr"),
+        ((_format_fields([name]), sentence(text)) for name, text in LIMITS.items()),
+    )
     yield from _pods()
     yield from _leniencies()
 
@@ -133,26 +166,41 @@ def _pods() -> Iterator[str]:
         `make test-long K=test_many_pods` runs the comparison.
     """)
     yield paragraph("""
-        Each pod runs on both kubelets, with knarr's runtime and API server. The test compares what its containers see
-        (files, modes, owners, mounts, variables, limits) and what a user sees (status, events, logs). It does so again
-        after a restart of the kubelets, a change of the pod or its ConfigMaps, and its deletion. A pod that differs is
-        run again, because load causes differences of its own. The generator omits the fields of the tables above,
-        and the comparison ignores these deliberate differences:
+        The test runs each pod on both knarr's and Kubernetes' kubelet, using knarr's runtime and API server. It
+        compares the pod's status, events and logs, as well as the files, permissions, mounts, variables and limits
+        inside its containers. It compares them again after changing the pod or its ConfigMaps, and after deleting the
+        pod. For every other batch of pods, it also restarts the kubelets.
     """)
+    yield paragraph("""
+        Load on the host can change the outcome of a race, so the test repeats any pod that behaves differently on the
+        two kubelets. The difference is excused only if the values in question also vary between runs on Kubernetes' own
+        kubelet. A result that varies only on knarr counts as a failure.
+    """)
+    yield paragraph("""
+        The generated pods use none of the unsupported fields on this page. The generator also avoids three kinds of
+        pod, because their outcome depends on timing:
+    """)
+    yield "\n".join(f"- {text}" for text in OMITTED_PODS)
+    yield "The comparison ignores these deliberate differences:"
     yield "\n".join(f"- {text}" for text in POD_DIFFERENCES)
 
 
 def _leniencies() -> Iterator[str]:
     yield "## Where knarr is more lenient"
     yield paragraph("""
-        The following works on knarr, and may fail on another cluster. When it happens, the cluster records a
-        `NotPortable` event, or `ctl` prints `Warning: not portable`.
-        [The test kit reports both](../test/pytest.md#what-passes-only-on-knarr).
+        Some things work on knarr but may fail on another cluster. When you rely on one of them, the cluster records a
+        `NotPortable` event, or `ctl` prints `Warning: not portable`. knarr's [pytest
+        plugin](../test/pytest.md#what-passes-only-on-knarr) reports these warnings too.
     """)
     yield "```\nkubectl get events -A --field-selector reason=NotPortable\n```"
-    yield table(("here", "elsewhere", "what to do"), (leniency.value for leniency in Leniency))
-    yield "`ctl` prints the same warning when it builds a kustomization that kustomize 5.8 treats differently:"
-    yield table(("kustomize", "what to do"), (difference.value for difference in Difference))
+    yield table(
+        ("On knarr", "On other clusters", "What to do on other clusters"),
+        ([sentence(text) for text in leniency.value] for leniency in Leniency),
+    )
+    yield ("`ctl` also warns you if it builds a kustomization that kustomize 5.8 would reject or build differently.")
+    differences = (difference.value for difference in Difference)
+    rows = ((sentence(f"kustomize {behavior}"), sentence(remedy)) for behavior, remedy in differences)
+    yield table(("How kustomize differs from knarr", "How to make your files work with both"), rows)
     yield "The following differences cause no event:"
     yield "\n".join(f"- {text}" for text in UNREPORTED)
 
@@ -161,19 +209,22 @@ def ingress_section() -> Iterator[str]:
     """Yield the section on supported Ingress annotations."""
     yield "## Ingress annotations"
     yield paragraph(f"""
-        These annotations are supported, and apply to all paths of an Ingress. Names without a prefix are those of
-        ingress-nginx, and begin with `{ingress_annotations.NGINX}`.
+        knarr supports the following annotations, which apply to all paths of an Ingress. The names that are shown
+        without a prefix come from ingress-nginx, so write them with the prefix `{ingress_annotations.NGINX}`.
     """)
     rows = (
-        (f"`{name.removeprefix(ingress_annotations.NGINX)}`", text)
+        (f"`{name.removeprefix(ingress_annotations.NGINX)}`", sentence(text))
         for name, text in ingress_annotations.SUPPORTED.items()
     )
-    yield table(("annotation", "effect"), rows)
+    yield table(("Annotation", "Effect"), rows)
     yield paragraph("""
-        Any other annotation for an ingress controller (nginx, Traefik, HAProxy, Kong, ALB) causes a warning and an
-        `UnsupportedAnnotation` event. If it may restrict access (`auth-url`, `auth-tls-*`, snippets, middlewares), or
-        if a source range or the auth Secret is unusable, all requests for the Ingress get status 503, and a `NotServed`
-        event gives the reason.
+        An unsupported annotation for nginx, Traefik, HAProxy, Kong or ALB causes a warning and an
+        `UnsupportedAnnotation` event.
+    """)
+    yield paragraph("""
+        If knarr cannot enforce an Ingress's access restrictions, it responds to every request with status 503, and
+        records the reason in a `NotServed` event. This happens if the Ingress uses `auth-url`, `auth-tls-*`, snippets
+        or middlewares. It also happens if a source range or the authentication Secret is invalid.
     """)
 
 
@@ -185,37 +236,49 @@ def docker_api() -> Iterator[str]:
     """Yield the section on unsupported fields and parameters of the Docker Engine API."""
     yield "## Docker API"
     yield paragraph("""
-        A field or query parameter that the engine does not support is named in a warning: in `Warnings` when a
-        container is created or updated, in `Warning` when a network is created, and in the output of a build, pull,
-        push or load. Every response also has a `Warning` header for each unknown field and parameter, which the
-        `docker` command does not print. A prune request with an unknown parameter is refused, as is an unknown filter.
+        knarr's Docker engine warns you about unsupported fields and query parameters. The warning is returned in the
+        `Warnings` field when you create or update a container, and in the `Warning` field when you create a network.
+        For a build, pull, push or load, it appears in the output.
+    """)
+    yield paragraph("""
+        The engine also reports each unknown field or parameter in an HTTP `Warning` header, which the `docker` command
+        does not print. It rejects unknown filters, and prune requests that have an unknown parameter.
     """)
     rows = (
-        (_code(containers.WITHOUT_EFFECT), "warning; the container runs without it"),
-        ("an update of anything but the restart policy and the limits for memory, CPUs and processes", "warning"),
+        (_code(containers.WITHOUT_EFFECT), "The container runs without the setting, and you get a warning."),
+        ("Updating a container setting other than its restart policy or its memory, CPU and process limits", IGNORED),
         (
-            f"log options other than {_code(containers.LOG_OPTIONS)}",
-            "warning; **refused** if Docker has no such option",
+            f"Log options other than {_code(containers.LOG_OPTIONS)}",
+            "The option is ignored with a warning. If Docker does not know it either, it is **refused**.",
         ),
-        ("log drivers other than `json-file`, `local` and `none`; volume drivers other than `local`", "**refused**"),
-        ("`--ipc none`", "warning; the container has a private /dev/shm"),
-        (f"`--security-opt label=`, except {_code(containers.UNCONFINED_LABELS)}", "**refused**: no SELinux labels"),
-        ("device requests other than GPUs and CDI names", "**refused**; their `Options` cause a warning"),
-        ("mounts of type `image`, `npipe` and `cluster`; cluster volumes; a volume's `size`", "**refused**"),
+        ("Log drivers other than `json-file`, `local` and `none`, and volume drivers other than `local`", REFUSED),
+        ("`--ipc none`", "The container gets a private `/dev/shm` anyway, and you get a warning."),
         (
-            "network drivers other than `bridge`; a network without IPv4, or with two subnets of a version",
-            "**refused**",
+            f"`--security-opt label=`, except {_code(containers.UNCONFINED_LABELS)}",
+            "The request is **refused**, because knarr does not set SELinux labels.",
         ),
-        (f"network options other than {_code(networks.OPTIONS)}; IPAM options", "warning"),
-        ("the gateway modes `routed` and `isolated`; `inhibit_ipv4`", "**refused**; use `--internal`"),
-        ("endpoint options other than the interface's name and sysctls", "warning"),
-        ("`--platform` of `docker load`", "warning; the whole archive is loaded"),
-        ("checkpoints, swarm mode, plugins, `docker search`", "**refused**"),
+        (
+            "Requests for devices other than GPUs and Container Device Interface (CDI) devices",
+            "The request is **refused**. For supported devices, `Options` is ignored with a warning.",
+        ),
+        ("Mounts of type `image`, `npipe` or `cluster`, cluster volumes, and the `size` option of a volume", REFUSED),
+        (
+            "A network that does not use the `bridge` driver, lacks IPv4, or has two subnets of the same IP version",
+            REFUSED,
+        ),
+        (f"IPAM options, and network options other than {_code(networks.OPTIONS)}", IGNORED),
+        (
+            "The network option `inhibit_ipv4`, and the gateway modes `routed` and `isolated`",
+            "The request is **refused**. Use `--internal` instead.",
+        ),
+        ("Network endpoint options other than the interface name and sysctls", IGNORED),
+        ("`docker load --platform`", "The whole archive is loaded, and you get a warning."),
+        ("Checkpoints, swarm mode, plugins and `docker search`", REFUSED),
     )
-    yield table(("input", "what happens"), rows)
+    yield table(("Unsupported feature", "What happens if you use it"), rows)
     yield paragraph("""
-        Some options cause no warning, because they request what happens anyway. These are `--userns host`, the
-        `isolation` filter, and the mount options `z`, `Z`, `cached`, `delegated` and `consistent`.
+        Some options are accepted without a warning, because they ask for what knarr does anyway. These are `--userns
+        host`, the `isolation` filter, and the mount options `z`, `Z`, `cached`, `delegated` and `consistent`.
     """)
 
 
@@ -223,24 +286,38 @@ def builds() -> Iterator[str]:
     """Yield the section on unsupported build options and Dockerfile features."""
     yield "## Builds"
     yield paragraph("""
-        An unsupported option is named in the build's output: buildx shows a step `[internal] warnings`, and the classic
-        builder a line that starts with `[Warning]`. An unknown flag of a Dockerfile instruction is an error.
+        Warnings about unsupported options appear in the build output. buildx shows them in a step called `[internal]
+        warnings`, and the classic builder prints lines that start with `[Warning]`. An unknown flag in a Dockerfile
+        instruction is an error.
     """)
     attributes = sorted({name for names in buildkit.EXPORTERS.values() for name in names})
     rows = (
-        ("`--cache-from`, `--cache-to`", "warning; builds use only the node's cache, which compares content"),
-        ("`--ulimit`, `--cgroup-parent`, memory and CPU limits", "warning; `RUN` has no limits of its own"),
-        (f"`--annotation`; attributes of `--output` other than `dest`, {_code(attributes)}", "warning"),
-        ("`--allow`", "warning; `RUN --network=host` needs `--network host`"),
-        (f"`BUILDKIT_` build arguments other than {_code(buildkit.BUILTIN_ARGS)}", "warning; they are plain arguments"),
-        ("`# check=error=true`", "warning; there are no build checks"),
-        ("`--call`, `--check`, source policies, attestations, contexts in `oci-layout://`", "**refused**"),
-        ("other frontends; raw LLB, which buildx uses for a `bake` file in a remote repository", "**refused**"),
-        ("`local` and `tar` outputs for several platforms; `tar=false`; `push-by-digest`", "**refused**"),
-        ("`--squash`, `--security-opt`, a user-defined network", "**refused**"),
-        ("`RUN --security=insecure`, `RUN --device`", "**refused**"),
+        (
+            "`--cache-from`, `--cache-to`",
+            "The flags are ignored with a warning. Builds use only the node's local cache.",
+        ),
+        (
+            "`--ulimit`, `--cgroup-parent`, memory and CPU limits",
+            "They are ignored with a warning, so `RUN` steps have no limits of their own.",
+        ),
+        (f"`--annotation`, and `--output` attributes other than `dest`, {_code(attributes)}", IGNORED),
+        ("`--allow`", "The flag is ignored with a warning. To use `RUN --network=host`, pass `--network host`."),
+        (
+            f"`BUILDKIT_` build arguments other than {_code(buildkit.BUILTIN_ARGS)}",
+            "They are treated as ordinary build arguments, and you get a warning.",
+        ),
+        ("`# check=error=true`", "The directive is ignored with a warning, because knarr has no build checks."),
+        ("`--call`, `--check`, source policies, attestations, contexts in `oci-layout://`", REFUSED),
+        (
+            "Frontends other than Dockerfile, and raw LLB (BuildKit's low-level format), which buildx uses for "
+            "remote `bake` files",
+            REFUSED,
+        ),
+        ("Multi-platform `local` or `tar` outputs, and the output options `tar=false` and `push-by-digest`", REFUSED),
+        ("`--squash`, `--security-opt`, and building in a user-defined network", REFUSED),
+        ("`RUN --security=insecure`, `RUN --device`", REFUSED),
     )
-    yield table(("input", "what happens"), rows)
+    yield table(("Unsupported feature", "What happens if you use it"), rows)
 
 
 def _compose_gaps(support: compose.Support, section: str) -> dict[str, Iterable[str]]:
@@ -266,7 +343,7 @@ def _compose_rows(support: compose.Support, section: str) -> Iterator[tuple[str,
     by_parent: dict[str, list[str]] = defaultdict(list)
     for key, exceptions in _compose_gaps(support, section).items():
         parent, _, name = f"{section}.{key}".rpartition(".")
-        by_parent[parent].append(f"`{name}` (except {', '.join(exceptions)})" if exceptions else f"`{name}`")
+        by_parent[parent].append(f"`{name}` (unless set to {' or '.join(exceptions)})" if exceptions else f"`{name}`")
     for parent, keys in sorted(by_parent.items()):
         for start in range(0, len(keys), KEYS_PER_ROW):
             yield f"`{parent}`", ", ".join(keys[start : start + KEYS_PER_ROW])
@@ -275,34 +352,38 @@ def _compose_rows(support: compose.Support, section: str) -> Iterator[tuple[str,
 def compose_keys() -> Iterator[str]:
     """Yield the section on Compose keys that ``ctl compose up`` or ``convert`` does not support."""
 
-    def gaps_of(support: compose.Support) -> str:
+    def gaps_of(support: compose.Support, command: str) -> str:
         rows = [row for section in ("services", *RESOURCES) for row in _compose_rows(support, section)]
-        return table(("below", "keys"), rows)
+        return table(("Section of the Compose file", f"Keys that `ctl compose {command}` ignores with a warning"), rows)
 
     yield "## Compose"
     yield paragraph(f"""
-        A key that the Compose Specification does not have is an error. `ctl compose up` and `run` refuse
-        {_code(compose.REFUSED)}, and external secrets and configs. They and `build` warn of these keys:
+        A key that is not in the Compose Specification is an error. `ctl compose up` and `ctl compose run` also refuse
+        {_code(compose.REFUSED)}, and external secrets and configs. The `up`, `run` and `build` commands ignore the
+        following keys, with a warning.
     """)
-    yield gaps_of(compose.UP)
+    yield gaps_of(compose.UP, "up")
     yield paragraph("""
-        They also warn of `uid`, `gid` and `mode` for a secret or config from a file, which is mounted with its own
-        owner and mode, as in docker compose; of the settings of an external network or volume; and of unknown options
-        in `SOURCE:TARGET:OPTIONS`. A misspelled `ro` is refused. The engine warns of the keys that become
-        [unsupported fields](#docker-api), such as `mem_reservation`.
+        As in `docker compose`, a secret or config that comes from a file keeps that file's owner and mode. `ctl
+        compose` warns you if you set `uid`, `gid` or `mode` for it.
+    """)
+    yield paragraph("""
+        `ctl compose` warns about settings on an external network or volume, and about unknown volume options in
+        `SOURCE:TARGET:OPTIONS`. An option that looks like a misspelled `ro` is an error. You also get a warning for
+        keys that the [Docker engine](#docker-api) does not support, such as `mem_reservation`.
     """)
     yield "`ctl compose convert` omits these keys, with a warning:"
-    yield gaps_of(compose.CONVERT)
+    yield gaps_of(compose.CONVERT, "convert")
     yield paragraph("""
-        It refuses a seccomp, AppArmor or SELinux profile in `security_opt`. Read its warnings before you apply the
-        manifests: it also omits a `user` that is a name, tmpfs options such as `noexec`, and the separation of networks
-        that are not `internal`.
+        Read the warnings from `ctl compose convert` before you apply its manifests, because it drops some security
+        settings. It omits a non-numeric `user`, and tmpfs options such as `noexec`. It does not isolate networks from
+        each other unless they are `internal`. A seccomp, AppArmor or SELinux profile in `security_opt` is an error.
     """)
 
 
 def _ignored_flags(command: cli.Command | cli.Group, path: str) -> Iterator[tuple[str, str]]:
     if names := [parameter.names[0] for parameter in command.parameters if isinstance(parameter, cli.Ignored)]:
-        yield "all" if command is ROOT else f"`{path}`", _code(names)
+        yield "All commands" if command is ROOT else f"`{path}`", _code(names)
     if isinstance(command, cli.Group):
         for name in command.commands:
             yield from _ignored_flags(command.find(name), f"{path} {name}")
@@ -312,25 +393,25 @@ def ctl_flags() -> Iterator[str]:
     """Yield the section on the flags that ``ctl`` ignores with a warning."""
     yield "## Flags of ctl"
     yield paragraph("""
-        An unknown flag is an error; for a flag of `docker`, the error says what to use instead. A flag that another
-        one overrides, such as `--format` with `--quiet`, causes a warning on stderr or is refused. These flags are
-        accepted with a warning, and have no effect:
+        An unknown flag is an error. If it is one of `docker`'s flags, the error tells you what to use instead. If two
+        flags conflict, such as `--format` and `--quiet`, `ctl` prints a warning or fails. The following flags are
+        accepted for compatibility, but have no effect.
     """)
     rows = (
         *_ignored_flags(ROOT, "ctl"),
         ("`ctl image build`", "`--cache-from`, `--cache-to`"),
-        ("`ctl container run`", "`--attach`; `--detach` and `--interactive` select the streams"),
-        ("`ctl cri`", "`--transport=spdy`; streams use WebSocket"),
+        ("`ctl container run`", "`--attach`. Use `--detach` and `--interactive` to choose which streams are attached."),
+        ("`ctl cri`", "`--transport=spdy`. Streams always use WebSocket."),
     )
-    yield table(("command", "flags"), rows)
+    yield table(("Command", "Flags that are ignored with a warning"), rows)
 
 
 def gateway_api() -> Iterator[str]:
     """Yield the section on the Gateway API, which links to its guide."""
     yield "## Gateway API"
     yield paragraph("""
-        A Gateway or a route with an unsupported field is not accepted, and its status names the field.
-        [gateway.md](../run/gateway.md#what-is-not-supported) lists the unsupported fields and kinds, and their effect.
+        If a Gateway or route uses an unsupported field, knarr does not accept it, and reports the field in its status.
+        The [Gateway guide](../run/gateway.md#what-is-not-supported) lists the unsupported fields and kinds.
     """)
 
 
@@ -346,10 +427,10 @@ def render() -> str:
         "# Unsupported fields, options and keys",
         "<!-- Generated from the tables in the code. Do not edit; run: python tools/generate_compatibility.py -->",
         paragraph("""
-            Input is implemented, refused, or accepted with a warning that names it. Unsupported input that
-            restricts access or protects data fails closed: the request is refused, or the workload does not start.
-            This page lists what is not implemented, and what happens then. [differences.md](differences.md) has the
-            two exceptions to these rules, `ctl dev` and `--kubernetes`, and leads to the other differences.
+            This page lists the features that knarr does not implement. If you use one, knarr either refuses the request
+            or accepts it with a warning. If the feature would restrict access or protect data, knarr refuses the
+            request or does not start the workload. `ctl dev` and `ctl up --kubernetes` make some exceptions, which
+            are described with [the other differences](differences.md).
         """),
     )
     return "\n\n".join((*head, *(block for section in SECTIONS for block in section()))) + "\n"

@@ -110,15 +110,17 @@ class Leniency(Enum):
 
 UNREPORTED = (
     "Pods in a new namespace do not wait for its default ServiceAccount.",
-    "The first objects of a new CRD are created without the delay of 2 s that Kubernetes has.",
-    "Attributes of devices may be lists, for which Kubernetes needs the feature gate `DRAListTypeAttributes`.",
-    "A cluster accepts a resize that the node can never satisfy, and sets the condition `PodResizePending`.",
+    "You can create objects of a new CRD immediately. Kubernetes delays them by 2 seconds.",
+    "Device attributes may be lists. Kubernetes requires the feature gate `DRAListTypeAttributes` for this.",
+    "knarr accepts a pod resize that the node can never satisfy, and sets the condition `PodResizePending`.",
     "The size of a local volume is not enforced.",
-    "A node of `ctl up` evicts pods for disk space only below 1 GiB, and counts all page cache as available memory.",
+    "Nodes evict pods for disk space only when less than 1 GiB is free. They also count the whole page "
+    "cache as available memory.",
     "After `RestartAllContainers`, `lastState` has each container's real exit code.",
-    "Pods run an image of the test kit's `build` whatever their `imagePullPolicy` is.",
-    "If the kernel retries a pod's connection, this is reported only when the backend also refuses the proxy.",
-    "A Gateway reaches its backends whatever their network policies are. `ctl why` reports this for a route.",
+    "Pods can use an image that the pytest fixture has built, regardless of their `imagePullPolicy`.",
+    "If a Service's backend refuses a connection from a pod, knarr retries the connection. This causes an "
+    "event only if the backend refuses the retry too.",
+    "Network policies never block a Gateway from its backends. `ctl why` reports this for the route.",
     "Nodes and the role `view` have [more permissions](differences.md#authorization), and"
     " envtest's [default roles need no aggregation](../test/envtest.md#differences-from-kube-apiserver).",
 )

@@ -42,10 +42,11 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Command line",
         facts=(
-            f"The median time from start to exit, on one cluster of `ctl up` with {PODS} pods. The clients alternate, "
-            f"in {rounds} rounds of {RUNS_PER_ROUND} runs. kubectl has its discovery cache filled, and ctl its warm "
-            "process running; the row 'first command' is without that. The manifest of `apply` is a List, for which "
-            "kubectl also reads the whole OpenAPI document."
+            "Each figure is the median time from a command's start to its exit, on a knarr cluster with "
+            f"{PODS} pods. ctl and kubectl take turns, in {rounds} rounds of {RUNS_PER_ROUND} runs. "
+            "kubectl's discovery cache is filled. ctl's background process is already running, except in "
+            "the row 'first command'. The manifest for `apply` is a List, which makes kubectl read the "
+            "whole OpenAPI document."
         ),
     )
     peer = f"kubectl {version(kubectl, 'version', '--client')}"

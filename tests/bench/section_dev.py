@@ -50,11 +50,12 @@ def run(rounds: int, seconds: float) -> Section:
     need("tilt", "kubectl")
     peer = f"Tilt {version('tilt', 'version')}"
     facts = (
-        "Both tools deploy a Python web server with one replica to the same knarr cluster, and build with its builder. "
-        "A client polls the Service every 10 ms. The sync copies one file: with a `develop.watch` rule, and with "
-        "`live_update`. The rebuild changes the last COPY of three, and replaces the pod. Tilt uses `docker_build`, so "
-        "it pushes each image to the cluster's local registry. One tool runs after the other, and a round has "
-        f"{SAVES} saves of each kind."
+        "`ctl dev` and Tilt each deploy one replica of a Python web server to the same knarr cluster, using "
+        "knarr's image builder. After a file is saved, a client polls the Service every 10 ms until it sees "
+        "the change. A sync copies one file, using `develop.watch` or Tilt's `live_update`. A rebuild "
+        "changes the last of three COPY steps, and replaces the pod. Tilt uses `docker_build`, so it pushes "
+        f"each image to the local registry. The tools run one after the other, with {SAVES} saves of each "
+        "kind per round."
     )
     with cluster() as instance, folder() as path:
         instance.ctl("image", "from-host", "python3", "--tag", "python:host")

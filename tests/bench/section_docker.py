@@ -61,10 +61,11 @@ def run(rounds: int, seconds: float) -> Section:
         if subprocess.run(["docker", plugin, "version"], capture_output=True).returncode:
             raise Skip(f"docker has no plugin {plugin}")
     facts = (
-        f"One `docker` {version('docker', '--version')} alternates between both, so each time includes the client's "
-        f"own. dockerd has its default settings, on containerd {version('containerd', '--version')}. Each of the five "
-        f"services has a published port and a volume. The build has a COPY and {STEPS} RUN steps. Memory is measured "
-        f"with {HELD} running containers, before any build."
+        f"The same `docker` {version('docker', '--version')} client calls knarr and dockerd in turn, so "
+        "every figure includes the client's own time. dockerd runs with its default settings on containerd "
+        f"{version('containerd', '--version')}. Each of the five Compose services has a published port and a "
+        f"volume. The build has one COPY step and {STEPS} RUN steps. Memory is measured with {HELD} running "
+        "containers, before any build."
     )
     with folder() as path, ExitStack() as stack:
         project = path / "project"
@@ -119,7 +120,7 @@ def _memory(daemons: tuple[Daemon, Daemon]) -> list[Row]:
         alone.append(sum(size for line, size in sizes.values() if daemon.word in line))
         together.append(sum(size for _, size in sizes.values()))
     return [
-        Row("the API's process, PSS", "MiB", alone[:1], alone[1:], _peer(), False),
+        Row("memory of the API process, PSS", "MiB", alone[:1], alone[1:], _peer(), False),
         Row("all processes, including runtime and containers, PSS", "MiB", together[:1], together[1:], _peer(), False),
     ]
 
@@ -135,8 +136,8 @@ def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[R
 
     for _ in range(rounds * 5):
         measure("docker version, which is the client's own time", "version")
-        measure("docker run --rm of true", "run", "--rm", "base", "true")
-        measure("docker exec of true", "exec", "held0", "true")
+        measure("docker run --rm IMAGE true", "run", "--rm", "base", "true")
+        measure("docker exec CONTAINER true", "exec", "held0", "true")
     for _ in range(rounds):
         measure("docker compose up -d, five services", "compose", "up", "-d")
         measure("docker compose down", "compose", "down", "-v")

@@ -66,11 +66,12 @@ def run(rounds: int, seconds: float) -> Section:
     need(*kube.PROGRAMS[:2])
     crds = [yaml.safe_load(SHIP_CRD), *_other_crds()]
     facts = (
-        f"A client starts both programs with envtest's flags, and installs {len(crds)} CRDs "
-        f"({len(json.dumps(crds)) / 1e3:,.0f} kB). In each of {SPECS} tests it creates, updates and deletes a custom "
-        "object that has defaults and a CEL rule, creates, gets and deletes a Deployment, and reads the events of a "
-        "watch. The objects differ between tests. The phase 'CRDs' ends with the first custom object, which Kubernetes "
-        "delays. One more round comes first, to fill the page cache."
+        f"A client starts the store and the API server with envtest's flags, and installs {len(crds)} CRDs "
+        f"({len(json.dumps(crds)) / 1e3:,.0f} kB). It then runs {SPECS} tests, each with different objects. "
+        "A test creates, updates and deletes a custom object that has defaults and a CEL rule. It also "
+        "creates, gets and deletes a Deployment, and reads events from a watch. The time for the CRDs "
+        "includes creating the first custom object, which Kubernetes delays. An unmeasured first round "
+        "fills the page cache."
     )
     with folder() as path:
         variables = os.environ | {"XDG_CACHE_HOME": str(path / "cache")}

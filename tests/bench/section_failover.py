@@ -30,10 +30,11 @@ def run(rounds: int, seconds: float) -> Section:
     peer = f"etcd {version('etcd', '--version')}"
     gaps = [asyncio.run(_gaps(kind, rounds)) for kind in ("knarr", "etcd")]
     facts = (
-        f"Three members, each in a network namespace with its own disk. Both have `{' '.join(TIMEOUTS)}`, their "
-        "default. The leader gets SIGKILL or SIGSTOP, once in each round. Then the other members get a new put every "
-        "20 ms, until one is acknowledged. A killed leader's connections close, so knarr's followers start an election "
-        "early. A frozen leader is like a host that has lost power: both stores must wait for the timeout."
+        "Each store has three members, with separate network namespaces and disks. Both stores use their "
+        f"default timing, `{' '.join(TIMEOUTS)}`. In each round, the leader is killed with SIGKILL or frozen "
+        "with SIGSTOP. A client then sends a put to the other members every 20 ms, until one succeeds. "
+        "Killing the leader closes its connections, which lets knarr's followers start an election early. A "
+        "frozen leader resembles a host that has lost power, so both stores must wait for the timeout."
     )
     rows = [Row(f"leader {fault}", "s", *(side[fault] for side in gaps), peer, False) for fault in FAULTS]
     return Section(NAME, "Failover", facts=facts, rows=rows)

@@ -65,11 +65,13 @@ def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     need_root()
     facts = (
-        f"A cluster without root and without cgroups runs {PODS} pods behind a Service and {CONTAINERS} containers "
-        f"with published ports, which all sleep. Rounds of {ROUND_S:g} s begin {SETTLE_S:g} s after the last command. "
-        "A wake-up is a voluntary context switch of any thread. Use is a rollout, a Job, logs, exec, top, why, "
-        f"short-lived containers, and {IMAGES * IMAGE_MIB >> 10} GiB of images with {IMAGES * IMAGE_FILES:,} files. "
-        f"The busy host has {LISTENERS} listeners, {CONNECTIONS} connections and {PROCESSES} more processes."
+        f"A rootless cluster without cgroups runs {PODS} idle pods behind a Service, and {CONTAINERS} idle "
+        f"containers with published ports. Each round lasts {ROUND_S:g} s, and the rounds begin {SETTLE_S:g} "
+        "s after the last command. A wake-up is a voluntary context switch in any thread. For the rows "
+        "'after use', the cluster has run a rollout, a Job, some short-lived containers, and the commands "
+        f"logs, exec, top and why. It also stores {IMAGES * IMAGE_MIB >> 10} GiB of images with "
+        f"{IMAGES * IMAGE_FILES:,} files. The busy host has {LISTENERS} listening sockets, {CONNECTIONS} "
+        f"connections and {PROCESSES} additional processes."
     )
     with rootless_cluster() as cluster:
         rows = measure(cluster, "new", rounds)

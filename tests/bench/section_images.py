@@ -98,13 +98,15 @@ def run(rounds: int, seconds: float) -> Section:
             for party in parties:
                 _round(samples, party)
     facts = (
-        f"An image of {LAYERS} gzip layers, {IMAGE_BYTES / 1e6:.0f} MB unpacked, {packed / 1e6:.0f} MB packed, "
-        f"{entries:,} files and directories, from {registry} on loopback; and the same files as one layer. "
-        "knarr and containerd get the same CRI call, "
-        "which returns when the image is unpacked; skopeo copies to an OCI layout, which umoci unpacks. The files are "
-        "in the page cache. The build has ten steps after FROM, two of them RUN; buildah runs with `--layers`, overlay "
-        "and chroot isolation. Commands are timed from start to exit. knarr syncs what it stores before it responds "
-        "([durability](durability.md#the-price)); the peers have their default settings."
+        f"The test image has {LAYERS} gzip layers, and takes {IMAGE_BYTES / 1e6:.0f} MB unpacked or "
+        f"{packed / 1e6:.0f} MB compressed. It contains {entries:,} files and directories, and is pulled "
+        f"from {registry} over loopback, with a warm page cache. A second image has the same files in one "
+        "layer. knarr and containerd receive the same CRI call, which returns once the image is unpacked. "
+        "skopeo copies the image to an OCI layout, which umoci then unpacks. The build has ten steps after "
+        "FROM, two of which are RUN steps. buildah runs with `--layers`, overlay storage and chroot "
+        "isolation. Commands are timed from start to exit. knarr [syncs its data to "
+        "disk](durability.md#the-price) before it responds, and the other programs use their default "
+        "settings."
     )
     return Section(NAME, "Images", facts=facts, rows=_rows(samples))
 
@@ -311,9 +313,9 @@ def _rows(samples: Samples) -> list[Row]:
     for what, noun in (
         ("pull", "pull and unpack"),
         ("flat", "pull and unpack, one layer"),
-        ("push", "push with nothing new, by command"),
-        ("cold", "build of ten steps, nothing cached, by command"),
-        ("cached", "build of ten steps, all cached, by command"),
+        ("push", "push with nothing new, whole command"),
+        ("cold", "build of ten steps, nothing cached, whole command"),
+        ("cached", "build of ten steps, all cached, whole command"),
         ("memory", "growth of the daemon during the pull, PSS"),
     ):
         for peer in [name for kind, name in samples if kind == what and name != "knarr"]:

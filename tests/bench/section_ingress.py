@@ -92,10 +92,11 @@ def run(rounds: int, seconds: float) -> Section:
     need_root()
     need("nginx", "haproxy", "wrk", "h2load", "unshare", "nsenter", "ip")
     facts = (
-        "One network namespace; nginx (one worker) behind both servers, wrk (one thread) in front. Requests are "
-        "routed by host and path; haproxy runs one thread in http mode. Requests have a browser's 11 to 14 headers "
-        "and differ in path, cookies and referrer; responses have 1 kB and 9 or 10 headers, which differ too. "
-        "The HTTP/2 requests come from h2load, without TLS, and differ only in their paths; nginx gets HTTP/1.1."
+        "wrk (one thread) sends requests through knarr or haproxy to nginx (one worker), all in one network "
+        "namespace. Both proxies route by host and path, and haproxy runs one thread in http mode. Like a "
+        "browser's requests, each request has 11 to 14 headers, with a varying path, cookies and referrer. "
+        "Each response has a 1 kB body and 9 or 10 varying headers. The HTTP/2 requests come from h2load "
+        "without TLS, and differ only in their paths. They are forwarded to nginx as HTTP/1.1."
     )
     section = Section(NAME, "Ingress", facts=facts)
     with folder() as path, network_namespace() as inside:

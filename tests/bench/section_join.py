@@ -28,8 +28,9 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "A host that joins",
         facts=(
-            "A second host joins a cluster that has a DaemonSet, gets its image from the first one, and leaves "
-            "again. Both are namespaces on the same cores."
+            "A second host joins a cluster that has a DaemonSet, fetches the DaemonSet's image from the "
+            "first host, and leaves again. Both hosts are simulated with namespaces, and share the same "
+            "cores."
         ),
     )
     with folder() as path, Machines(2) as (first, second):

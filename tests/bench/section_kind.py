@@ -69,11 +69,12 @@ def run(rounds: int, seconds: float) -> Section:
             theirs = [figures[index] for figures in samples["dockerd"]]
             rows.append(Row(f"{name}: {measure}", unit, ours, theirs, peer, False))
     facts = (
-        "Each cluster has one node, and kind's default configuration. `ctl kind` runs knarr's own control plane, and "
-        "loads the app's image from dockerd. The node image is already loaded, and contains the images of Kubernetes. "
-        "For the published run it was a [stand-in](conformance.md#nested-clusters) with etcd 3.5, and with "
-        "CoreDNS 1.8, which runs but does not become ready. Memory and CPU time are those of "
-        f"the processes that the cluster has added, so without the engine's, {SETTLE_S} s after the pod is ready."
+        "Each cluster has one node and uses kind's default configuration. `ctl kind` runs knarr's own "
+        "control plane, and loads the application's image from dockerd. kind's node image is already "
+        "loaded, and contains the Kubernetes images. The published run used a [substitute node "
+        "image](conformance.md#nested-clusters) with etcd 3.5 and CoreDNS 1.8, in which CoreDNS runs but "
+        f"never becomes ready. Memory and CPU time are measured {SETTLE_S} s after the pod is ready. They "
+        "cover the processes that the cluster added, and exclude the Docker engine."
     )
     return Section(NAME, "kind", rows, facts=facts)
 

@@ -21,11 +21,12 @@ def run(rounds: int, seconds: float) -> Section:
     need_root()
     need(*kube.PROGRAMS)
     facts = (
-        f"One HTTP client registers nodes that have no kubelet, renews their leases, and creates pods over "
-        f"{CONNECTIONS} connections. Meanwhile another connection gets a pod, patches a namespace and lists 500 pods, "
-        "with a pause of 0.1 s after each cycle. The time ends when all pods are bound. knarr is `ctl up`, including "
-        f"its idle node. {kube.describe()} Both use mutual TLS, RBAC and a store of one member that syncs every write. "
-        f"Both have `{kube.GRACE_FLAG}`. {workloads.DESCRIPTION}"
+        "One HTTP client registers nodes that have no kubelet, renews their leases, and creates pods over "
+        f"{CONNECTIONS} connections. Meanwhile, another connection repeatedly gets a pod, patches a "
+        "namespace, lists 500 pods and pauses for 0.1 s. The measurement ends when all pods are bound to "
+        f"nodes. knarr runs a full `ctl up` cluster, including an idle node. {kube.describe()} Both control "
+        f"planes use mutual TLS, RBAC, `{kube.GRACE_FLAG}`, and a single-member store that syncs every "
+        f"write. {workloads.DESCRIPTION}"
     )
     rows = compare(*SMALL, rounds) + compare(*MEDIUM, rounds)
     return Section(NAME, "Control plane", rows, facts=facts)

@@ -13,5 +13,8 @@ def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     need_root()
     need(*kube.PROGRAMS)
-    facts = "The load and settings of [Control plane](#control-plane), in one round: a ratio near 1 decides nothing."
+    facts = (
+        "This benchmark uses the same load and settings as [Control plane](#control-plane). It runs only one "
+        "round, so a ratio near 1 does not show which program is faster."
+    )
     return Section(NAME, "Large cluster", compare(NODES, PODS, 1), facts=facts)

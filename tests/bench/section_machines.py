@@ -30,8 +30,9 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Pods on two hosts",
         facts=(
-            "Two network namespaces on a bridge are the hosts of one cluster. nginx (one worker) runs in the "
-            "network of a pod on one, and wrk (one thread) in a pod on the other. For plain TCP, both run on the hosts."
+            "Two network namespaces on a bridge simulate the hosts of a cluster. wrk (one thread) runs in a "
+            "pod's network on one host, and sends requests to nginx (one worker) in a pod's network on the "
+            "other. For the comparison with plain TCP, both programs run directly on the hosts."
         ),
     )
     with folder() as path, Machines(2) as machines:

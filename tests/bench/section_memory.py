@@ -21,9 +21,10 @@ def run(rounds: int, seconds: float) -> Section:
     need_root()
     need(*kube.PROGRAMS)
     facts = (
-        f"`ctl up` with one node and no pods, and beside it Kubernetes' control plane without nodes, {SETTLE_S:g} s "
-        "after their start. The control plane is store, API server, scheduler and controllers; knarr's also counts "
-        f"its supervisor and fork server. CPU time is the mean of the next {IDLE_S:g} s. It runs once."
+        "A knarr cluster with one node and no pods is compared with a Kubernetes control plane that has no "
+        f"nodes. Memory is measured once, {SETTLE_S:g} s after they start, and CPU time is averaged over the "
+        f"next {IDLE_S:g} s. The control plane consists of the store, the API server, the scheduler and the "
+        "controllers. For knarr, it also includes the processes that start and supervise these components."
     )
     with folder() as path, kube.control_plane(path), cluster() as running:
         time.sleep(SETTLE_S)

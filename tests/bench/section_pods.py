@@ -213,11 +213,13 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Pods",
         facts=(
-            "Through CRI, with the image present and a bridge network. Pod start is RunPodSandbox, CreateContainer and "
-            f"StartContainer of `sleep`. The runtimes alternate pod by pod, with a pause of {REST_S} s after each, in "
-            "which knarr creates the next sandbox (up to 16 of them after pods that started concurrently). State "
-            "directories are on a tmpfs, as /run is. Memory per pod is the PSS of all processes that a pod adds. "
-            f"containerd has its default settings, runc {version('runc', '--version')} and the CNI plugin bridge."
+            "Pods are started through CRI on a bridge network, with the image already present. A start "
+            "consists of RunPodSandbox, CreateContainer and StartContainer for a container that runs "
+            f"`sleep`. The runtimes take turns, with a pause of {REST_S} s after each pod. knarr uses the "
+            "pause to prepare the next sandbox, or up to 16 sandboxes after concurrent starts. State "
+            "directories are on a tmpfs, like /run. The memory per pod covers all the processes that the "
+            f"pod adds. containerd uses its default settings, runc {version('runc', '--version')} and the "
+            "bridge CNI plugin."
         ),
     )
     samples: Samples = {}
@@ -410,7 +412,7 @@ def _rows(samples: Samples, bare: Bare, rounds: int) -> list[Row]:
     for peer in [name for what, name in samples if what == "start" and name != "knarr"]:
         for what, noun in (
             ("start", "pod start"),
-            ("exec", "exec of true"),
+            ("exec", "running `true` with exec"),
             ("stop", "pod stop and removal"),
             ("at once", f"pod start, {PARALLEL} at once"),
         ):

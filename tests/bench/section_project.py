@@ -34,12 +34,13 @@ def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     need("docker", "dockerd", "containerd", "runc", "iptables", "busybox")
     facts = (
-        f"Each of {len(DEPENDENCIES)} services has a build with two COPY and two RUN steps, and {FILES} source files "
-        "that are new in each round. `depends_on` has three levels, two services publish a port, and one has a volume. "
-        "There are no health checks, whose intervals would decide the result. `ctl dev` runs until it has reported all "
-        "services ready. The peer is `docker compose up --build --wait`, with buildx "
-        f"{version('docker', 'buildx', 'version')}. "
-        "The cluster and dockerd are running, and have the base image. One more round comes first."
+        f"The project has {len(DEPENDENCIES)} services. Each is built with two COPY and two RUN steps, from "
+        f"{FILES} source files that are new in each round. The dependencies are three levels deep, two "
+        "services publish a port, and one has a volume. There are no health checks, because their intervals "
+        "would dominate the result. `ctl dev` is timed until it reports that all services are ready. It is "
+        "compared with `docker compose up --build --wait`, using buildx "
+        f"{version('docker', 'buildx', 'version')}. The cluster and dockerd are already running, and have "
+        "the base image. The first round is not measured."
     )
     with cluster() as instance, folder() as path, ExitStack() as stack:
         project = path / "project"

@@ -94,11 +94,12 @@ def run(rounds: int, seconds: float) -> Section:
     if not Path("/proc/sys/net/bridge").exists():
         raise Skip("the kernel module br_netfilter is not loaded")
     facts = (
-        "Network namespaces form a host with two pods on its bridge: nginx (one worker) runs in one, and wrk (one "
-        "thread) in the other. The service has one endpoint. knarr's kernel path is compared with a single nftables "
-        "DNAT rule on an identical host. Its userspace proxy serves the same service with `knarr.dev/balance: "
-        "least-connections`, as it serves all with `--no-kernel-path`; haproxy runs one thread in tcp mode. CPU time "
-        "is that of client, server and proxy together."
+        "Network namespaces simulate a host with two pods. wrk (one thread) runs in one pod, and calls a "
+        "Service whose only endpoint is nginx (one worker) in the other. The 'kernel' rows compare knarr's "
+        "nftables rules with a single DNAT rule on an identical host. The 'userspace' rows compare knarr's "
+        "proxy with haproxy, which runs one thread in tcp mode. The annotation `knarr.dev/balance: "
+        "least-connections` sends the Service through that proxy, as `--no-kernel-path` does for all "
+        "Services. CPU time is the total for the client, the server and the proxy."
     )
     with folder() as path, contextlib.ExitStack() as stack:
         samples = _measure(stack, path, rounds, seconds)

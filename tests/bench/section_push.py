@@ -32,9 +32,10 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Push with nothing new",
         facts=(
-            f"Images of {LAYERS[0]} and of {LAYERS[1]} layers of {LAYER_BYTES // 1000} kB each, to a registry on "
-            "loopback that has them: `ctl image push` from the node's images, `skopeo copy` from an OCI layout. The "
-            f"commands alternate, {RUNS_PER_ROUND} times in each round."
+            f"Images with {LAYERS[0]} and {LAYERS[1]} layers of {LAYER_BYTES // 1000} kB each are pushed to "
+            "a local registry that already has them. `ctl image push` reads from the node's image store, "
+            f"and `skopeo copy` reads from an OCI layout. The commands take turns, {RUNS_PER_ROUND} times in "
+            "each round."
         ),
     )
     name_of_peer = f"skopeo {version('skopeo', '--version')}"

@@ -28,8 +28,8 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         f"{PODS} pods",
         facts=(
-            f"{PODS} running pods of one container on one runtime, then lists and one more pod at a time; times are "
-            "the client's."
+            f"One runtime starts {PODS} pods with one container each. The client then lists them, and "
+            "repeatedly starts and removes one additional pod. All times are measured by the client."
         ),
     )
     with folder() as path, network_namespace() as inside, ExitStack() as stack:
@@ -72,7 +72,11 @@ def _one_more(runtime: Runtime, container: str) -> list[Row]:
         starts.append((time.perf_counter() - begin) * 1e3)
         stops.append(_took(lambda s=sandbox: runtime.stop(s)))
         execs.append(_took(lambda: runtime.exec_true(container)))
-    named = (("one more pod started", starts), ("and stopped and removed", stops), ("exec of true", execs))
+    named = (
+        ("one additional pod started", starts),
+        ("one pod stopped and removed", stops),
+        ("running `true` with exec", execs),
+    )
     return [row for name, times in named for row in _times(name, times)]
 
 

@@ -38,11 +38,12 @@ def run(rounds: int, seconds: float) -> Section:
     need_root()
     need("busybox", *kube.PROGRAMS[:2])
     facts = (
-        "knarr: `ctl up` on an empty state directory, an image of the host's busybox, and `ctl apply` of a Deployment "
-        f"and a Service, until the host resolves `{HOST}` at the cluster's DNS server and gets an HTTP response from "
-        "that address. The peer does only the first step of every other local cluster: it starts etcd and "
-        "kube-apiserver on an empty data directory, until `/readyz` succeeds. It has no node, and runs no app. CPU "
-        "time is that of all processes, including commands. One more round comes first, to fill the page cache."
+        "For knarr, the benchmark runs `ctl up` on an empty state directory, creates an image from the "
+        "host's busybox, and applies a Deployment and a Service. The time ends when the host resolves "
+        f"`{HOST}` through the cluster DNS and gets an HTTP response. The peer does much less. It only "
+        "starts etcd and kube-apiserver on an empty data directory, and waits for `/readyz`, without a node "
+        "or an application. CPU time covers all processes, including the commands. An unmeasured first "
+        "round fills the page cache."
     )
     samples = [(*_knarr(), *_kubernetes()) for _ in range(rounds + 1)][1:]
     up_s, ours_s, our_cpu_s, theirs_s, their_cpu_s = zip(*samples, strict=True)

@@ -49,11 +49,12 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Store",
         facts=(
-            f"Without TLS on loopback, random values of {VALUE_BYTES[0]} to {VALUE_BYTES[-1]:,} bytes, {KEYS:,} keys, "
-            "the data of all members on the "
-            "same disk. Every put is on the disks of a majority before it is acknowledged. With three members, the "
-            "leader gets all requests. Both have their default settings, which include no rate limit. "
-            "etcd has `--snapshot-count=10000`, since version 3.5 otherwise keeps 100,000 log entries in memory."
+            f"Clients connect over loopback without TLS, and use random values of {VALUE_BYTES[0]} to "
+            f"{VALUE_BYTES[-1]:,} bytes under {KEYS:,} keys. All members store their data on the same disk, "
+            "and a put is acknowledged only after a majority has synced it. With three members, all "
+            "requests go to the leader. Both stores use their default settings, which include no rate "
+            "limit. The exception is that etcd runs with `--snapshot-count=10000`, because version 3.5 "
+            "would otherwise keep 100,000 log entries in memory."
         ),
     )
     for size in MEMBERS:

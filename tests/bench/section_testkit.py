@@ -15,10 +15,10 @@ def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     need(*kube.PROGRAMS[:2])
     facts = (
-        "knarr: `TemporaryCluster(containers=False)` creates certificates and starts the store, the API server, the "
-        "scheduler and the controllers, until a hollow node is Ready. The peer starts only etcd and kube-apiserver, "
-        "as envtest does, until `/readyz` succeeds. Both start with an empty directory. CPU time is that of all their "
-        "processes. One more round comes first, to fill the page cache."
+        "For knarr, `TemporaryCluster(containers=False)` creates certificates, starts the whole control "
+        "plane, and waits until a simulated node is Ready. The peer starts only etcd and kube-apiserver, as "
+        "envtest does, and waits for `/readyz`. Both start with an empty directory. CPU time covers all of "
+        "their processes. An unmeasured first round fills the page cache."
     )
     samples = [(*_knarr(), *_kubernetes()) for _ in range(rounds + 1)][1:]
     ours_s, our_cpu_s, theirs_s, their_cpu_s = zip(*samples, strict=True)

@@ -26,9 +26,10 @@ def run(rounds: int, seconds: float) -> Section:
     need("busybox", *PROGRAMS)
     directory, version = check_directory(Path(str(shutil.which(PROGRAMS[0]))).parent)
     facts = (
-        f"How much more a cluster needs with `ctl up --kubernetes` and Kubernetes {version} than with knarr's own "
-        "control plane. Both start alternately as in [Startup](#startup). Memory is measured "
-        f"{SETTLE_S:g} s after the app responds. One more round comes first, to fill the page cache."
+        f"This benchmark measures the extra cost of running Kubernetes {version} with `ctl up --kubernetes`, "
+        "instead of knarr's own control plane. The two clusters are started in turn, as described under "
+        f"[Startup](#startup). Memory is measured {SETTLE_S:g} s after the application responds. An "
+        "unmeasured first round fills the page cache."
     )
     samples = [(_measure(), _measure(f"--kubernetes={directory}")) for _ in range(rounds + 1)][1:]
     rows = []

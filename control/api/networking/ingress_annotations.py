@@ -16,29 +16,45 @@ from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 NGINX = "nginx.ingress.kubernetes.io/"
 SUPPORTED = {
-    "knarr.dev/ssl-redirect": "`true` redirects requests without TLS to `https://`",
-    "knarr.dev/rewrite-target": "replaces the rule's path: with `/v1` for `/shop`, `/shop/cart` becomes `/v1/cart`",
-    f"{NGINX}force-ssl-redirect": "as `knarr.dev/ssl-redirect`",
-    f"{NGINX}ssl-redirect": "the same, for hosts with a certificate. Unlike in ingress-nginx, it is off by default",
+    "knarr.dev/ssl-redirect": "if set to `true`, plain HTTP requests are redirected to HTTPS",
+    "knarr.dev/rewrite-target": (
+        "replaces the matched path prefix. If the rule's path is `/shop` and the value is `/v1`, then "
+        "`/shop/cart` becomes `/v1/cart`"
+    ),
+    f"{NGINX}force-ssl-redirect": "if set to `true`, plain HTTP requests are redirected to HTTPS",
+    f"{NGINX}ssl-redirect": (
+        "if set to `true`, plain HTTP requests are redirected to HTTPS for hosts that have a certificate. "
+        "Unlike in ingress-nginx, this is off by default"
+    ),
     f"{NGINX}rewrite-target": (
-        "replaces the whole path. `$2` is the second group of a path such as `/shop(/|$)(.*)`. It may have a query, or "
-        "be a URL, which redirects with status 302. nginx's variables are not expanded"
+        "replaces the whole request path. The value may include a query string, and capture groups such as "
+        "`$2` from the rule's path. If the value is a full URL, the client is redirected with status 302. "
+        "nginx variables are not expanded"
     ),
     f"{NGINX}use-regex": (
-        "with `true` or with `rewrite-target`, a path that contains any of `()[]*+?{}|^$\\` is a case-insensitive "
-        "regular expression for the beginning of the request's path: RE2, with lookaround and backreferences"
+        "if set to `true`, a path that contains any of `()[]*+?{}|^$\\` is treated as a regular expression. "
+        "It must match the start of the request path, ignoring case. The syntax is RE2, plus lookaround and "
+        "backreferences. Setting `rewrite-target` also turns this on"
     ),
-    f"{NGINX}backend-protocol": "`HTTP`, `HTTPS`, `GRPC` or `GRPCS`. Certificates of backends are not verified",
+    f"{NGINX}backend-protocol": (
+        "sets the backend's protocol to `HTTP`, `HTTPS`, `GRPC` or `GRPCS`. The backend's certificate is not verified"
+    ),
     f"{NGINX}allowlist-source-range": (
-        "comma-separated CIDRs; other clients get status 403. The source is the peer of the connection, which behind "
-        "a port forwarder or NAT is not the original client"
+        "allows only clients in these comma-separated CIDR ranges. Other clients get status 403. Behind NAT "
+        "or a port forwarder, knarr checks the forwarder's address instead of the original client's"
     ),
     f"{NGINX}whitelist-source-range": "the older name of `allowlist-source-range`",
-    f"{NGINX}denylist-source-range": "comma-separated CIDRs whose clients get status 403",
-    f"{NGINX}auth-type": "`basic` enables basic authentication",
-    f"{NGINX}auth-secret": "a Secret of type `Opaque` in the same namespace, with an htpasswd file in the key `auth`",
-    f"{NGINX}auth-secret-type": "`auth-file`, or `auth-map` for a Secret with one key per user",
-    f"{NGINX}auth-realm": "the realm that clients are shown",
+    f"{NGINX}denylist-source-range": "rejects clients in these comma-separated CIDR ranges with status 403",
+    f"{NGINX}auth-type": "if set to `basic`, clients must log in with HTTP basic authentication",
+    f"{NGINX}auth-secret": (
+        "selects the Secret for basic authentication. It must be an `Opaque` Secret in the same namespace, with "
+        "an htpasswd file under the key `auth`"
+    ),
+    f"{NGINX}auth-secret-type": (
+        "sets the format of the authentication Secret. Use `auth-file` for an htpasswd file, or `auth-map` for "
+        "one key per user"
+    ),
+    f"{NGINX}auth-realm": "sets the realm that clients see when they are asked to log in",
 }
 """The annotations that the proxies implement, with their descriptions in docs/reference/compatibility.md."""
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")

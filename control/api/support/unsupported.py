@@ -87,13 +87,13 @@ def _has_foreign_usage(spec: CertificateSigningRequestSpec) -> bool:
 PODS = (
     Gap(
         "core.PodSecurityContext.seLinuxOptions core.SecurityContext.seLinuxOptions",
-        "knarr's runtime sets no label; on a node with SELinux a container with these options does not start, "
-        "unless the type is spc_t",
+        "knarr's runtime sets no SELinux label; on a node with SELinux, the container does not start unless "
+        "the requested type is spc_t",
     ),
     Gap("core.PodSecurityContext.seLinuxChangePolicy", "volumes get no SELinux label"),
     Gap("core.Container.volumeDevices core.EphemeralContainerCommon.volumeDevices", "the container does not start"),
     Gap("core.LifecycleHandler.tcpSocket", "the hook does nothing; use exec, httpGet or sleep"),
-    Gap("core.PodSpec.schedulingGroup", "each pod is scheduled on its own"),
+    Gap("core.PodSpec.schedulingGroup", "pods are scheduled individually instead of as a group"),
     Gap(" ".join(f"core.VolumeSource.{name}" for name in LEGACY_VOLUMES), f"{NO_START}; use a CSI driver"),
     Gap("core.VolumeSource.gitRepo", f"{NO_START}; clone into an emptyDir with an init container"),
     Gap("core.VolumeProjection.clusterTrustBundle core.VolumeProjection.podCertificate", NO_START),
@@ -128,19 +128,19 @@ STORAGE = (
     Gap(
         "storage.StorageClass.mountOptions",
         "set readOnly in the pod, or use a CSI driver",
-        f"{RESTRICTIVE} for {NODE_DISK}",
+        f"{RESTRICTIVE} with the provisioner {NODE_DISK}",
         lambda storage_class: _is_built_in(storage_class) and _restricts(storage_class.mountOptions),
         is_refused=True,
     ),
     Gap(
         "storage.StorageClass.mountOptions storage.StorageClass.parameters",
-        "volumes are plain directories on the node",
+        "the setting is ignored, because these volumes are plain directories on the node",
         f"a setting for {NODE_DISK}",
         _is_built_in,
     ),
     Gap(
         "storage.StorageClass.allowVolumeExpansion",
-        "a claim keeps the capacity in its status, which does not limit the directory",
+        "the claim's status still shows the old capacity, but the volume is a directory without a size limit",
         f"expansion by {NODE_DISK}",
         _is_built_in,
     ),
@@ -157,7 +157,10 @@ STORAGE = (
         lambda attributes: attributes.driverName == NODE_DISK,
     ),
     Gap("storage.CSIDriverSpec.seLinuxMount", "volumes get no SELinux label"),
-    Gap("storage.CSIDriverSpec.nodeAllocatableUpdatePeriodSeconds", "the limit is read only when the driver registers"),
+    Gap(
+        "storage.CSIDriverSpec.nodeAllocatableUpdatePeriodSeconds",
+        "the node's volume limit is read only once, when the driver registers",
+    ),
     Gap("storage.CSIDriverSpec.preventPodSchedulingIfMissing", "pods may be scheduled to nodes without the driver"),
     Gap(
         "core.PersistentVolumeClaim.metadata core.PersistentVolume.metadata",
@@ -211,7 +214,10 @@ NETWORK = (
 )
 
 DEVICES = (
-    Gap("resource.DeviceClassSpec.extendedResourceName", "pods that request the resource stay Pending; use a claim"),
+    Gap(
+        "resource.DeviceClassSpec.extendedResourceName",
+        "pods that request the resource stay Pending; use a ResourceClaim",
+    ),
     Gap("resource.Device.bindingConditions resource.Device.bindingFailureConditions", "the device is never allocated"),
     Gap(
         "resource.Device.allowMultipleAllocations resource.DeviceCapacity.requestPolicy",
@@ -231,7 +237,8 @@ DEVICES = (
 CLUSTER = (
     Gap(
         "core.ServiceAccount.metadata",
-        "pods could mount any Secret of their namespace; use separate namespaces, or an admission policy",
+        "knarr cannot restrict which Secrets a pod mounts within its namespace; use separate namespaces, or "
+        "an admission policy",
         "true",
         lambda account: account.metadata.annotations[MOUNTABLE_SECRETS].lower() in ("true", "t", "1"),
         MOUNTABLE_SECRETS,
@@ -239,12 +246,19 @@ CLUSTER = (
     ),
     Gap(
         "certificates.CertificateSigningRequestSpec.usages",
-        "a certificate of kubelet-serving is for server auth, and one of the other built-in signers for client auth",
-        "another extended key usage than the signer's",
+        "the kubelet-serving signer always issues a server certificate, and the other built-in signers "
+        "always issue a client certificate",
+        "an extended key usage that the signer does not issue",
         _has_foreign_usage,
     ),
-    Gap("coordination.LeaseSpec.strategy coordination.LeaseSpec.preferredHolder", "no coordinator elects a leader"),
-    Gap("flowcontrol.ExemptPriorityLevelConfiguration.lendablePercent", "an exempt level lends no seats"),
+    Gap(
+        "coordination.LeaseSpec.strategy coordination.LeaseSpec.preferredHolder",
+        "the field is ignored, because knarr has no coordinated leader election",
+    ),
+    Gap(
+        "flowcontrol.ExemptPriorityLevelConfiguration.lendablePercent",
+        "an exempt priority level never lends its capacity to other levels",
+    ),
 )
 
 GAPS = (*PODS, *STORAGE, *NETWORK, *DEVICES, *CLUSTER)
@@ -252,35 +266,61 @@ GAPS = (*PODS, *STORAGE, *NETWORK, *DEVICES, *CLUSTER)
 
 LIMITS = {
     "core.Container.resources": (
-        "on an external runtime with systemd's cgroup driver, a CPU request weighs only within its pod"
+        "if an external runtime uses systemd's cgroup driver, a CPU request affects only how CPU time is "
+        "shared between the containers of the same pod"
     ),
-    "core.PodSpec.terminationGracePeriodSeconds": "with 0, containers may be killed without a stop signal",
-    "core.LifecycleHandler.httpGet": "HTTPS does not fall back to HTTP",
-    "core.NodeSpec.unschedulable": "a cordoned node gets no taint, but tolerations of that taint apply",
-    "core.PodSecurityContext.fsGroup": "the files of a local PersistentVolume keep their group",
-    "core.Affinity.podAffinity": "preferred terms count only for the pod that is scheduled, not for running pods",
-    "core.Affinity.podAntiAffinity": "preferred terms count only for the pod that is scheduled, not for running pods",
-    "core.PersistentVolumeClaimSpec.resources": f"a volume of {NODE_DISK} is a directory, and its size is not enforced",
+    "core.PodSpec.terminationGracePeriodSeconds": (
+        "if the grace period is 0, containers may be killed without first receiving a stop signal"
+    ),
+    "core.LifecycleHandler.httpGet": "a hook whose HTTPS request fails is not retried over HTTP",
+    "core.NodeSpec.unschedulable": (
+        "a cordoned node does not get the unschedulable taint, but pods that tolerate this taint can still be "
+        "scheduled there"
+    ),
+    "core.PodSecurityContext.fsGroup": "this field does not change the group of the files in a local PersistentVolume",
+    "core.Affinity.podAffinity": (
+        "the scheduler considers the preferred terms of the new pod, but ignores those of pods that are already running"
+    ),
+    "core.Affinity.podAntiAffinity": (
+        "the scheduler considers the preferred terms of the new pod, but ignores those of pods that are already running"
+    ),
+    "core.PersistentVolumeClaimSpec.resources": (
+        f"a volume from the built-in provisioner ({NODE_DISK}) is a directory, and its size is not enforced"
+    ),
     "core.PersistentVolumeClaimSpec.dataSource": (
-        f"{NODE_DISK} clones only claims in the same namespace; with another source the claim stays Pending"
+        f"the built-in provisioner ({NODE_DISK}) can only clone a claim in the same namespace. With any "
+        "other source, the new claim stays Pending"
     ),
-    "core.PersistentVolumeClaimSpec.volumeAttributesClassName": f"it has no effect on a volume of {NODE_DISK}",
+    "core.PersistentVolumeClaimSpec.volumeAttributesClassName": (
+        f"this field has no effect on volumes from the built-in provisioner ({NODE_DISK})"
+    ),
     "core.ServiceSpec.ipFamilyPolicy": "a Service has one cluster IP, and RequireDualStack is refused",
     "core.ServiceSpec.clusterIP": (
-        "backends see the node's address instead of a client pod's: for node ports, source ranges, least-connections, "
-        "IPv6, backends that are not pods, network policies that admit a client to only some of the backends, a retry "
-        "after a backend has failed, and with --no-kernel-path. If bridge-nf-call-iptables is 0, backends on the "
-        "client's node see it too"
+        "a backend sees the node's address instead of the client pod's if the connection goes through the "
+        "userspace proxy. That proxy handles node ports, source ranges, least-connections balancing, IPv6, "
+        "retries, and backends that are not pods. It is also used with --no-kernel-path, and if network "
+        "policies let the client reach only some backends. If bridge-nf-call-iptables is 0, backends on the "
+        "client's own node also see the node's address"
     ),
     "core.ServiceSpec.sessionAffinity": (
-        "it is lost when the proxy restarts. With externalTrafficPolicy Local it has no timeout for external clients, "
-        "and a new backend takes over some of them"
+        "session affinity is lost when the proxy restarts. With externalTrafficPolicy Local, the affinity "
+        "of external clients never times out, but adding a backend moves some of those clients to it"
     ),
-    "core.ServiceSpec.externalTrafficPolicy": "for clients that are not its pods, all nodes of one host count as one",
-    "networking.NetworkPolicySpec.egress": "pods can always reach their node, and so the cluster DNS",
-    "networking.NetworkPolicySpec.ingress": "nodes can always reach pods, and so can every client of an Ingress",
-    "node.RuntimeClass.handler": "the built-in runtime has knarr and runc; with another handler the pod does not start",
-    "apiregistration.APIServiceSpec.groupPriorityMinimum": "aggregated groups are listed after all others",
+    "core.ServiceSpec.externalTrafficPolicy": (
+        "nodes that run on the same host are treated as a single node, unless the client is a pod on that host"
+    ),
+    "networking.NetworkPolicySpec.egress": (
+        "pods can always reach their own node and the cluster DNS, regardless of egress rules"
+    ),
+    "networking.NetworkPolicySpec.ingress": (
+        "ingress rules never block traffic from nodes, which includes requests that arrive through an Ingress"
+    ),
+    "node.RuntimeClass.handler": (
+        "the built-in runtime accepts only the handlers knarr and runc. A pod with any other handler does not start"
+    ),
+    "apiregistration.APIServiceSpec.groupPriorityMinimum": (
+        "discovery lists aggregated API groups after all other groups, regardless of their priority"
+    ),
 }
 """Notes on supported fields that behave differently from Kubernetes in some situations.
 

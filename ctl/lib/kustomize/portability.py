@@ -15,17 +15,23 @@ from knarr.formats.yaml_reader import Member
 class Difference(Enum):
     """What kustomize does, and the remedy. docs/reference/compatibility.md lists these."""
 
-    PROTOCOL = "ignores the patch of a port if only one of the two has a protocol", "set it in both"
-    MERGE_KEY = "drops list items whose merge key is missing or repeated", "give each item its own"
+    PROTOCOL = (
+        "ignores the patch of a port if only the patch or only the original specifies a protocol",
+        "set the protocol in both",
+    )
+    MERGE_KEY = "drops list items whose merge key is missing or repeated", "give each item a unique key"
     DIRECTIVE = "refuses an unknown $patch", "use merge, replace or delete"
-    UNNAMED_PATCH = "refuses a patch without kind and metadata.name", "add them; with a target, any name works"
+    UNNAMED_PATCH = (
+        "refuses a patch without kind and metadata.name",
+        "add both fields (if the patch has a target, any name works)",
+    )
     FLOW_PATCH = "refuses a patch that starts with [ and is not JSON", "quote its strings"
     EMPTY_PATCH = "refuses patchesStrategicMerge without any patch", "remove the field"
-    JSON_6902 = "refuses patchesJson6902 without operations or a target name", "use patches"
+    JSON_6902 = "refuses patchesJson6902 without operations or a target name", "use the patches field instead"
     PATTERN = "refuses lookaround and backreferences in a target", "use a labelSelector"
     KEY_TYPE = "refuses a key that is a number or a boolean", "quote it"
     DATE = "turns a date into a timestamp", "quote it"
-    SEPARATOR = "drops or refuses a document that starts on the line of its ---", "start a new line"
+    SEPARATOR = "drops or refuses a document that starts on the line of its ---", "start the document on the next line"
     ENCODING = "refuses an env file in UTF-16", "save it as UTF-8"
     INLINE = "refuses an inline object in resources", "move it to a file"
     DIRECTORY = "refuses a base that is an absolute path or a parent directory", "use a relative path to a sibling"

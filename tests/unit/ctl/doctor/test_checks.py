@@ -33,7 +33,7 @@ from knarr.ctl.local.doctor.facts.disk import Disk
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
 from knarr.ctl.local.doctor.facts.kernel import Cgroups
 from knarr.ctl.local.doctor.facts.parsing import mount_of, parse_config, parse_mounts
-from knarr.ctl.local.doctor.finding import Check, Finding, Level, ok, run_checks
+from knarr.ctl.local.doctor.finding import Check, Finding, Level, cannot_import, ok, run_checks
 from knarr.ctl.local.host.port_conflicts import Conflict, forwarding_conflict
 from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
@@ -77,7 +77,9 @@ SHORT = Certificate("store", 0, 40 * 86400)
 
 
 def facts_with(**facts: Any) -> Any:
-    return SimpleNamespace(**{"ctl": "ctl", "user": 0, "places": [], **facts})
+    user = {"ctl": "ctl", "user": 0, "places": [], "has_root_shell": True, "interpreter": "/v/python"}
+    new_cluster = {"has_been_up": False, "http_api_command": "", "unreserved_networks": range(10)}
+    return SimpleNamespace(**user | new_cluster | facts)
 
 
 def disk_with(**changes: Any) -> Any:
@@ -215,6 +217,15 @@ def disk_with(**changes: Any) -> Any:
         (limits.open_files, FILES | {"open_files_max": 4096}, WARNING, "4096", "ulimit -n 65536"),
         (limits.open_files, FILES | {"open_files_max": 256}, ERROR, "256", "ulimit -n 65536"),
         (limits.open_files, FILES | {"files_used": 1 << 20}, WARNING, "on this host", "fs.file-max=2097152"),
+        (limits.open_files, FILES | {"open_files_max": 256, "has_root_shell": False}, ERROR, "256", "sudo prlimit"),
+        (other_tools.engines, {"programs": {"podman"}, "ctl": "ctl --state-dir /s"}, NOTE, "podman", "/s image load"),
+        (
+            network.ports,
+            {"ports_taken": [], "settings": SETTINGS, "http_api_command": "ctl down && ctl up"},
+            WARNING,
+            "kubectl cannot reach the cluster, because port 6443",
+            "ctl down && ctl up",
+        ),
         (limits.pids, {"threads_used": 30_000, "threads_max": 32_768}, WARNING, "30000 of 32768", "pid_max=131072"),
         (limits.connections, {"conntrack_used": 0, "conntrack_max": 0}, OK, "no connections", ""),
         (limits.connections, {"conntrack_used": 99, "conntrack_max": 100}, WARNING, "dropped", "conntrack_max=400"),
@@ -336,7 +347,7 @@ def disk_with(**changes: Any) -> Any:
         (environment.dependencies, {"requirements": {"protobuf>=6.31": "6.31"}}, OK, "1 required", ""),
         (
             environment.dependencies,
-            {"requirements": {"protobuf>=6.31,<8": "5.29.3"}, "interpreter": "/v/python"},
+            {"requirements": {"protobuf>=6.31,<8": "5.29.3"}, "install_command": "/v/python -m pip install"},
             ERROR,
             "protobuf>=6.31,<8 is needed, and 5.29.3 is installed",
             "/v/python -m pip install 'protobuf>=6.31,<8'",
@@ -462,6 +473,20 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
     assert "\n  root: sudo /v/bin/ctl doctor\n" in report.as_text(results)
     verdict = "This host is not ready for a cluster: 1 error, no warnings, 3 checks skipped."
     assert report.verdict(results) == verdict
+
+
+@pytest.mark.parametrize(
+    ("message", "remedy"),
+    [
+        ("libstdc++.so.6: cannot open shared object file: No such file or directory", "apt-get install libstdc++6"),
+        ("Error loading shared library libstdc++.so.6: No such file or directory (needed by x)", "apk add libstdc++"),
+        ("libffi.so.8: cannot open shared object file: No such file or directory", "package that contains libffi.so.8"),
+        ("libz-0a1b2c3d.so.1: cannot open shared object file: No such file or directory", "reinstall knarr"),
+        ("No module named 'grpc'", "reinstall knarr"),
+    ],
+)
+def test_a_missing_system_library_is_not_blamed_on_the_installation(message: str, remedy: str) -> None:
+    assert remedy in cannot_import(ImportError(message)).remedy
 
 
 def test_the_docs_explain_every_check() -> None:
