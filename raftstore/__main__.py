@@ -219,7 +219,11 @@ def _tls(prefix: str, cert: Path | None, key: Path | None, ca: Path | None, ca_n
 
 
 def _bool(text: str) -> bool:
-    return text.lower() in ("1", "t", "true")
+    if text.lower() in ("1", "t", "true"):
+        return True
+    if text.lower() in ("0", "f", "false"):
+        return False
+    raise argparse.ArgumentTypeError(f'invalid boolean value "{text}": use true or false')
 
 
 def _switch(default: bool = False) -> dict[str, Any]:
