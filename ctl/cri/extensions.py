@@ -171,12 +171,12 @@ async def _container(cri: Cri, container_id: str, shared: dict[str, str]) -> Bra
     )
     if pid:
         private = {kind: inode for kind, inode in procfs.namespaces(pid).items() if shared.get(kind) != inode}
-        cgroup = procfs.cgroup_of(pid)
-        branch.below += [Branch(f"namespaces  {_format_namespaces(private)}"), Branch(f"cgroup  {cgroup}")]
+        cgroup = procfs.cgroup_of(pid, status.id)
+        branch.below += [Branch(f"namespaces  {_format_namespaces(private)}"), Branch(f"cgroup  {cgroup or 'none'}")]
     if status.mounts:
         branch.below.append(Branch("mounts", [Branch(_mount(mount)) for mount in status.mounts]))
     if pid:
-        branch.below += _forest(procfs.processes(cgroup))
+        branch.below += _forest(procfs.processes(cgroup) if cgroup else procfs.processes_without_cgroup(pid, status.id))
     return branch
 
 

@@ -5,6 +5,7 @@ This works with any runtime on this host: it only needs the ``pid`` in the runti
 
 from pathlib import Path
 
+from knarr.cri_runtime.linux.container_pids import pids_by_container
 from knarr.linux import procfs
 
 CGROUPS = Path("/sys/fs/cgroup")
@@ -24,10 +25,13 @@ def namespaces(pid: int) -> dict[str, str]:
     return by_kind
 
 
-def cgroup_of(pid: int) -> str:
-    """Return the process's most deeply nested cgroup path, or an empty string if the process has exited."""
+def cgroup_of(pid: int, container_id: str) -> str:
+    """Return the cgroup of a container's process, or an empty string if the container has no cgroup of its own.
+
+    Runtimes put the container's ID in the cgroup's name. Any other cgroup is shared with processes of the host.
+    """
     try:
-        return max(procfs.cgroups(pid).values(), key=lambda path: path.count("/"))
+        return next((path for path in procfs.cgroups(pid).values() if container_id in path), "")
     except OSError:
         return ""
 
@@ -41,6 +45,12 @@ def processes(cgroup: str) -> list[tuple[int, int, str]]:
         except OSError:
             continue
     return [process for pid in sorted(pids) if (process := _process(pid))]
+
+
+def processes_without_cgroup(pid: int, container_id: str) -> list[tuple[int, int, str]]:
+    """Like :func:`processes`, for a container that has no cgroup. ``pid`` is the container's first process."""
+    pids = {pid, *pids_by_container().get(container_id, ())}
+    return list(filter(None, map(_process, sorted(pids))))
 
 
 def _process(pid: int) -> tuple[int, int, str] | None:

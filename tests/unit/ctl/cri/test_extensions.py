@@ -1,18 +1,22 @@
 """Extensions to crictl (diff, top, tree), and crictl's filters, templates and flags. On containerd and on knarr."""
 
+import asyncio
 import json
 import re
 import subprocess
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from knarr.ctl.cri import extensions
 from knarr.ctl.cri.commands import cri
 from knarr.ctl.cri.extensions import Branch, draw
 from knarr.ctl.cri.image_filter import filter_images
 from knarr.ctl.lib.errors import CtlError
+from knarr.protos.cri import runtime_pb2
 
 Ctl = Callable[..., Any]
 
@@ -129,3 +133,13 @@ def test_top_shows_resource_usage(argv: list[str], container: str) -> None:
     (row,) = (row for row in rows if row.endswith(container[:13]))
     cells = re.split(r"\s{2,}", row)
     assert (cells[:2], int(cells[6]) >= 1) == (["web", "main"], True)
+
+
+def test_tree_lists_no_host_processes_for_a_container_without_a_cgroup(monkeypatch: pytest.MonkeyPatch) -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:  # it shares the cgroup of this test
+        info = {"info": json.dumps({"pid": process.pid})}
+        response = runtime_pb2.ContainerStatusResponse(status={"id": "ab" * 32}, info=info)
+        monkeypatch.setattr(extensions, "status_of", AsyncMock(return_value=response))
+        output = "\n".join(draw(asyncio.run(extensions._container(None, "ab", {}))))
+    assert re.findall(r"─ (\d+)  ", output) == [str(process.pid)]
+    assert "cgroup  none" in output
