@@ -8,6 +8,9 @@ import struct
 from collections.abc import Iterable
 from pathlib import Path
 
+from knarr.linux.libc import syscall
+
+_PER_LINUX32 = 8
 _REGISTERED = Path("/proc/sys/fs/binfmt_misc")
 _NATIVE_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm", "i686": "386"}
 _ELF = {  # class, byte order, machine
@@ -33,11 +36,27 @@ def can_run(architecture: str) -> bool:
     machine = platform.machine()
     if architecture == _NATIVE_ARCHITECTURES.get(machine, machine) or (architecture, machine) == ("386", "x86_64"):
         return True
+    if (architecture, machine) == ("arm", "aarch64") and _has_32_bit_mode():
+        return True
     try:
         rules = [path.read_text() for path in _REGISTERED.iterdir() if path.name not in ("register", "status")]
     except OSError:  # binfmt_misc is not mounted
         return False
     return has_interpreter(architecture, rules)
+
+
+def _has_32_bit_mode() -> bool:
+    """Return whether this arm64 CPU can run 32-bit programs. Apple's CPUs and some server CPUs cannot.
+
+    On those CPUs, the kernel refuses the 32-bit personality (arch/arm64/kernel/sys.c). Trying it affects only the
+    calling thread.
+    """
+    try:
+        previous = syscall("personality", _PER_LINUX32)
+    except OSError:
+        return False
+    syscall("personality", previous)
+    return True
 
 
 def has_interpreter(architecture: str, rules: Iterable[str]) -> bool:

@@ -13,7 +13,7 @@ from typing import Any
 
 from knarr.cri_runtime.images.errors import InvalidDigest, InvalidManifest
 from knarr.cri_runtime.images.oci.digest import Digest
-from knarr.cri_runtime.images.oci.variants import compatible_variants, host_cpu_level
+from knarr.cri_runtime.images.oci.variants import compatible_variants, host_cpu_level, normalize_variant
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
@@ -52,10 +52,15 @@ class Platform:
         """``os/architecture[/variant]``."""
         return "/".join(filter(None, (self.os, self.architecture, self.variant)))
 
+    @property
+    def normal_variant(self) -> str:
+        """The variant in its usual spelling, such as "v8" for "8"."""
+        return normalize_variant(self.architecture, self.variant)
+
     def fits(self, target: "Platform") -> bool:
         """Return whether programs for this platform run on ``target``. An empty variant matches all variants."""
         return (self.os, self.architecture) == (target.os, target.architecture) and (
-            not self.variant or self.variant in compatible_variants(target.architecture, target.variant)
+            not self.variant or self.normal_variant in compatible_variants(target.architecture, target.variant)
         )
 
     @classmethod
@@ -65,7 +70,8 @@ class Platform:
         if not 2 <= len(parts) <= 3 or not all(parts):
             raise InvalidManifest(f'"{text}" is not a platform; expected os/architecture, for example linux/amd64')
         system, architecture, *variant = parts
-        return cls(system, _MACHINES.get(architecture, architecture), *variant)
+        architecture = _MACHINES.get(architecture, architecture)
+        return cls(system, architecture, normalize_variant(architecture, "".join(variant)))
 
     @classmethod
     def host(cls) -> "Platform":
@@ -171,7 +177,7 @@ class Index:
 def _best_variant(entries: Sequence[Descriptor], target: Platform) -> Descriptor | None:
     """Return the first entry with the highest CPU variant that runs on ``target``, or None."""
     order = (*compatible_variants(target.architecture, target.variant), "")
-    fitting = [(order.index(e.platform.variant), e) for e in entries if e.platform and e.platform.fits(target)]
+    fitting = [(order.index(e.platform.normal_variant), e) for e in entries if e.platform and e.platform.fits(target)]
     return min(fitting, key=lambda row: row[0])[1] if fitting else None
 
 

@@ -3,11 +3,12 @@
 Source: x86-64 psABI, "Micro-Architecture Levels"; OCI image-spec, image-index.md, "Platform Variants".
 """
 
+import re
 from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
-_ORDERED = {"amd64": ("v1", "v2", "v3", "v4"), "arm": ("v5", "v6", "v7", "v8"), "arm64": ("v8", "v9")}
+_ORDERED = {"amd64": ("v1", "v2", "v3", "v4"), "arm": ("v5", "v6", "v7", "v8")}
 """The variants of each architecture, oldest first. Each variant can run programs built for older variants."""
 _DEFAULT_VARIANTS = {"amd64": "v1", "arm": "v7", "arm64": "v8"}
 """The variant that is assumed if none is specified."""
@@ -18,11 +19,26 @@ _AMD64_FEATURES = {
 }
 
 
+def normalize_variant(architecture: str, variant: str) -> str:
+    """Return the usual spelling of an ARM variant, such as "v8" for "8" or "v8.0". Other variants are unchanged."""
+    if architecture in ("arm", "arm64") and (match := re.fullmatch(r"[vV]?(\d(\.\d)?)", variant)):
+        return "v" + match[1].removesuffix(".0")
+    return variant
+
+
 def compatible_variants(architecture: str, variant: str) -> tuple[str, ...]:
     """Return the variants whose programs run on a CPU of ``variant``, newest first."""
-    target = variant or _DEFAULT_VARIANTS.get(architecture, "")
+    target = normalize_variant(architecture, variant) or _DEFAULT_VARIANTS.get(architecture, "")
+    if architecture == "arm64" and (match := re.fullmatch(r"v([89])(?:\.(\d))?", target)):
+        return _arm64_variants(int(match[1]), int(match[2] or 0))
     order = _ORDERED.get(architecture, ())
     return order[: order.index(target) + 1][::-1] if target in order else (target,)
+
+
+def _arm64_variants(major: int, minor: int) -> tuple[str, ...]:
+    """Return an arm64 version and those that it includes, newest first. v9.0 includes v8.5, v9.1 v8.6, and so on."""
+    variants = tuple(f"v{major}.{number}".removesuffix(".0") for number in range(minor, -1, -1))
+    return variants + _arm64_variants(8, min(minor + 5, 9)) if major == 9 else variants
 
 
 def amd64_level(features: Iterable[str]) -> str:

@@ -1,7 +1,9 @@
 """Which architectures have an emulator, according to binfmt_misc."""
 
+import errno
 import platform
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -48,4 +50,15 @@ def test_native_and_emulated_architectures_can_run(
     (tmp_path / "register").mkdir()  # unreadable, like the kernel's file
     monkeypatch.setattr(platform, "machine", lambda: machine)
     monkeypatch.setattr(binfmt, "_REGISTERED", tmp_path if is_mounted else tmp_path / "missing")
+    monkeypatch.setattr(binfmt, "syscall", Mock(side_effect=OSError(errno.EINVAL, "the CPU has no 32-bit mode")))
     assert binfmt.architectures() == expected
+
+
+def test_arm64_runs_32_bit_programs_if_the_cpu_can(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    previous = 0x40000
+    syscall = Mock(return_value=previous)
+    monkeypatch.setattr(binfmt, "syscall", syscall)
+    monkeypatch.setattr(platform, "machine", lambda: "aarch64")
+    monkeypatch.setattr(binfmt, "_REGISTERED", tmp_path)
+    assert binfmt.architectures() == ["arm64", "arm"]
+    assert [call.args for call in syscall.call_args_list] == [("personality", 8), ("personality", previous)]
