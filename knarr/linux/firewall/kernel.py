@@ -11,6 +11,7 @@ import subprocess
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.clock import until_tick
@@ -34,6 +35,7 @@ from knarr.linux.firewall.plan import (
     plan,
     withdraw,
 )
+from knarr.linux.firewall.retries import RetriedCall
 from knarr.linux.firewall.ruleset import Table
 from knarr.linux.netlink import (
     NETLINK_NETFILTER,
@@ -75,8 +77,7 @@ class Firewall:
         self._owner = owner
         self._kernel = kernel
         self._logged: list[Obstacle] = []
-        # the (bridge, table handle) pairs that firewalld was asked to trust
-        self._trusted: set[tuple[str, int]] = set()
+        self._trust_requests: dict[Trust, RetriedCall] = {}
         self.tables: list[Table] = []
         """The other programs' tables, as they were after the last call to :meth:`open`."""
 
@@ -87,8 +88,10 @@ class Firewall:
         Raises NetlinkError if the rules cannot be read.
         """
         tables = read(self._kernel) if known is None or plan(known, packets, self._owner) else known
-        if steps := [step for step in plan(tables, packets, self._owner) if self._is_new(step)]:
-            apply(self._kernel, steps)
+        steps = plan(tables, packets, self._owner)
+        apply(self._kernel, [step for step in steps if not isinstance(step, Trust)])
+        self._request_trust({step for step in steps if isinstance(step, Trust)})
+        if steps:
             tables = read(self._kernel)
         remaining = obstacles(tables, packets)
         for obstacle in remaining:
@@ -103,18 +106,20 @@ class Firewall:
 
         If ``bridge`` is given, also remove it from firewalld's trusted zone, even if another process added it there.
         """
+        self._request_trust(set())
         tables = read(self._kernel)
         steps: list[Step] = [*withdraw(tables, self._owner)]
         if bridge and any(table.is_owned and table.name == FIREWALLD for table in tables):
             steps.append(Distrust(bridge))
         apply(self._kernel, steps)
 
-    def _is_new(self, step: Step) -> bool:
-        if not isinstance(step, Trust):
-            return True
-        is_new = (step.device, step.table) not in self._trusted
-        self._trusted.add((step.device, step.table))
-        return is_new
+    def _request_trust(self, needed: set[Trust]) -> None:
+        """Start the requests to firewalld that are new in ``needed``, and cancel those that are no longer in it."""
+        for step in self._trust_requests.keys() - needed:
+            self._trust_requests.pop(step).cancel()
+        for step in needed - self._trust_requests.keys():
+            self._trust_requests[step] = RetriedCall(partial(_ask_firewalld, step))
+            self._trust_requests[step].start()
 
 
 def find_obstacles(packets: Sequence[Packet]) -> list[Obstacle]:
@@ -187,7 +192,7 @@ def has_legacy() -> bool:
 
 
 def _read_legacy() -> list[Table]:
-    return [legacy.parse(_run([_legacy_command(""), "-w", "-S"]))] if has_legacy() else []
+    return [legacy.parse(_run([_legacy_command(""), "-w", "-S"]) or "")] if has_legacy() else []
 
 
 def _legacy_command(suffix: str) -> str:
@@ -196,8 +201,8 @@ def _legacy_command(suffix: str) -> str:
     return shutil.which(f"iptables-legacy{suffix}") or ("" if "nft" in Path(plain).resolve().name else plain)
 
 
-def _run(argv: Sequence[str], stdin: str = "") -> str:
-    """Run a tool and return its output. Log a warning if the tool fails or does not exist."""
+def _run(argv: Sequence[str], stdin: str = "") -> str | None:
+    """Run a tool and return its output. If the tool fails or does not exist, log a warning and return None."""
     try:
         proc = subprocess.run(
             argv,
@@ -210,9 +215,10 @@ def _run(argv: Sequence[str], stdin: str = "") -> str:
         )
     except (OSError, subprocess.TimeoutExpired) as err:
         log.warning("cannot run a firewall command", extra={"command": " ".join(argv), "cause": str(err)})
-        return ""
+        return None
     if proc.returncode:
         log.warning("firewall command failed", extra={"command": " ".join(argv), "cause": proc.stderr.strip()[-500:]})
+        return None
     return proc.stdout
 
 
@@ -224,8 +230,7 @@ def apply(kernel: Netlink, steps: Iterable[Step]) -> None:
     by_table: dict[tuple[int, str, bool], list[Insert | Delete]] = {}
     for step in steps:
         if isinstance(step, Trust | Distrust):
-            verb = "change" if isinstance(step, Trust) else "remove"
-            _run(["firewall-cmd", "--quiet", "--zone=trusted", f"--{verb}-interface={step.device}"])
+            _ask_firewalld(step)
         else:
             by_table.setdefault((*step.table.key, step.table.is_legacy), []).append(step)
     for (_, _, is_legacy), table_steps in by_table.items():
@@ -236,6 +241,12 @@ def apply(kernel: Netlink, steps: Iterable[Step]) -> None:
             kernel.request(*nft.transaction(map(_request, table_steps)))
         except NetlinkError as err:  # the rules just changed (a notification follows), or a kernel module is missing
             log.warning("cannot update firewall rules", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
+
+
+def _ask_firewalld(step: Trust | Distrust) -> bool:
+    """Add a bridge to firewalld's trusted zone or remove it from there, and return whether that succeeded."""
+    verb = "change" if isinstance(step, Trust) else "remove"
+    return _run(["firewall-cmd", "--quiet", "--zone=trusted", f"--{verb}-interface={step.device}"]) is not None
 
 
 def _request(step: Insert | Delete) -> Request:

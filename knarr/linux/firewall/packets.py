@@ -75,5 +75,7 @@ def pod_packets(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
 def service_packets(bridge: str, pod: str, service: str, uplink: str) -> tuple[Packet, ...]:
     """Return sample packets for traffic to a Service address and to a node port."""
     from_pod = Packet("pods cannot reach services and the cluster DNS", nft.INPUT, bridge, "", pod, service)
+    # The proxy redirects an IPv4 Service port to a port of its own, and firewalld accepts such connections.
+    from_pod = replace(from_pod, is_translated=from_pod.family == nft.NFPROTO_IPV4)
     consequence = "node ports are unreachable from other hosts"
     return from_pod, Packet(consequence, nft.INPUT, uplink, destination=service, port=NODE_PORT)

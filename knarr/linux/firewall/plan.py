@@ -63,9 +63,16 @@ class Obstacle:
     consequence: str
     place: str
     remedy: str
+    explanation: str = ""
+
+    @property
+    def problem(self) -> str:
+        """The description of the obstacle, without the remedy."""
+        text = f"{self.consequence}: {self.place} drops the packets"
+        return f"{text} ({self.explanation})" if self.explanation else text
 
     def __str__(self) -> str:
-        return f"{self.consequence}: {self.place} drops the packets. {self.remedy}"
+        return f"{self.problem}. {self.remedy}"
 
 
 def plan(tables: Iterable[Table], packets: Sequence[Packet], owner: str) -> list[Step]:
@@ -81,6 +88,8 @@ def plan(tables: Iterable[Table], packets: Sequence[Packet], owner: str) -> list
         others = [rule for rule in chain.rules if not is_knarr_rule(rule)]
         # Check them without the mark: a saved and restored copy of the accept rule must not count.
         unmarked = [replace(packet, mark=0) for packet in _packets_entering(table, chain, packets)]
+        if chain.hook == nft.INPUT:  # the proxy cannot redirect every Service port, so the others must pass too
+            unmarked = [replace(packet, is_translated=False) for packet in unmarked]
         drops = {packet: first_drop(table, chain, packet, others) for packet in unmarked}
         dropped = {packet: position for packet, position in drops.items() if position is not None}
         if not table.is_owned:
@@ -103,12 +112,20 @@ def withdraw(tables: Iterable[Table], owner: str) -> list[Delete]:
 def obstacles(tables: Iterable[Table], packets: Sequence[Packet]) -> list[Obstacle]:
     """Return the chains that still drop any of the marked ``packets``, taking existing accept rules into account."""
     blocking = (
-        Obstacle(packet.consequence, f"chain {chain.name} of {table}", remedy(table, chain, packet))
+        Obstacle(
+            packet.consequence, f"chain {chain.name} of {table}", remedy(table, chain, packet), _explain(table, packet)
+        )
         for table, chain in filters(tables)
         for packet in _packets_entering(table, chain, packets)
         if first_drop(table, chain, packet, chain.rules) is not None
     )
     return list(dict.fromkeys(blocking))
+
+
+def _explain(table: Table, packet: Packet) -> str:
+    if table.name == FIREWALLD and table.is_owned and packet.bridge:
+        return f"knarr's request to trust {packet.bridge} has had no effect yet, and is repeated if firewall-cmd fails"
+    return ""
 
 
 def remedy(table: Table, chain: Chain, packet: Packet) -> str:

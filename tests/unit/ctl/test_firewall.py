@@ -62,6 +62,16 @@ def test_blocked_services_are_reported_only_if_there_is_a_proxy(machine: None) -
         assert "services" in "".join(str(obstacle) for obstacle in firewall.obstacles(SETTINGS))
 
 
+def test_firewalld_is_not_said_to_block_services_which_it_accepts_as_redirected(machine: None) -> None:
+    with Netlink() as kernel:
+        kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
+    with ServiceFilter([SETTINGS.service_cidr]):
+        load("firewalld")
+        consequences = {obstacle.consequence for obstacle in firewall.obstacles(SETTINGS)}
+    assert "node ports are unreachable from other hosts" in consequences
+    assert "pods cannot reach services and the cluster DNS" not in consequences
+
+
 def test_up_and_status_end_with_a_warning(
     machine: None, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

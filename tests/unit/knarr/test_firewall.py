@@ -1,12 +1,14 @@
 """The effect of third-party firewall rules on our packets, and the rules that we add in response."""
 
+import os
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.waiting import until
 
 from knarr.linux import nft
-from knarr.linux.firewall import kernel, legacy
+from knarr.linux.firewall import kernel, legacy, retries
 from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
 from knarr.linux.firewall.plan import Delete, Insert, Trust, obstacles, plan, withdraw
 from knarr.linux.firewall.ruleset import Chain, Rule, Table
@@ -86,7 +88,7 @@ def test_firewalld_trusts_a_bridge_until_the_bridge_is_removed(monkeypatch: pyte
     chains = {"filter_INPUT": Chain("filter_INPUT", nft.INPUT, 10, nft.DROP)}
     commands: list[list[str]] = []
     monkeypatch.setattr(kernel, "read", lambda _: [Table(nft.NFPROTO_INET, "firewalld", chains, is_owned=True)])
-    monkeypatch.setattr(kernel, "_run", commands.append)
+    monkeypatch.setattr(kernel, "_run", lambda argv: commands.append(argv) or "")
     netlink: Any = None  # nothing is changed by netlink here
     proxy = kernel.Firewall("services", netlink)
     proxy.open(SERVICES)
@@ -94,6 +96,29 @@ def test_firewalld_trusts_a_bridge_until_the_bridge_is_removed(monkeypatch: pyte
     assert [command[-1] for command in commands] == ["--change-interface=knarr0"]
     kernel.Firewall("pods", netlink).close("knarr0")  # 'ctl down', in a process of its own
     assert commands[1:] == [["firewall-cmd", "--quiet", "--zone=trusted", "--remove-interface=knarr0"]]
+
+
+@pytest.mark.parametrize("failure", ["exit 252", 'until [ -e "$0.released" ]; do sleep 0.05; done; exit 1'])
+def test_a_firewall_cmd_that_fails_or_hangs_is_reported_and_repeated(
+    failure: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "firewall-cmd"
+    program.write_text(f'#!/bin/sh\nif mkdir "$0.called"; then {failure}; fi\necho "$@" >> "$0.succeeded"\n')
+    program.chmod(0o755)
+    chains = {"filter_FORWARD": Chain("filter_FORWARD", nft.FORWARD, 10, nft.DROP)}
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(kernel, "read", lambda _: [Table(nft.NFPROTO_INET, "firewalld", chains, is_owned=True)])
+    monkeypatch.setattr(retries, "WAIT_S", 0.05)
+    monkeypatch.setattr(retries, "FIRST_DELAY_S", 0.01)
+    firewall = kernel.Firewall("pods", None)
+    remaining = firewall.open(PODS)
+    program.with_suffix(".released").touch()
+    succeeded = program.with_suffix(".succeeded")
+    until(lambda: succeeded.exists() and succeeded.read_text())
+    firewall.open(PODS)
+    firewall.close()
+    assert succeeded.read_text() == "--quiet --zone=trusted --change-interface=knarr0\n"
+    assert "request to trust knarr0 has had no effect" in str(remaining[0])
 
 
 def test_a_device_that_disappears_while_bridges_are_listed_is_tolerated(
