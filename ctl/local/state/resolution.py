@@ -20,6 +20,7 @@ from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
 from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.linux.port_holder import servers
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 
@@ -49,7 +50,7 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     # A cluster keeps the ports that it has, even if a neighbor appears later: its clients have stored them.
     keeps_ports = is_stored and settings.port_offset == before.port_offset
     if not keeps_ports:
-        settings = avoid_port_collisions(settings, offsets(exclude=layout.settings))
+        settings = avoid_port_collisions(settings, offsets(exclude=layout.settings) | _running_offsets())
     if settings.rest:  # never turned off again, because existing pods need their tokens
         settings = replace(settings, tokens=True)
     has_running_node = is_stored and settings.has_node and layout.run.exists()
@@ -156,6 +157,16 @@ def _current_address(settings: Settings, has_other_hosts: bool, is_running: bool
     if has_other_hosts and has_interface:  # it has no address yet, as before its DHCP lease
         return settings.node_ip
     return source_for(settings.node_ip)
+
+
+def _running_offsets() -> set[int]:
+    """Return the port offsets at which both a store and an API server seem to listen on this host.
+
+    This finds the clusters of other users, whose reservations are in a different directory.
+    """
+    listening = {server.port for server in servers(socket.IPPROTO_TCP)}
+    candidates = {port - PORTS["store"] for port in listening}
+    return {offset for offset in candidates if listening & {PORTS["apiserver"] + offset, PORTS["rest"] + offset}}
 
 
 def avoid_port_collisions(settings: Settings, others: Container[int]) -> Settings:

@@ -8,8 +8,11 @@ from knarr.ctl.lab.cluster import OFFSETS
 from knarr.ctl.lib.sudo import as_typed, with_sudo
 from knarr.ctl.local.host.clients import api_server_of
 from knarr.ctl.local.host.ports import PORT_OFFSETS, free_shift, shift_of, with_port_offset
+from knarr.ctl.local.state import resolution
+from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import avoid_port_collisions
 from knarr.ctl.local.state.settings import PORTS, Settings
+from knarr.linux.port_holder import Server
 
 
 def test_ports_of_different_offsets_never_collide() -> None:
@@ -58,3 +61,12 @@ def test_clusters_whose_offsets_differ_by_a_thousand_share_no_port(order: tuple[
     assert len({*ports}) == len(ports)
     assert clusters[0] == Settings("n", "192.0.2.1", order[0]), "a cluster without such a neighbor has the usual ones"
     assert all(api_server_of(settings.store_peer) == settings.address("apiserver") for settings in clusters)
+
+
+@pytest.mark.parametrize(("first", "second"), [(0, 1000), (1000, 0), (300, 1300)])
+def test_the_ports_of_another_users_cluster_are_avoided(first, second, tmp_path, monkeypatch) -> None:
+    taken = {port + first for port in PORTS.values()}
+    monkeypatch.setattr(resolution, "offsets", lambda exclude: set())
+    monkeypatch.setattr(resolution, "servers", lambda _: [Server("127.0.0.1", port, 1, 0) for port in taken])
+    settings = resolution.resolve_settings(Layout(tmp_path), port_offset=second)
+    assert taken.isdisjoint(map(settings.port, PORTS))
