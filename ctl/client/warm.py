@@ -1,8 +1,8 @@
-"""Hands a command line to the warm process of the local cluster (``knarr.ctl.warm``), which has the modules loaded.
+"""Runs commands faster by handing them to the "warm process", a background process with ctl already imported.
 
-The client sends its open descriptors with one byte, then a :data:`Request`, then the descriptors' numbers. The process
-that runs the command responds with ``ACCEPTED``, and later with the exit code. If it closes the connection instead, the
-client runs the command itself.
+The client sends its open file descriptors with one byte, then a :data:`Request`, then the descriptors' numbers. The
+server (``knarr.ctl.warm``) responds with ``ACCEPTED``, and later with the exit code. If the server closes the
+connection without accepting, the client runs the command itself.
 """
 
 from __future__ import annotations
@@ -26,15 +26,18 @@ COMMANDS = {
     "expose", "label", "patch", "replace", "rollout", "scale", "set", "taint", "top", "uncordon", "wait",
 }
 # fmt: on
-"""The commands whose time goes into imports, and that start no program which uses the terminal."""
+"""The commands that may run in the preloaded background process.
+
+Their run time is mostly imports, and they start no subprocess that uses the terminal.
+"""
 VARIABLE = "KNARR_WARM"
-"""The value ``no`` makes every command run in its own process."""
+"""The environment variable that, when set to ``no``, disables ctl's preloaded background process."""
 SOCKET = "warm.sock"
 SUPERVISOR = "supervisor.pid"
 ACCEPTED = b"+"
 INTERRUPT = b"!"
 DESCRIPTORS_MAX = 253
-"""The most that the kernel passes in one message."""
+"""The maximum number of file descriptors that Linux passes in one socket message."""
 START_VARIABLES = (
     b"HOME",
     b"XDG_DATA_HOME",
@@ -50,21 +53,21 @@ START_VARIABLES = (
 )
 """Prefixes of the variables that the interpreter, a library or a module reads once, when it is loaded."""
 OWN_FILES = ("/dev/fd/", "/dev/tty", "/proc/self/")
-"""Paths that mean something else in another process, such as that of the shell's ``<(COMMAND)``."""
+"""Path prefixes whose meaning depends on the process, such as the path that the shell's ``<(COMMAND)`` expands to."""
 
 Request = tuple[tuple[str, str], list[str], dict[bytes, bytes]]
-"""The result of :func:`installation`, the command line, and the environment."""
+"""A request to run a command, made of the installation's identity, the arguments and the environment."""
 
 
 def installation() -> tuple[str, str]:
-    """The interpreter's environment, and the place of this code."""
+    """Identify this installation by its Python prefix and the path of this module."""
     return sys.prefix, __file__
 
 
 def directory_for(words: Sequence[str], commands: Container[str]) -> str:
-    """The run directory of the cluster whose warm process might run ``words``; empty if there is none.
+    """Return the socket directory of the background process that could run this command line, or "".
 
-    This is a guess from a look at the words. The warm process parses them, and decides.
+    This is only a quick guess. The background process parses the arguments fully, and may still decline.
     """
     if next((word for word in words if word in commands), "") not in COMMANDS or os.environ.get(VARIABLE) == "no":
         return ""
@@ -89,14 +92,15 @@ def directory_for(words: Sequence[str], commands: Container[str]) -> str:
 
 
 def start_variables(environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """The part of an environment that the warm process must have been started with."""
+    """Return the environment variables that are only read at startup, and so must match in the background process."""
     return {name: value for name, value in environment.items() if name.startswith(START_VARIABLES)}
 
 
 def run(directory: str, words: Sequence[str]) -> int | None:
-    """Let the warm process run a command line, and return the exit code; None if the command has not started.
+    """Run a command in the preloaded background process. Return its exit code, or None if it was not accepted.
 
-    If no warm process runs, one is started for later commands. Raises CtlError if the command's process is killed.
+    If the background process is not running, it is started for later commands. Raises CtlError if the command's process
+    is killed.
     """
     import _socket  # loads faster than socket
 
@@ -130,13 +134,13 @@ def _hand_over(connection: _socket.socket, directory: str, words: Sequence[str])
 
 
 def open_descriptors() -> list[int]:
-    """The descriptors of this process, without the one that lists them."""
+    """Return this process's open file descriptors."""
     names = os.listdir("/proc/self/fd")  # noqa: PTH208
     return [int(name) for name in names if os.path.lexists(f"/proc/self/fd/{name}")]
 
 
 def _session_leader() -> int:
-    """A process that exits at logout at the latest: usually the terminal's shell; for 'ssh HOST ctl ...', sshd."""
+    """Return the PID of a process that exits when the user logs out, usually the terminal's shell or sshd."""
     leader = os.getsid(0)
     if leader == os.getpid():
         leader = os.getsid(os.getppid())

@@ -1,1 +1,1 @@
-"""The lowest layer of ctl: argument parsing, printing, the console and kustomize. It knows no cluster."""
+"""ctl's cluster-independent libraries for argument parsing, printing, terminal I/O and kustomize."""

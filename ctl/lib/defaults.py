@@ -9,19 +9,22 @@ import os
 ROOT_STATE_DIR = "/var/lib/knarr"
 ROOT_RUN_DIR = "/run/knarr"
 USER_VARIABLE = "_KNARR_USER"
-"""The user's UID on the host. It is set in the namespaces of a rootless cluster, where the user has UID 0."""
+"""The environment variable that holds the user's real UID inside a rootless cluster's user namespace."""
 UNFINISHED = ".scratch-unfinished"
-"""The records of unfinished commands in a state directory. Every release purges an entry with this prefix."""
+"""The entry in the state directory that records unfinished commands.
+
+It starts with ``.scratch-`` because every knarr release removes such entries when it purges a cluster.
+"""
 INTERCEPT_LOST_CODE = 75
 """The exit code of ``ctl intercept`` if the container was stopped or replaced: EX_TEMPFAIL of sysexits.h."""
 INTERCEPT_KUBECONFIG = "/etc/knarr-intercept/config"
-"""The kubeconfig of the workload's service account. Only the program of ``ctl intercept`` sees it."""
+"""The path of the service account's kubeconfig, as seen by a program that runs under ``ctl intercept``."""
 INTERCEPT_PARENT_VARIABLE = "_KNARR_INTERCEPT_PARENT"
-"""The pid of the ``ctl dev`` that has started ``ctl intercept``, and whose exit also ends it."""
+"""The environment variable with the PID of the parent ``ctl dev``. ``ctl intercept`` exits when that process does."""
 
 
 def rootless_user() -> int:
-    """The host UID of the user whose clusters this process manages; 0 for root."""
+    """Return the user's UID on the host, even inside the user namespace of a rootless cluster."""
     return os.geteuid() or int(os.environ.get(USER_VARIABLE, "0"))
 
 

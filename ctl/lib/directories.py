@@ -11,12 +11,9 @@ def user_cache() -> Path:
 
 
 def remove_tree(top: Path) -> None:
-    """Remove a file or a tree of any depth with rm(1). Do not touch other file systems. Raises OSError, with the
-    message of rm, if something remains.
-
-    The services use ``knarr.linux.trees.remove_tree``, which renames directories as it goes and reports nothing. A user
-    must learn which path could not be removed, and find it under that name.
-    """
+    """Remove a file or directory tree with rm(1), staying on one file system. Raises OSError on failure."""
+    # knarr.linux.trees.remove_tree is unsuitable here, because it renames directories and reports nothing. The user
+    # must learn which path could not be removed, and find it under that name.
     argv = ["rm", "-rf", "--one-file-system", "--", str(top)]
     # It has a session of its own, because the caller may outlive its terminal.
     result = subprocess.run(argv, capture_output=True, text=True, check=False, start_new_session=True)
@@ -25,7 +22,7 @@ def remove_tree(top: Path) -> None:
 
 
 def set_aside(top: Path) -> None:
-    """Rename the directory ``top``, if it exists, to NAME.before. That replaces an earlier one. Raises OSError."""
+    """Rename the directory ``top``, if it exists, to NAME.before, replacing any earlier backup. Raises OSError."""
     if top.exists():
         remove_tree(before := top.with_suffix(".before"))
         top.rename(before)

@@ -18,10 +18,12 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
 RUNTIME_ERROR_KEY = "knarr-error"
-"""Trailing metadata with which a running runtime names the class of its error. It tells an unavailable registry from an
-unavailable runtime."""
+"""The gRPC trailing metadata key under which the runtime reports an error's class.
+
+Its presence distinguishes an unavailable registry from an unavailable runtime.
+"""
 _UNKNOWN_SERVICE = "unknown service knarr."
-"""How containerd and CRI-O refuse knarr's own services. An older knarr that lacks a method sends the same code."""
+"""The error text with which containerd and CRI-O reject calls to knarr's own gRPC services."""
 
 
 class CtlError(Exception):
@@ -39,7 +41,7 @@ class CtlError(Exception):
 
 
 class Failure(Exception):
-    """The error message has been printed; only the exit code is left."""
+    """Makes ctl exit with the given code, after the error message has already been printed."""
 
     def __init__(self, code: int) -> None:
         super().__init__(f"exit code {code}")
@@ -52,7 +54,7 @@ def fail(text: str) -> NoReturn:
 
 
 def causes(error: BaseException | None) -> list[BaseException]:
-    """An error, and then the errors that have led to it."""
+    """Return an exception followed by its chain of causes."""
     chain = []
     while error is not None:
         chain.append(error)
@@ -79,8 +81,7 @@ def unreachable(endpoint: str, details: str | None) -> str:
 
 
 class RpcErrorTranslator:
-    """Context manager that converts gRPC errors into CtlError: with the remedy if the runtime is unreachable, or else
-    with the runtime's message."""
+    """A context manager that converts gRPC errors from the container runtime into CtlError."""
 
     def __init__(self, endpoint: str = "") -> None:
         self._endpoint = endpoint
@@ -127,13 +128,13 @@ def report(err: BaseException) -> int:
 
 
 def _is(err: BaseException, module: str, name: str) -> bool:
-    """Whether ``err`` is an instance of that class. If the module is not loaded it cannot be one, so do not load it."""
+    """Return whether ``err`` is an instance of ``module.name``, without importing the module."""
     loaded = sys.modules.get(module)
     return loaded is not None and isinstance(err, getattr(loaded, name))
 
 
 def explain(err: BaseException) -> str | None:
-    """The text for ``err``; None when it is not a failure that a user can act on."""
+    """Return the user-facing message for an exception, or None if the exception is unexpected."""
     if isinstance(err, CtlError) or _is(err, "knarr.cri_runtime.build.errors", "BuildError"):
         return f"error: {err}"
     for rule in (_from_server, _from_grpc, _from_system, _from_old_code):
@@ -143,7 +144,7 @@ def explain(err: BaseException) -> str | None:
 
 
 def _from_old_code(err: BaseException) -> str | None:
-    """An error that looks like a bug may come from generated code that is older than the rest."""
+    """Return a message that blames outdated generated code for the error, or None if that code is up to date."""
     if not isinstance(err, Exception):
         return None
     from knarr.installation.stale_code import stale_code_error
@@ -188,8 +189,7 @@ def _from_grpc(err: BaseException) -> str | None:
 
 
 def _from_system(err: BaseException) -> str | None:
-    """OSErrors, and the ValueErrors and LookupErrors with which knarr's packages reject a selector, a manifest or a
-    kind."""
+    """Return the message for an OSError or an input validation error, or None for any other exception."""
     if isinstance(err, PermissionError) and err.filename:
         from knarr.ctl.lib.sudo import with_sudo
 
@@ -211,7 +211,7 @@ def _print_error(text: str) -> int:
 
 
 def _silence_stdout() -> int:
-    """The reader of stdout has exited (``ctl get pods | head -1``): write nothing more, not even at exit."""
+    """Redirect stdout to /dev/null after a broken pipe, so that the flush at exit does not fail. Return exit code 1."""
     import os
 
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)

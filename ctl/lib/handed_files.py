@@ -1,4 +1,4 @@
-"""Checks the size of files that helm or kustomize will read into memory, with the limit of those that ctl reads."""
+"""Enforces ctl's file size limit on the files that it passes to helm or kustomize."""
 
 import os
 import stat
@@ -11,7 +11,7 @@ from knarr.storage.user_files import BYTES_MAX, FileTooLarge, read_file
 
 
 def require_small_file(path: Path) -> None:
-    """Raise CtlError for a file that is too large, or may be. The program reports one that is missing."""
+    """Raise CtlError if a file is too large, or is a pipe whose size is unknown. A missing file is ignored."""
     try:
         status = path.stat()
         if stat.S_ISFIFO(status.st_mode):
@@ -25,7 +25,7 @@ def require_small_file(path: Path) -> None:
 
 
 def require_small_chart(chart: Path) -> None:
-    """Raise CtlError if a packaged chart is too large, or a file of a chart's directory that helm does not ignore."""
+    """Raise CtlError if a chart archive, or any chart file that .helmignore does not exclude, is too large."""
     require_small_file(chart)
     rules = _read_rules(chart / ".helmignore")
     for parent, directories, files in os.walk(chart, followlinks=True):
@@ -36,7 +36,7 @@ def require_small_chart(chart: Path) -> None:
 
 
 def is_ignored(rules: Sequence[str], path: PurePosixPath, is_directory: bool) -> bool:
-    """Whether the lines of a .helmignore exclude a path. Unlike in git, ``!`` excludes all that it does not match."""
+    """Return whether .helmignore rules exclude a path. Unlike in git, ``!PATTERN`` excludes all non-matching paths."""
     for rule in rules:
         is_negated = rule.startswith("!")
         is_match = _matches(rule.removeprefix("!"), path, is_directory)

@@ -1,4 +1,7 @@
-"""Where an object is served, as the cluster sees it. Pure."""
+"""Computes the in-cluster addresses of Services, Ingresses, Gateways and routes.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 import re
@@ -26,12 +29,12 @@ NODES_MAX = 3
 """How many nodes are tried for a node port."""
 SAFE_IN_PATH = "/%:@!$&'()*+,;=~"
 LITERAL_PREFIX = re.compile(r"\^?((?:[\w/~-](?![*?{]))*)")
-"""The part of a regular expression that every match begins with."""
+"""Matches the literal prefix of a regular expression."""
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
 
 
 def node_addresses(nodes: Iterable[Node]) -> list[str]:
-    """The addresses of some ready nodes."""
+    """Return the external and internal IP addresses of the first few ready nodes."""
     ready = [node for node in nodes if meta.condition_is(node.status.conditions, "Ready")][:NODES_MAX]
     types = ("ExternalIP", "InternalIP")
     return [item.address for type_ in types for node in ready for item in node.status.addresses if item.type == type_]
@@ -42,7 +45,7 @@ def _external_addresses(obj: Service | Ingress) -> list[str]:
 
 
 def _target(scheme: str, addresses: Sequence[str], port: int, service: Service | None, nodes: Sequence[str]) -> Target:
-    """``port`` at each address, then its node port: not every host has a route to a load balancer."""
+    """Build a target for ``port`` on each address, with the node port as a fallback for unreachable load balancers."""
     ports = service.spec.ports if service is not None else ()
     node_port = next((item.nodePort for item in ports if item.port == port and item.protocol in ("", "TCP")), 0)
     sockets = [Socket(address, port) for address in addresses] + [
@@ -70,7 +73,7 @@ def _matches(pattern: str, path: str) -> bool:
 
 
 def _host_addresses(service: Service) -> dict[str, str]:
-    """The host's address for the name of each port that ``ctl dev`` has published as a host port."""
+    """Map the name of each Service port that ``ctl dev`` has published as a host port to its host address."""
     with suppress(ValueError, TypeError):
         addresses = dict(json.loads(service.metadata.annotations.get(HOST_PORTS, "{}")))
         return {name: str(address or ANY) for name, address in addresses.items()}
@@ -78,9 +81,9 @@ def _host_addresses(service: Service) -> dict[str, str]:
 
 
 def service_targets(service: Service, nodes: Sequence[str], is_local: bool = True) -> list[Target]:
-    """One target per TCP port. Raises CtlError for a Service that cannot have a URL, and NotReady.
+    """Return the addresses of each TCP port of a Service. ``is_local`` says whether ctl runs on the cluster's host.
 
-    ``is_local``: the shell is on the cluster's host.
+    Raises CtlError if the Service cannot have a URL, and NotReady if it has no address yet.
     """
     spec = service.spec
     name = f"Service {service.metadata.name}"
@@ -123,7 +126,10 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
 
 
 def ingress_targets(ingress: Ingress, service: Service | None, nodes: Sequence[str]) -> list[Target]:
-    """One target per path and scheme. ``service`` is that of knarr's Ingresses. Raises NotReady."""
+    """Return a target for each path and scheme of an Ingress. Raises NotReady.
+
+    ``service`` is the Service of knarr's built-in ingress controller, if it exists.
+    """
     addresses = _external_addresses(ingress)
     if not addresses:
         raise NotReady("has no address")
@@ -179,7 +185,7 @@ def _require_current(status: gatewayapi.Status, scope: str = "") -> None:
 def listener_targets(
     gateway: "CustomObject", listeners: Sequence[gatewayapi.Listener], service: Service | None, nodes: Sequence[str]
 ) -> list[tuple[gatewayapi.Listener, Target]]:
-    """The programmed ones of ``listeners`` with their targets, HTTP first. Raises NotReady if there is none."""
+    """Return the programmed HTTP and HTTPS listeners with their addresses. Raises NotReady if there are none."""
     status = gatewayapi.own_status(gateway)
     addresses = gatewayapi.addresses_of(gateway)
     _require_current(status)
@@ -208,7 +214,7 @@ def require_accepted(route: "CustomObject", parent: gatewayapi.Parent) -> None:
 
 
 def route_targets(route: "CustomObject", listeners: Iterable[tuple[gatewayapi.Listener, Target]]) -> list[Target]:
-    """One target per listener, hostname and match of a route."""
+    """Return a target for each combination of a route's listeners, host names and matches."""
     targets = []
     for listener, base in listeners:
         for hostname in gatewayapi.hostnames_on(route, listener):
@@ -223,7 +229,7 @@ def route_targets(route: "CustomObject", listeners: Iterable[tuple[gatewayapi.Li
 
 
 def _apply_match(target: Target, match: Mapping[str, Any]) -> Target:
-    """Make the request of a target satisfy a match. A regular expression is only noted."""
+    """Add a route match's path, method, headers and query to a target. Regular expressions are only recorded."""
     conditions = [match.get("path", {}), *match.get("headers", ()), *match.get("queryParams", ())]
     patterns = [item.get("value", "") for item in conditions if item.get("type") == "RegularExpression"]
     headers, query = (

@@ -1,4 +1,7 @@
-"""Splits env files into lines, as both docker and kubectl do. Their rules for a line differ. Pure."""
+"""Splits env files into lines, following the rules that Docker and kubectl share.
+
+This module is pure (it does no I/O).
+"""
 
 import codecs
 from collections.abc import Iterator

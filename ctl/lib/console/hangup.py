@@ -24,13 +24,16 @@ _has_hung_up = False
 
 
 def has_hung_up() -> bool:
-    """Whether the user may no longer see this process's output."""
+    """Return whether the terminal has hung up or a write to stdout or stderr has failed."""
     return _has_hung_up
 
 
 @contextmanager
 def survive_hangup() -> Iterator[None]:
-    """Apply the module's table during the block. Also a decorator. Only for the main thread."""
+    """Ignore SIGHUP and output errors during the block, and treat SIGTERM like Ctrl-C.
+
+    This also works as a decorator, and must be used in the main thread.
+    """
     with ExitStack() as stack:
         # Handlers, because the cluster's components would inherit SIG_IGN.
         for number, handler in ((signal.SIGHUP, _note_hangup), (signal.SIGTERM, _terminate)):
@@ -64,9 +67,9 @@ def _terminate(*_: object) -> None:
 
 
 def _cancel_main_task() -> None:
-    """Cancel the loop's first task, as ``asyncio.run`` does after Ctrl-C.
+    """Cancel only the event loop's main task, as ``asyncio.run`` does after Ctrl-C.
 
-    An exception would make it cancel all tasks, including those that the cleanup of others waits for.
+    Raising an exception instead would cancel all tasks, including tasks that the cleanup still needs.
     """
     numbered = [task for task in asyncio.all_tasks() if re.fullmatch(r"Task-\d+", task.get_name())]
     if not numbered:
@@ -75,7 +78,7 @@ def _cancel_main_task() -> None:
 
 
 class _OptionalOutput:
-    """A stream whose writes never fail."""
+    """A stream wrapper that discards all further output once a write fails."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream

@@ -1,4 +1,4 @@
-"""Prints the lines of several sources as one stream, each after the name of its source."""
+"""Interleaves the output of several sources, prefixing each line with its source's name."""
 
 import os
 import threading
@@ -10,7 +10,7 @@ from knarr.ctl.lib.console.fd_output import write_all
 
 COLORS = (36, 33, 32, 35, 34)
 SOURCES_MAX = 1000
-"""How many sources keep their color."""
+"""The maximum number of sources whose assigned colors are remembered."""
 
 
 class PrefixedLines:
@@ -34,7 +34,7 @@ class PrefixedLines:
                 del self._colors[next(iter(self._colors))]
 
     def write(self, name: str, lines: Sequence[bytes]) -> None:
-        """Print complete lines, given without their line ends, of a source that has been added."""
+        """Print ``lines``, which have no line endings, with the source's name as a prefix."""
         with self._lock:
             prefix = f"{name:{self._width}}  | " if self._has_prefix else ""
             if prefix and self._has_color:

@@ -1,4 +1,4 @@
-"""Shows progress: lines that change in place on a terminal, else a line per change of state."""
+"""Displays the progress of image pulls, pushes and builds, updating lines in place on a terminal."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _STATUS_LABELS = {
 
 
 class Transfer:
-    """Shows a pull or push, a line per layer."""
+    """Displays the progress of a pull or push, with one line for each layer."""
 
     def __init__(self, out: TextIO | None = None, quiet: bool = False) -> None:
         self._out = out or sys.stdout
@@ -74,8 +74,7 @@ def _state(progress: Progress | SimpleNamespace) -> str:
 
 
 def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain: bool = False) -> Steps | LiveSteps:
-    """The display of a build: ``tty`` changes lines in place, ``plain`` prints them one after another, ``auto`` chooses
-    by whether ``out`` is a terminal."""
+    """Return the build progress display for ``style``, which is ``tty``, ``plain`` or ``auto``."""
     if style == "tty" or (style == "auto" and out.isatty() and not quiet):
         from knarr.ctl.lib.console.tty_progress import LiveSteps
 
@@ -84,7 +83,7 @@ def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain
 
 
 class Steps:
-    """Shows a build, a line per step."""
+    """Displays the progress of a build as plain lines of text."""
 
     def __init__(self, out: TextIO | None = None, quiet: bool = False, explain: bool = False) -> None:
         self._out = out or sys.stdout
@@ -115,7 +114,7 @@ class Steps:
                 self._print_for_step(progress, progress.text)
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing, because plain output needs no cleanup."""
 
     def _print_for_step(self, progress: Progress, line: str) -> None:
         """Print a line of a step. If stages run concurrently and another step has started since, add the step's

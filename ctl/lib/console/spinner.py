@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any, TextIO
 
 DELAY_S = 0.5
-"""A step that is faster than this shows nothing."""
+"""The delay before the spinner appears, so that fast steps show no spinner."""
 FRAME_S = 0.1
 FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
 ERASE = "\r\x1b[K"
@@ -23,9 +23,9 @@ ERASE = "\r\x1b[K"
 
 @contextmanager
 def spinner(text: str) -> Iterator[None]:
-    """Show ``text`` on stderr below everything that the block prints, and erase it at the end. Also a decorator.
+    """Show a spinner with ``text`` on stderr while the block runs. This also works as a decorator.
 
-    It starts a thread, so a command must enter its namespaces first.
+    The spinner starts a thread, so a command that enters Linux namespaces must do that first.
     """
     streams = sys.stdout, sys.stderr
     if not _is_interactive(*streams):
@@ -43,14 +43,15 @@ def spinner(text: str) -> Iterator[None]:
 
 
 def _is_interactive(stdout: TextIO | None, stderr: TextIO | None) -> bool:
-    """The reader of a pipe, such as tee, may write to the same terminal at any time."""
+    """Return whether a spinner can be drawn without garbling other output."""
     if stdout is None or stderr is None or not stderr.isatty() or os.environ.get("TERM") == "dumb":
         return False
+    # The reader of a pipe, such as tee, may write to the same terminal at any time.
     return not stat.S_ISFIFO(os.fstat(stdout.fileno()).st_mode)
 
 
 class _StatusLine:
-    """The last line of the terminal."""
+    """An animated status line below the other output on the terminal."""
 
     def __init__(self, terminal: TextIO, text: str) -> None:
         self._terminal = terminal
@@ -77,7 +78,7 @@ class _StatusLine:
                 self._is_drawn = True
 
     def write(self, stream: TextIO, text: str) -> int:
-        """Write other output in place of the line."""
+        """Erase the status line, and write ``text`` to ``stream``."""
         with self._lock:
             self._erase()
             self._is_line_empty = text.endswith("\n") if text else self._is_line_empty

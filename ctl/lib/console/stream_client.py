@@ -43,9 +43,9 @@ async def open_stream(url: str, tls: StreamTLS) -> AsyncIterator[WebSocket]:
 
 
 async def run_stream(url: str, stdin: bool, tty: bool, tls: StreamTLS) -> int:
-    """Connect ctl's standard streams to an exec or attach; returns the command's exit code.
+    """Connect ctl's standard streams to an exec or attach URL, and return the command's exit code.
 
-    Raises CtlError if the stream breaks, or the runtime reports an error other than an exit code.
+    Raises CtlError if the stream breaks or the runtime reports an error.
     """
     async with open_stream(url, tls) as ws:
         with raw_terminal(0 if tty and stdin else -1):
@@ -81,7 +81,7 @@ async def _send_sizes(process: CommandClient) -> None:
 async def forward_connection(
     url: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tls: StreamTLS
 ) -> None:
-    """Forward one local connection over a port-forward URL for one port. Raises CtlError with the pod's error."""
+    """Relay a local connection to a pod through a CRI port-forward URL. Raises CtlError if forwarding fails."""
     async with open_stream(url, tls) as ws:
         pod = PortForwardClient(ws)
         sending = asyncio.create_task(_send_connection(pod, reader))

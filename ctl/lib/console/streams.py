@@ -1,4 +1,4 @@
-"""Interactive streams: the user's terminal on one side, a container's process on the other."""
+"""Connects the user's terminal to a process in a pod, for exec and attach."""
 
 import asyncio
 import sys
@@ -36,9 +36,9 @@ async def exec_in(client: Client, pod: core.Pod, container: str, command: list[s
 async def exec_with_files(
     client: Client, pod: core.Pod, container: str, command: list[str], source: BinaryIO | None, sink: BinaryIO
 ) -> tuple[int, str]:
-    """Run ``command`` with files for its standard streams; returns its exit code and what it wrote to stderr.
+    """Run ``command`` in a container, with ``source`` as its stdin and ``sink`` as its stdout.
 
-    Raises as ``exec_in``.
+    Return its exit code and its stderr output. Raises ApiError or CtlError.
     """
     start = stream.ExecStart(
         target=_target(pod, container), command=command, stdin=source is not None, stdout=True, stderr=True
@@ -73,9 +73,9 @@ async def exec_with_files(
 
 
 async def attach_to(client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool, stays: bool = False) -> int:
-    """Attach to a container's main process; returns its exit code when it exits. Raises as ``exec_in``.
+    """Attach to a container's main process, and return its exit code. Raises ApiError or CtlError.
 
-    The end of the input detaches from a container that keeps its stdin open, with the code 0. ``stays`` prevents that.
+    If the container keeps its stdin open, EOF on ctl's input detaches with code 0, unless ``stays`` is set.
     """
     start = stream.AttachStart(target=_target(pod, container), stdin=stdin, stdout=True, stderr=not tty, tty=tty)
     return await _run_session(

@@ -1,4 +1,4 @@
-"""Reads text files in any Unicode encoding, with or without a byte order mark, with any line endings; and URLs."""
+"""Reads user-supplied text from files, stdin and URLs, accepting any Unicode encoding and line ending."""
 
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -15,11 +15,14 @@ SUFFIXES = (".yaml", ".yml", ".json")
 TIMEOUT_S = 30.0
 """The read timeout for downloading manifests."""
 ENTRIES_BYTES_MAX = 8 << 20
-"""The most data in a generated ConfigMap or Secret. It exceeds a server's limit, since kubectl prints such objects."""
+"""The size limit for a generated ConfigMap or Secret.
+
+It is higher than the API server's limit, because kubectl can also print such oversized objects.
+"""
 
 
 def read_text(path: Path, size_max: int | None = None) -> str:
-    """The text of a file, of at most ``size_max`` bytes or the default limit. Raises CtlError naming it."""
+    """Read a text file of at most ``size_max`` bytes. Raises CtlError if it is unreadable or too large."""
     try:
         return text_of(str(path), read_repeatably(path, size_max or BYTES_MAX))
     except FileTooLarge as err:
@@ -35,12 +38,12 @@ def warn_about(file: object) -> Callable[[str], None]:
 
 @cache
 def _warn_once(file: str, message: str) -> None:
-    """A command may read a file several times."""
+    """Print a warning only once, even if the command reads the file several times."""
     cli.echo(f"Warning: {file}: {message}", err=True)
 
 
 def read_stdin(size_max: int = BYTES_MAX) -> bytes:
-    """All of the standard input. Raises CtlError if it is closed, and OSError."""
+    """Read all of stdin. Raises CtlError if stdin is closed, and OSError if reading fails."""
     if sys.stdin is None:
         raise CtlError("cannot read standard input: it is closed")
     return read_stream(sys.stdin.buffer, "standard input", size_max)
@@ -60,7 +63,7 @@ def limit_total(entries: Iterable[tuple[str, bytes]]) -> Iterator[tuple[str, byt
 
 
 def text_of(name: str, data: bytes) -> str:
-    """Decode ``data``. Raises CtlError with ``name`` and the line number."""
+    """Decode a file's content as text. Raises CtlError, with the file's ``name`` and the line number, if that fails."""
     try:
         return decode_text(data)
     except UnicodeDecodeError as err:
@@ -68,7 +71,7 @@ def text_of(name: str, data: bytes) -> str:
 
 
 def download(url: str) -> bytes:
-    """Download ``url``. Raises CtlError, which names it."""
+    """Download ``url`` and return its content. Raises CtlError."""
     from http.client import HTTPException
     from urllib.error import HTTPError
 

@@ -1,4 +1,4 @@
-"""Redirects ``sys.stdout`` for one thread. ``contextlib.redirect_stdout`` does so for all of them."""
+"""Redirects ``sys.stdout`` for a single thread, unlike ``contextlib.redirect_stdout``, which affects all threads."""
 
 import io
 import sys
@@ -11,7 +11,7 @@ _local = threading.local()
 
 
 class LineWriter(io.StringIO):
-    """A text stream that passes on complete lines, one or several at a time, without the last line end."""
+    """A line-buffered text stream that passes its complete lines to a callback, without the final newline."""
 
     def __init__(self, on_lines: Callable[[str], object]) -> None:
         super().__init__()
@@ -19,7 +19,7 @@ class LineWriter(io.StringIO):
         self._rest = ""
 
     def write(self, text: str) -> int:
-        """See ``TextIO``."""
+        """Buffer ``text``, and pass any completed lines to the callback."""
         lines, newline, self._rest = (self._rest + text).rpartition("\n")
         if newline:
             self._on_lines(lines)

@@ -26,7 +26,7 @@ class _Step:
 
 
 class LiveSteps:
-    """Shows the messages of a build on a terminal. ``ctl.lib.console.progress.Steps`` is for all other output."""
+    """Displays the progress of a build on a terminal, updating the running steps in place."""
 
     def __init__(self, out: TextIO, explain: bool = False) -> None:
         self._out = out
@@ -66,7 +66,7 @@ class LiveSteps:
         self._steps.clear()
 
     def _draw(self, line: str = "", right: str = "") -> None:
-        """Redraw the running steps, below a new ``line`` that stays."""
+        """Print ``line`` permanently, if given, and redraw the running steps below it."""
         columns = shutil.get_terminal_size().columns
         below = [text for number, step in self._steps.items() for text in _lines(number, step)]
         rows = [*([_row(line, right, columns)] if line else []), *(_row(text, "", columns) for text in below)]

@@ -33,12 +33,12 @@ FIRST_KINDS = (
     *("Deployment", "StatefulSet", "CronJob", "PodDisruptionBudget"),
 )
 LAST_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
-"""These two order the output, so that dependencies come first."""
+"""The kinds that come last in the output, after the objects that they may depend on."""
 
 
 @dataclass
 class Accumulation:
-    """What a kustomization passes on to those that use it."""
+    """The resources, transformer configuration and variables that a kustomization passes to its overlays."""
 
     resources: Resources = field(default_factory=Resources)
     configuration: Configuration = field(default_factory=Configuration)
@@ -46,10 +46,10 @@ class Accumulation:
 
 
 def build(path: Path, sources: set[Path] | None = None) -> str:
-    """The manifests of the kustomization in the directory ``path``. Raises KustomizeError.
+    """Build the kustomization in the directory ``path``, and return its YAML. Raises KustomizeError.
 
-    If this package cannot build it, an installed kustomize or kubectl decides. ``sources`` receives the paths of the
-    files that it is built from.
+    If the built-in implementation fails, an installed kustomize or kubectl is tried. The paths of the input files are
+    added to ``sources``.
     """
     directory = Directory(path, sources=sources)
     try:
@@ -77,7 +77,7 @@ def _build(directory: Directory) -> str:
 
 
 def _settings(directory: Directory, expected_kind: str = "") -> Settings:
-    """The directory's kustomization. The one at the top may be of either kind."""
+    """Read and validate a directory's kustomization file. An empty ``expected_kind`` also accepts a Component."""
     name, text = directory.kustomization()
     settings: Settings = parse(name, text)
     kind = settings.get("kind") or KUSTOMIZATION
@@ -126,7 +126,7 @@ def _accumulate(directory: Directory, settings: Settings, built: Accumulation) -
 
 
 def _add_resources(directory: Directory, names: Sequence[str], built: Accumulation) -> None:
-    """Add the objects of files, of other kustomizations, and those that are written in place of a name."""
+    """Load each entry of ``names``, which may be a file, a kustomization directory or inline YAML."""
     for name in names:
         if not directory.has_directory(name):
             built.resources.add(map(Resource, load(*directory.file_or_inline(name, "an inline object"))))

@@ -26,18 +26,18 @@ DEFAULTS: Mapping[str, Sequence[FieldSpec]] = {
     "images": field_specs.IMAGES,
     "replicas": field_specs.REPLICAS,
 }
-"""By their key in a configuration file."""
+"""The default field specs of each transformer, keyed by their section name in a ``configurations`` file."""
 
 
 @dataclass
 class Configuration:
-    """``fields`` has the keys of DEFAULTS. ``references`` has, for each type, the fields that name such an object."""
+    """The field specs of each transformer, and the fields that refer to each type of object by name."""
 
     fields: dict[str, Sequence[FieldSpec]] = field(default_factory=lambda: dict(DEFAULTS))
     references: dict[Type, Sequence[FieldSpec]] = field(default_factory=lambda: dict(field_specs.REFERENCES))
 
     def add_file(self, document: Mapping[str, Any]) -> None:
-        """Add what a file of ``configurations`` lists."""
+        """Add the field specs from a ``configurations`` file."""
         for key in DEFAULTS:
             self.fields[key] = _most_specific(self.fields[key], parse_specs(document.get(key)))
         for entry in document.get("nameReference") or ():
@@ -61,7 +61,7 @@ def selected_type(entry: Mapping[str, Any]) -> Type:
 
 
 def parse_specs(entries: Iterable[Mapping[str, Any]] | None) -> list[FieldSpec]:
-    """The field specs that a file lists. Raises KustomizeError for one without a path."""
+    """Parse a list of field specs. Raises KustomizeError if a spec has no path."""
     specs = [
         FieldSpec(entry.get("path", ""), selected_type(entry), bool(entry.get("create"))) for entry in entries or ()
     ]
@@ -71,15 +71,17 @@ def parse_specs(entries: Iterable[Mapping[str, Any]] | None) -> list[FieldSpec]:
 
 
 def _most_specific(specs: Sequence[FieldSpec], more: Sequence[FieldSpec]) -> Sequence[FieldSpec]:
-    """As in kustomize, a spec for one kind displaces that for all kinds with the same path, even a default one."""
+    """Merge field specs. As in kustomize, a kind-specific spec replaces a generic spec with the same path."""
     if not more or more == specs:
         return specs
     return merge((), sorted((*specs, *more), key=lambda spec: spec.type.count("")))
 
 
 def merge(specs: Sequence[FieldSpec], more: Sequence[FieldSpec]) -> Sequence[FieldSpec]:
-    """``specs`` and the new ones of ``more``. As in kustomize, a spec is not new if it selects an existing one with the
-    same path. Raises KustomizeError if those two differ in ``create``."""
+    """Append ``more`` to ``specs``, skipping any spec that matches an existing spec's type and path.
+
+    Raises KustomizeError if two such specs disagree on ``create``.
+    """
     merged = list(specs)
     for new in more:
         if new in merged:
