@@ -1,4 +1,4 @@
-"""Builds a kustomization with an installed ``kustomize`` or ``kubectl``, if this package refuses it."""
+"""Falls back to an installed ``kustomize`` or ``kubectl`` when the built-in implementation cannot build a directory."""
 
 import os
 import shlex
@@ -16,11 +16,12 @@ from knarr.ctl.lib.kustomize.files import NAMES, Directory
 from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
 
 PROGRAMS = {"kustomize": "build", "kubectl": "kustomize"}
-"""In order of preference, with the command that builds."""
+"""The external programs to try, in order, each with its subcommand for building a kustomization."""
 DELEGATED = "KNARR_KUSTOMIZE_DELEGATED"
-"""Set for the program. If ``kubectl`` is a link to ``ctl``, it then does not run itself again."""
+"""An environment variable that prevents infinite recursion when the external ``kubectl`` is a link to ``ctl``."""
 PLUGIN_FIELDS = ("generators", "transformers", "validators")
-"""The files of these fields name further files. All fields are in lower case, since kustomize ignores their case."""
+"""The kustomization fields that list plugin configuration files, which may refer to further files."""
+# The field names are lowercase, because kustomize matches them case-insensitively.
 BASE_FIELDS = ("resources", "bases", "components", *PLUGIN_FIELDS)
 FILE_FIELDS = (
     *BASE_FIELDS,
@@ -30,9 +31,10 @@ FILE_FIELDS = (
 
 
 def build_externally(directory: Directory, refusal: KustomizeError) -> str:
-    """What kustomize prints for the directory. It may run helm and git, but no plugin. Raises CtlError.
+    """Build a directory with an installed kustomize or kubectl, with Helm enabled but plugins disabled.
 
-    If kustomize refuses it too or is not installed, ``refusal`` is the error, unless only kustomize can tell.
+    ``refusal`` is the built-in implementation's error. It is raised again if the external build fails too, unless it
+    only reported an unsupported feature. Raises CtlError.
     """
     program = next(filter(shutil.which, PROGRAMS), None)
     is_needed = isinstance(refusal, NeedsKustomize)
@@ -68,7 +70,7 @@ def _run(command: list[str]) -> str:
 
 
 def _add_possible_sources(directory: Directory) -> None:
-    """Another program does not report what it reads, so count every file of the kustomizations that it may read."""
+    """Record all files of a kustomization and its bases as inputs, since kustomize does not report what it reads."""
     directory.add_all_sources()
     settings = [item for name in NAMES for item in _read_settings(directory.path / name)]
     for field, name in _texts(settings):
@@ -78,7 +80,7 @@ def _add_possible_sources(directory: Directory) -> None:
 
 
 def _require_small_inputs(directory: Path, seen: set[str]) -> None:
-    """Check each file and chart that a kustomization or one of its bases names. Raises CtlError."""
+    """Raise CtlError if any file or chart that a kustomization or its bases refer to is too large."""
     if (real_path := os.path.realpath(directory)) in seen:
         return
     seen.add(real_path)
@@ -99,7 +101,7 @@ def _require_small_inputs(directory: Path, seen: set[str]) -> None:
 
 
 def _read_settings(file: Path) -> list[object]:
-    """The documents of a file, if it has any. kustomize reports a file that is invalid."""
+    """Return a file's YAML documents, or an empty list if the file is missing or invalid."""
     require_small_file(file)
     with suppress(CtlError, OSError, ValueError):
         return [*yaml_documents(read_text(file), [])]
@@ -107,7 +109,7 @@ def _read_settings(file: Path) -> list[object]:
 
 
 def _texts(value: object, field: str = "") -> Iterator[tuple[str, str]]:
-    """All strings, each with the name of its field in lower case."""
+    """Yield every string in a YAML document, paired with the lowercase name of its field."""
     if isinstance(value, str):
         yield field, value
     elif isinstance(value, dict) and field != "valuesinline":

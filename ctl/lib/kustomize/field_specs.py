@@ -21,7 +21,7 @@ ANY = Type()
 
 
 class FieldSpec(NamedTuple):
-    """A path in objects of a type. ``create``: create the field if it is missing."""
+    """A field path, the object type that it applies to, and whether to create the field if it is missing."""
 
     path: str
     type: Type = ANY
@@ -29,7 +29,7 @@ class FieldSpec(NamedTuple):
 
 
 Location = tuple[dict[str, Any], str]
-"""An object in a document, and one of its keys."""
+"""A field's location, as the dict that contains it and its key."""
 
 
 def change(resource: Resource, specs: Iterable[FieldSpec], update: Callable[[Any], Any], empty: object = None) -> None:
@@ -45,7 +45,7 @@ def change(resource: Resource, specs: Iterable[FieldSpec], update: Callable[[Any
 def locate(
     resource: Resource, specs: Iterable[FieldSpec], empty: object = None
 ) -> Iterator[tuple[FieldSpec, Location]]:
-    """Where the object has these fields. With ``empty``, missing ones are created if their spec allows it."""
+    """Yield the location of each matching field. If a spec allows it, a missing field is created as ``empty``."""
     resource_type = resource.type
     for spec in specs:
         if resource_type.fits(spec.type):

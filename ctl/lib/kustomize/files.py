@@ -15,9 +15,9 @@ _REPOSITORY = re.compile(r"(https?|ssh|file)://|git::|github\.com[/:]|[\w.-]+@[\
 
 
 class Directory:
-    """A directory with a kustomization. ``above`` are the directories that refer to it.
+    """A kustomization directory. ``above`` is the chain of overlay directories that included it.
 
-    ``sources`` receives the path of each file that is read or looked for, here and in the directories entered.
+    The path of every file that is read or looked for is added to the set ``sources``.
     """
 
     def __init__(self, path: Path, above: tuple[Path, ...] = (), sources: set[Path] | None = None) -> None:
@@ -28,7 +28,7 @@ class Directory:
             raise KustomizeError(f"{path} is not a directory: specify one that has a {NAMES[0]}")
 
     def enter(self, name: str) -> "Directory":
-        """Another directory, by a path relative to this one."""
+        """Open a base or component directory by its relative path. Raises KustomizeError for a cycle."""
         self._require_local(name)
         directory = Directory(self.path / name, (*self.above, self.path), self._sources)
         if directory.path in directory.above:
@@ -40,8 +40,7 @@ class Directory:
         return not is_inline(name) and (self.path / name).is_dir()
 
     def read(self, name: str) -> bytes:
-        """The content of a file. Raises KustomizeError, also for a file outside the directory, because the names are
-        untrusted."""
+        """Read a file or URL. Raises KustomizeError if the file is unreadable or outside this directory."""
         if name.startswith(("http://", "https://")) and urlsplit(name).path.lower().endswith(SUFFIXES):
             return download(name)
         self._require_local(name)
@@ -59,13 +58,13 @@ class Directory:
         return text_of(f"{self.path}/{name}", self.read(name))
 
     def file_or_inline(self, entry: str, field: str) -> tuple[str, str]:
-        """The name for messages and the text of an entry that is the name of a file, or is YAML itself."""
+        """Return a display name and the YAML text for an entry that is either a file name or inline YAML."""
         if is_inline(entry):
             return f"{self.path}: {field}", entry
         return f"{self.path}/{entry}", self.read_text(entry)
 
     def add_all_sources(self) -> None:
-        """Count every file in and below the directory as a source, except for hidden ones."""
+        """Record all non-hidden files under this directory as inputs of the build."""
         for parent, directories, files in os.walk(self.path):
             directories[:] = [name for name in directories if not name.startswith(".")]
             self._sources.update(Path(parent, name) for name in files if not name.startswith("."))
@@ -85,5 +84,5 @@ class Directory:
 
 
 def is_inline(entry: str) -> bool:
-    """Whether an entry of a list of files is YAML instead."""
+    """Return whether an entry is inline YAML rather than a file name."""
     return "\n" in entry or entry.lstrip().startswith("{")

@@ -1,4 +1,4 @@
-"""Generates config maps and secrets from files and literals, and the hash in their names. The caller reads files."""
+"""Implements kustomize's ConfigMap and Secret generators, including the hash suffixes of their names."""
 
 import base64
 import codecs
@@ -24,7 +24,7 @@ Read = Callable[[str], bytes]
 
 
 def generate(kind: str, args: Mapping[str, Any], defaults: Mapping[str, Any], read: Read) -> Resource:
-    """The ConfigMap or Secret that an entry of a generator describes; ``defaults`` are generatorOptions."""
+    """Build a ConfigMap or Secret from a generator entry. ``defaults`` is the kustomization's generatorOptions."""
     options = args.get("options") or {}
     if not args.get("name"):
         raise KustomizeError(f"{kind}: a generator needs a name")
@@ -119,8 +119,7 @@ def name_hash(content: Mapping[str, Any]) -> str:
 
 
 def add_generated(resources: Resources, generated: Resource) -> None:
-    """Add a generated object, or merge it into an existing one of that name, or replace that, depending on its
-    ``behavior``."""
+    """Add a generated object, or merge it with or substitute it for an existing object, as its ``behavior`` says."""
     matches = resources.with_id(generated.id)
     if not matches and generated.behavior in ("merge", "replace"):
         raise KustomizeError(f"{generated.id} does not exist: there is nothing to {generated.behavior}")

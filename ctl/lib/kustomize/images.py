@@ -12,7 +12,7 @@ _REST = r"(:[a-zA-Z0-9_.{}-]*)?(@[a-zA-Z0-9]+([.+_-][a-zA-Z0-9]+)*:[a-zA-Z0-9_.{
 
 
 def set_images(resources: Resources, overrides: Sequence[Mapping[str, Any]], specs: Sequence[FieldSpec]) -> None:
-    """Change the images named ``override["name"]``, in all container lists and in these fields."""
+    """Apply a kustomization's ``images`` overrides to all containers and to the fields in ``specs``."""
     if not overrides:
         return
     locations = [

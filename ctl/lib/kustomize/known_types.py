@@ -13,11 +13,11 @@ _NEWER_KINDS = (
     *("MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding", "ServiceCIDR", "IPAddress"),
 )
 _NEWER_LISTS = ("resourceClaims", "schedulingGates", "hostIPs", "resourceClaimStatuses", "matchConditions")
-"""The groups and kinds that had no version v1 in that release, and the lists with a merge key that it lacked."""
+"""The list fields with a merge key that were added after Kubernetes 1.21, and that kustomize does not know."""
 
 
 def descriptor_of(type_: Type) -> Descriptor | None:
-    """The descriptor of an object's type. Unknown types have none, so patches replace their lists."""
+    """Return the protobuf descriptor for a type, or None if kustomize's built-in schema lacks that type."""
     group, version, name = type_
     if version == "v1beta1" and group != "apps":  # that release still had these, with the same merge keys
         version = "v1"
@@ -31,7 +31,7 @@ def descriptor_of(type_: Type) -> Descriptor | None:
 
 
 def field_of(descriptor: Descriptor | None, member: str) -> Field | None:
-    """The field for a member of an object; None if it is unknown."""
+    """Return the schema of the field ``member``, or None if kustomize does not know the field."""
     if descriptor is None or member in _NEWER_LISTS:
         return None
     if (descriptor.name, member) == ("EphemeralContainer", "ports"):  # it had no merge key yet

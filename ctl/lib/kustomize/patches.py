@@ -30,8 +30,7 @@ DELETED = _Deleted()
 def apply_patch(
     resources: Resources, patch: Mapping[str, Any], documents: Sequence[Any], source: str, remember: bool = True
 ) -> None:
-    """Apply the ``documents`` of one entry in ``patches`` to the objects that it selects. Raises KustomizeError, which
-    has ``source``."""
+    """Apply one ``patches`` entry to the objects that it selects. ``source`` identifies the patch in errors."""
     target = patch.get("target")
     if not documents:
         return
@@ -59,7 +58,7 @@ def apply_patch(
 
 
 def _make_metadata_text(patch: object) -> None:
-    """In a patch with a target, kustomize takes labels and annotations as text, even null."""
+    """Convert a patch's label and annotation values to strings, as kustomize does for patches with a target."""
     metadata = patch.get("metadata") if isinstance(patch, dict) else None
     if not isinstance(metadata, dict):
         return
@@ -106,7 +105,10 @@ def merge_into(
     allowNameChange: bool = False,
     allowKindChange: bool = False,
 ) -> bool:
-    """Merge ``patch`` into the object. Returns False if the patch deletes the object. Keep name, namespace and kind."""
+    """Apply a strategic merge patch, and return False if it deletes the object.
+
+    The namespace is always preserved. The name and kind are preserved unless the options allow changing them.
+    """
     name = resource.name
     namespace = resource.namespace
     kind = resource.type.kind
@@ -166,7 +168,7 @@ def _merge(old: object, patch: object, descriptor: Descriptor | None, difference
 
 
 def _revisit(old: object, field: Field | None, differences: list[Difference]) -> object:
-    """A value that the patch does not name. kustomize walks through it too, and drops the keys without a value."""
+    """Drop blank keys from a value that the patch does not touch, as kustomize does."""
     if isinstance(old, dict):
         return _merge(old, {}, descriptor_in(field), differences)
     if isinstance(old, list) and field is not None and "merge" in field.strategy:
@@ -175,8 +177,7 @@ def _revisit(old: object, field: Field | None, differences: list[Difference]) ->
 
 
 def _merge_list(old: object, patch: list[Any], field: Field | None, differences: list[Difference]) -> object:
-    """Merge a list. First come the patch's elements, each merged into the old element with the same key, then the other
-    old ones."""
+    """Merge a list as kustomize does. With a single merge key, the patch's elements come first."""
     if not is_null(old) and not isinstance(old, list):
         raise KustomizeError(f"a list cannot replace {old!r}")
     if field is None or "merge" not in field.strategy:

@@ -1,4 +1,4 @@
-"""Warns of input that this package builds as its author means it, but that kustomize refuses or builds differently."""
+"""Warns about kustomizations that ctl accepts, but that kustomize rejects or builds differently."""
 
 import json
 import re
@@ -13,7 +13,10 @@ from knarr.formats.yaml_reader import Member
 
 
 class Difference(Enum):
-    """What kustomize does, and the remedy. docs/reference/compatibility.md lists these."""
+    """A known difference from kustomize, described by kustomize's behavior and a suggested fix.
+
+    They are also listed in docs/reference/compatibility.md.
+    """
 
     PROTOCOL = (
         "ignores the patch of a port if only the patch or only the original specifies a protocol",
@@ -46,7 +49,7 @@ class Difference(Enum):
 
 
 def in_settings(settings: Mapping[str, Any]) -> Iterator[Difference]:
-    """The differences for the fields of a kustomization."""
+    """Yield the portability warnings for a kustomization's top-level fields."""
     if not settings.keys() - {"apiVersion", "kind"}:
         yield Difference.EMPTY
     options = settings.get("sortOptions")
@@ -59,7 +62,7 @@ def in_settings(settings: Mapping[str, Any]) -> Iterator[Difference]:
 
 
 def in_patch(target: Mapping[str, str], text: str, documents: Sequence[Any], is_6902: bool) -> Iterator[Difference]:
-    """The differences for an entry of ``patches`` or ``patchesJson6902``, whose ``text`` has ``documents``."""
+    """Yield the portability warnings for an entry of ``patches`` or ``patchesJson6902``."""
     objects = [document for document in documents if isinstance(document, dict)]
     if is_6902 and (objects or not target.get("name")):
         yield Difference.JSON_6902
@@ -78,7 +81,7 @@ def in_patch(target: Mapping[str, str], text: str, documents: Sequence[Any], is_
 
 
 def in_list(old: Sequence[Any], patch: Sequence[Any], key: str, keys: Sequence[str]) -> Iterator[Difference]:
-    """The differences for merging lists of objects. ``keys`` identify an item, and ``key`` is the required one."""
+    """Yield the portability warnings for a list merge. ``keys`` are all merge keys, and ``key`` is the primary key."""
     if not patch and not any(key in item for item in old):
         return
     for items in (old, patch):
@@ -91,7 +94,7 @@ def in_list(old: Sequence[Any], patch: Sequence[Any], key: str, keys: Sequence[s
 
 
 def in_member(member: Member) -> Iterator[Difference]:
-    """The differences for a member of a YAML mapping."""
+    """Yield the portability warnings for a key-value pair in a YAML mapping."""
     key, value = member
     if not isinstance(key.value, str):
         yield Difference.KEY_TYPE

@@ -37,12 +37,12 @@ class _Renamer:
     def __init__(self, resources: Resources) -> None:
         self._resources = resources
         self._moved_to: dict[str, set[str]] = defaultdict(set)
-        """By original namespace, the namespaces in which its objects are now."""
+        """Maps each original namespace to the namespaces that its objects are in now."""
         for resource in resources:
             self._moved_to[resource.ids[0].namespace].add(resource.id.namespace)
 
     def rename(self, reference: _Reference, value: object) -> object:
-        """The new value of a reference: a name, an object with a name and perhaps a namespace, or a list of these."""
+        """Return the updated value of a reference, which may be a name, an object reference or a list of either."""
         if isinstance(value, list):
             return [self.rename(reference, item) for item in value]
         if not isinstance(value, dict):
@@ -54,8 +54,11 @@ class _Renamer:
         return {**value, "name": referent.name, **({"namespace": referent.namespace} if referent.namespace else {})}
 
     def _find(self, reference: _Reference, name: str, namespace: str) -> Resource | None:
-        """The object that formerly had this name. ``namespace`` is an original one if the referrer can see an object
-        from there, and otherwise a current one."""
+        """Find the object that was previously called ``name``.
+
+        ``namespace`` is matched against original namespaces if any visible object came from it, and against current
+        namespaces otherwise.
+        """
         visible = _visible_namespaces(reference.referrer)
         candidates = [
             resource
@@ -71,8 +74,7 @@ class _Renamer:
 
 
 def _visible_namespaces(referrer: Resource) -> set[str] | None:
-    """Where the objects are to which ``referrer`` can refer: in its namespace, in none, or in the namespace of one of
-    a role binding's service accounts. None stands for all."""
+    """Return the namespaces whose objects ``referrer`` can refer to, or None for all namespaces."""
     namespace = referrer.id.namespace
     if namespace == CLUSTER_SCOPE:
         return None
@@ -81,7 +83,7 @@ def _visible_namespaces(referrer: Resource) -> set[str] | None:
 
 
 def _choose(reference: _Reference, candidates: Sequence[Resource]) -> Resource | None:
-    """The candidate that the reference means; None if none has the type."""
+    """Select the candidate that a reference points to, or return None. Raises KustomizeError if that is ambiguous."""
     referrer, target, path = reference
     matches = [resource for resource in candidates if any(old.type.fits(target) for old in resource.earlier)]
     role = referrer.data.get("roleRef")
@@ -103,7 +105,10 @@ def _choose(reference: _Reference, candidates: Sequence[Resource]) -> Resource |
 
 
 def _has_same_affixes(one: Resource, other: Resource, may_lack: bool) -> bool:
-    """Whether both got the same prefixes and suffixes. ``may_lack``: it is enough that one of them got none."""
+    """Return whether two objects got the same name prefixes and suffixes.
+
+    With ``may_lack``, having none also matches.
+    """
     return all(
         (may_lack and not (first and second)) or _has_same_ending(first, second)
         for first, second in ((one.prefixes, other.prefixes), (one.suffixes, other.suffixes))

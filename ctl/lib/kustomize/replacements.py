@@ -1,4 +1,4 @@
-"""Copies values of one object into others. Pure."""
+"""Implements kustomize's ``replacements``, which copy values between objects. This module is pure (it does no I/O)."""
 
 import copy
 import re
@@ -13,9 +13,9 @@ from knarr.formats.yaml_reader import GO_YAML_3
 from knarr.formats.yaml_reader.scalars import resolve
 
 NAME = "metadata.name"
-"""The default field."""
+"""The default field path of a replacement's source and targets."""
 _CREATED = object()
-"""The value of a field that ``create`` has just added."""
+"""A placeholder value for a field that the ``create`` option has just added."""
 
 
 def replace(resources: Resources, replacement: Mapping[str, Any]) -> None:
@@ -57,12 +57,12 @@ def _value(resources: Resources, source: Mapping[str, Any]) -> object:
 
 
 def value_at(resource: Resource, path: str) -> object:
-    """The first value at ``path``; None if there is none."""
+    """Return the first value at a dotted field path, or None."""
     return next((parent[key] for parent, key in _locate(resource.data, split(path), False)), None)
 
 
 def _is_source(resource: Resource, source: Mapping[str, Any]) -> bool:
-    """Whether the object is the source. Its names are compared literally, not as regular expressions."""
+    """Return whether an object matches a replacement's ``source``. Names are compared literally."""
     source_type = selected_type(source)
     return any(
         known.type.fits(source_type)
@@ -100,8 +100,10 @@ def _put(resource: Resource, path: str, value: object, options: Mapping[str, Any
 
 
 def _replace_part(parts: list[str], value: str, index: int, delimiter: str) -> str:
-    """Replace the part ``index`` by ``value``. A negative index inserts it before the first part, one that is too large
-    after the last."""
+    """Replace ``parts[index]`` and join the parts.
+
+    A negative index prepends the value, and a large index appends it.
+    """
     if 0 <= index < len(parts):
         parts[index] = value
     else:
@@ -110,7 +112,7 @@ def _replace_part(parts: list[str], value: str, index: int, delimiter: str) -> s
 
 
 def _coerce(new: object, old: object) -> object:
-    """kustomize copies only the text of a scalar. A field keeps its type, and a new one gets that of the text."""
+    """Convert a replacement value to the target field's type, as kustomize does. A new field's type is inferred."""
     is_collection = isinstance(new, dict | list)
     if isinstance(old, dict | list) or (is_collection and old is _CREATED):
         return new
@@ -137,7 +139,7 @@ def split(path: str) -> list[str]:
 
 
 def _locate(node: Any, path: Sequence[str], creates: bool) -> Iterator[tuple[Any, Any]]:
-    """The locations of the values at ``path``: pairs of an object or list and a key in it."""
+    """Yield a (container, key) pair for each value that matches ``path``."""
     name = path[0]
     rest = path[1:]
     keys: list[Any] = []

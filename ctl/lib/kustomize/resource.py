@@ -9,7 +9,7 @@ from knarr.ctl.lib.kustomize.scalars import as_text
 
 DEFAULT_NAMESPACE = "default"
 CLUSTER_SCOPE = "(cluster)"
-"""The namespace in the ids of objects that have none."""
+"""The placeholder namespace in the IDs of cluster-scoped objects."""
 
 _CLUSTER_SCOPED = frozenset(
     (group, version, kind)
@@ -33,11 +33,11 @@ _CLUSTER_SCOPED = frozenset(
 
 
 class KustomizeError(CtlError):
-    """The kustomization cannot be built; the text names the file or the object, and the field."""
+    """The kustomization cannot be built."""
 
 
 class NeedsKustomize(KustomizeError):
-    """The kustomization uses something that only kustomize itself builds; the text names it."""
+    """The kustomization uses a feature that only the real kustomize supports."""
 
 
 class Type(NamedTuple):
@@ -69,15 +69,14 @@ class Id(NamedTuple):
 
 
 def type_of(data: Mapping[str, Any]) -> Type:
-    """The type in an object's data."""
+    """Return an object's group, version and kind."""
     group, _, version = str(data.get("apiVersion") or "").rpartition("/")
     return Type(group, version, str(data.get("kind") or ""))
 
 
 @dataclass(eq=False)
 class Resource:
-    """One object. ``earlier`` are its former ids in order, ``prefixes`` and ``suffixes`` those that were added to its
-    name."""
+    """A Kubernetes object in a kustomization, with its previous IDs and the name prefixes and suffixes it received."""
 
     data: dict[str, Any]
     earlier: list[Id] = field(default_factory=list)
@@ -102,22 +101,22 @@ class Resource:
 
     @property
     def namespace(self) -> str:
-        """The namespace in the object; "" if there is none."""
+        """The object's ``metadata.namespace``, or an empty string."""
         return str(self.metadata.get("namespace") or "")
 
     @property
     def type(self) -> Type:
-        """The current type."""
+        """The object's current group, version and kind."""
         return type_of(self.data)
 
     @property
     def is_namespaced(self) -> bool:
-        """Whether the kind has a namespace. kustomize assumes so of the kinds and versions that it does not know."""
+        """Whether the object's kind is namespaced. As in kustomize, unknown kinds count as namespaced."""
         return self.type not in _CLUSTER_SCOPED
 
     @property
     def id(self) -> Id:
-        """The current ID."""
+        """The object's current type, name and namespace."""
         return Id(self.type, self.name, (self.namespace or DEFAULT_NAMESPACE) if self.is_namespaced else CLUSTER_SCOPE)
 
     @property
@@ -127,12 +126,12 @@ class Resource:
 
     @property
     def subjects(self) -> list[dict[str, Any]]:
-        """The subjects of a role binding; empty for other kinds."""
+        """The subjects of a role binding, or an empty list for other kinds."""
         subjects = self.data.get("subjects") if self.type.kind in ("RoleBinding", "ClusterRoleBinding") else None
         return [subject for subject in subjects if isinstance(subject, dict)] if isinstance(subjects, list) else []
 
     def normalize_annotations(self) -> None:
-        """Make each annotation text, and remove the field if there are none, as kustomize does."""
+        """Convert annotation values to strings, and drop an empty ``annotations`` field, as kustomize does."""
         annotations = self.metadata.pop("annotations", None)
         if annotations and isinstance(annotations, dict):
             self.metadata["annotations"] = {key: as_text(value) for key, value in annotations.items()}

@@ -9,7 +9,7 @@ if TYPE_CHECKING:  # the pytest fixture loads this module, also in an environmen
 
 @dataclass(frozen=True, repr=False)
 class Spelled:
-    """A scalar that JSON spells differently, such as ``1.10``, ``0644``, or nothing at all for null."""
+    """A YAML scalar together with its source text, such as ``1.10`` or ``0644``, which parsing would lose."""
 
     text: str
     value: "Scalar"
@@ -26,14 +26,14 @@ class FlowMapping(dict[str, Any]):
 
 
 def spelled(text: str, value: "Scalar") -> object:
-    """The value, with its text if that cannot be derived from it."""
+    """Wrap a scalar in ``Spelled`` if its source text differs from its canonical form."""
     if isinstance(value, str) or text == as_text(value):
         return value
     return Spelled(text, value)
 
 
 def as_text(value: object) -> str:
-    """A scalar as it is written in YAML. A list or an object has no text."""
+    """Return a scalar's YAML text, or an empty string for a list or mapping."""
     if isinstance(value, dict | list):
         return ""
     if value is None:
@@ -47,12 +47,12 @@ def is_null(value: object) -> bool:
 
 
 def is_blank(value: object) -> bool:
-    """Whether this is the value of a key that is written without one."""
+    """Return whether a YAML value was left blank, as in ``key:``."""
     return isinstance(value, Spelled) and not value.text
 
 
 def to_json(data: object, is_in_flow: bool = False) -> Any:
-    """A copy without spellings, in which numbers have their form in JSON: 1.0 is 1."""
+    """Convert YAML data to plain JSON values, dropping the source text and turning floats such as 1.0 into integers."""
     if isinstance(data, dict):
         is_in_flow = is_in_flow or isinstance(data, FlowMapping)
         return {key: to_json(item, is_in_flow) for key, item in data.items()}

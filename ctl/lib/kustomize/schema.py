@@ -1,4 +1,4 @@
-"""Checks the fields of a kustomization and their types. Pure, except for warnings."""
+"""Validates the field names and types in a kustomization."""
 
 import difflib
 from typing import Any, NamedTuple
@@ -10,7 +10,7 @@ from knarr.ctl.lib.kustomize.configuration import DEFAULTS
 from knarr.ctl.lib.kustomize.resource import KustomizeError
 
 ANY_KEY = "*"
-"""Stands for any field name."""
+"""The schema key that matches any field name."""
 _PAIRS = {ANY_KEY: str}
 _TYPE = {"group": str, "version": str, "kind": str}
 _ID = {**_TYPE, "name": str, "namespace": str}
@@ -43,7 +43,7 @@ EXTERNAL_FIELDS = (
     *("helmCharts", "helmChartInflationGenerator"),
     *("crds", "openapi", "validators", "buildMetadata"),
 )
-"""A kustomization with one of these is built by kustomize itself, which also checks them."""
+"""The kustomization fields that require the external kustomize program."""
 FIELDS: dict[str, Any] = {
     **dict.fromkeys(("apiVersion", "kind", "namespace", "namePrefix", "nameSuffix"), str),
     "metadata": _METADATA,
@@ -114,9 +114,11 @@ class _FieldError(NamedTuple):
 
 
 def check(name: str, document: object, shape: object, text: str = "", unknown: list[str] | None = None) -> Any:
-    """The document without null fields, and with keys as ``shape`` spells them, since kustomize ignores their case.
-    Raises KustomizeError with all errors, which quote the ``text`` of the file. If ``unknown`` is given, it receives
-    the paths of unknown fields, which are then no errors."""
+    """Validate a document against the schema ``shape``, and return it with normalized key case and no null fields.
+
+    Raises KustomizeError with all errors. If a list is passed as ``unknown``, unknown fields are appended to it instead
+    of being errors.
+    """
     errors: list[_FieldError] = []
     checked = _check(document, shape, "", errors)
     if unknown is not None:

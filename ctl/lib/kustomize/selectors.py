@@ -10,7 +10,7 @@ from knarr.ctl.lib.kustomize.scalars import as_text
 
 
 def candidates(resources: Resources, target: Mapping[str, Any]) -> list[Resource]:
-    """The objects that ``target`` may match: all, unless its name is plain text rather than a pattern."""
+    """Return the objects that ``target`` might match, narrowed down by name unless the name is a regular expression."""
     name = target.get("name") or ""
     return resources.named(name) if re.fullmatch(r"[\w:-]+", name) else list(resources)
 
@@ -45,7 +45,7 @@ def matches_metadata(target: Mapping[str, Any], resource: Resource) -> bool:
 
 
 def selects(target: Mapping[str, Any], resource: Resource) -> bool:
-    """Whether one of the object's ids matches completely."""
+    """Return whether the object's current ID, or any earlier ID, matches the target's type, name and namespace."""
     return any(
         fits(target, known.type)
         and _matches(target.get("name"), known.name)

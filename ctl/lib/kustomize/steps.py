@@ -1,4 +1,4 @@
-"""Runs the transformers that a kustomization configures, by its own fields or by objects of ``apiVersion: builtin``."""
+"""Runs a kustomization's transformers, configured by its own fields or by ``apiVersion: builtin`` objects."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -40,7 +40,7 @@ def apply_fields(resources: Resources, settings: Settings, configuration: Config
 
 
 def apply_builtin(resources: Resources, settings: Settings, directory: Directory) -> None:
-    """Apply one of :data:`knarr.ctl.lib.kustomize.schema.TRANSFORMERS`. It changes only the fields that it lists."""
+    """Apply a built-in transformer, such as LabelTransformer, from its configuration object."""
     specs = parse_specs(settings.get("fieldSpecs"))
     match settings["kind"]:
         case "AnnotationsTransformer":
