@@ -13,7 +13,7 @@ UNPREFIXED_KINDS = (
 )
 """Kinds whose names get no prefix or suffix."""
 SUBJECT_MODES = {"defaultOnly": ("name", "default"), "allServiceAccounts": ("kind", "ServiceAccount"), "none": None}
-"""The subjects of role bindings that get the namespace: those with this field and value."""
+"""Maps each ``setRoleBindingSubjects`` mode to the field and value that select the subjects to update."""
 
 
 def set_namespace(
@@ -23,7 +23,7 @@ def set_namespace(
     unset_only: bool = False,
     subjects: str = "defaultOnly",
 ) -> None:
-    """Move the objects to ``namespace``. With ``unset_only``, fields that name a namespace keep it."""
+    """Move the objects to ``namespace``. If ``unset_only`` is true, namespaces that are already set are kept."""
     if subjects not in SUBJECT_MODES:
         raise KustomizeError(f"setRoleBindingSubjects must be one of {', '.join(SUBJECT_MODES)}")
     if not namespace:
@@ -47,7 +47,8 @@ def set_namespace(
 
 
 def _is_other_namespace_field(spec: FieldSpec, resource: Resource) -> bool:
-    """An object's own namespace and its subjects follow their own rules, and only core objects are renamed."""
+    """Return whether the namespace transformer should apply this field spec."""
+    # Only core objects are renamed. An object's own namespace and its subjects are handled separately.
     if spec.path == NAME:
         return resource.data.get("apiVersion") == "v1"
     if spec.path == "subjects/namespace":

@@ -1,4 +1,4 @@
-"""Replaces ``$(NAME)`` with the values that ``vars`` name. Pure."""
+"""Substitutes a kustomization's ``vars`` for ``$(NAME)`` references. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -15,7 +15,7 @@ Scalar = str | int | float | bool
 
 
 class Variable(NamedTuple):
-    """A variable is bound to its object where it is declared, and gets its value after all changes."""
+    """A kustomize variable, with its source object and field. The value is read after all transformers have run."""
 
     name: str
     source: Resource | None
@@ -23,7 +23,7 @@ class Variable(NamedTuple):
 
 
 def declare(entry: Mapping[str, Any], resources: Resources) -> Variable:
-    """The variable of an entry of ``vars``. Raises KustomizeError if it may mean several objects."""
+    """Resolve an entry of ``vars`` to its source object. Raises KustomizeError if several objects match."""
     name = entry.get("name") or ""
     target = entry.get("objref") or {}
     source_type = type_of(target) if target.get("apiVersion") else selected_type(target)
@@ -43,7 +43,7 @@ def declare(entry: Mapping[str, Any], resources: Resources) -> Variable:
 
 
 def substitute(resources: Resources, variables: Sequence[Variable], specs: Sequence[FieldSpec]) -> None:
-    """Replace the references in these fields. Unknown names stay, for the kubelet or a shell. Raises KustomizeError."""
+    """Expand ``$(NAME)`` in the fields in ``specs``, leaving unknown names unchanged. Raises KustomizeError."""
     if not variables:
         return
     values: dict[str, Any] = {}
@@ -74,7 +74,7 @@ def _value(variable: Variable, resources: Resources) -> object:
 
 
 def _expand(value: object, scalars: Mapping[str, Scalar]) -> object:
-    """A text that is one reference takes the value's type. ``$$`` stands for ``$``."""
+    """Expand ``$(NAME)`` and ``$$`` in a string. A string that is only a reference takes the variable's type."""
     if not isinstance(value, str):
         return value
     if (whole := _REFERENCE.fullmatch(value)) and whole[1] in scalars:

@@ -27,7 +27,7 @@ def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
 
 
 def load_patch(name: str, text: str) -> list[Any]:
-    """The list of a JSON patch's operations, or else the objects of a strategic merge patch. Raises KustomizeError."""
+    """Parse a patch file, which may be a JSON patch or strategic merge patches. Raises KustomizeError."""
     nodes = _compose(name, text, yaml_reader.KUBERNETES, lambda _: None)
     if nodes and isinstance(nodes[0].value, list):
         return yaml_reader.load(text, yaml_reader.KUBERNETES, warn_about(name))

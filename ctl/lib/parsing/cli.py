@@ -40,21 +40,21 @@ NUMBERS = {"int": int, "float": float}
 
 
 def PATH(text: str) -> Path:
-    """A parameter type: a pathlib.Path."""
+    """Convert a command-line value to a pathlib.Path."""
     from pathlib import Path
 
     return Path(text)
 
 
 class Choice:
-    """A parameter type: one of ``choices``."""
+    """A parameter type that accepts only the values in ``choices``."""
 
     def __init__(self, choices: Sequence[str], ignores_case: bool = False) -> None:
         self.choices = choices
         self._ignores_case = ignores_case
 
     def __call__(self, text: str) -> str:
-        """Return the choice that ``text`` names. Raises ValueError if it names none."""
+        """Return the choice that matches ``text``, or raise ValueError."""
         for candidate in self.choices:
             if candidate == text or (self._ignores_case and candidate.lower() == text.lower()):
                 return candidate
@@ -62,7 +62,7 @@ class Choice:
 
 
 def at_least(minimum: int) -> Callable[[str], int]:
-    """A parameter type: an integer of at least ``minimum``."""
+    """Return a parameter type that accepts integers of at least ``minimum``."""
 
     def convert(text: str) -> int:
         if not text.isdecimal() or int(text) < minimum:
@@ -73,7 +73,7 @@ def at_least(minimum: int) -> Callable[[str], int]:
 
 
 def choice(*values: str) -> Choice:
-    """One of ``values``."""
+    """Return a parameter type that accepts only ``values``."""
     return Choice(values)
 
 
@@ -96,7 +96,7 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
         bare = [name for name in names if name[0] != "-"]
         long = [name for name in names if name.startswith("--")]
         self.name = (bare or long or names or [""])[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
-        """The function's name for it: the name without dashes if there is one, else the first long option."""
+        """The name of the Python parameter that receives the value, by default derived from the first long option."""
 
     def __call__(self, function: FunctionT) -> FunctionT:
         """Prepend this parameter to the function's parameters."""
@@ -104,7 +104,7 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
         return function
 
     def bind(self, name: str, annotation: object) -> Parameter:
-        """The declaration for the function's parameter ``name``, of which this is the default."""
+        """Return a copy bound to the function parameter ``name``, with its type inferred from ``annotation``."""
         attributes = dict(self.attributes)
         text = annotation.__name__ if isinstance(annotation, type) else str(annotation)  # a union, or a string already
         kind = text.removesuffix(" | None")
@@ -116,12 +116,12 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
 
     @property
     def is_flag(self) -> bool:
-        """Whether it takes no value."""
+        """Whether the option is a boolean flag that takes no value."""
         return bool(self.attributes.get("is_flag", any("/" in name for name in self.names)))
 
     @property
     def is_many(self) -> bool:
-        """Whether its value is a tuple."""
+        """Whether the parameter collects multiple values in a tuple."""
         return "multiple" in self.attributes or "nargs" in self.attributes
 
     @property
@@ -132,7 +132,7 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
 
     @property
     def default(self) -> object:
-        """The value if the command line has none."""
+        """The value to use if the parameter is not given."""
         return self.attributes.get("default", False if self.is_flag else None)
 
 
@@ -144,19 +144,19 @@ class Ignored(Parameter):
 
 
 class Implied(Parameter):
-    """An option that requests what ctl does anyway, so no command reads it. Its help says why."""
+    """An option that is accepted but never read, because it requests what ctl does anyway."""
 
     def __init__(self, *names: str, **attributes: object) -> None:
         super().__init__("option", names, attributes)
 
 
 def option(*names: str, **attributes: object) -> Parameter:
-    """An option: the default of a parameter of any type, or a decorator."""
+    """Declare an option, for use as a function parameter's default value or as a decorator."""
     return Parameter("option", names, attributes)
 
 
 def options(*decorators: Function) -> Callable[[Function], Function]:
-    """Several options as one decorator, in reading order."""
+    """Combine several option decorators into one, preserving their order."""
 
     def add(function: Function) -> Function:
         for decorator in reversed(decorators):
@@ -167,7 +167,7 @@ def options(*decorators: Function) -> Callable[[Function], Function]:
 
 
 def argument(*name: str, **attributes: object) -> Parameter:
-    """An argument: the default of a parameter of any type, or a decorator, which needs a ``name``."""
+    """Declare a positional argument, for use as a parameter's default value or, with a ``name``, as a decorator."""
     return Parameter("argument", name, attributes)
 
 
@@ -187,7 +187,7 @@ def parameters_of(function: Function) -> list[Parameter]:
 
 
 class Command:
-    """A command: its function takes the :class:`knarr.ctl.client.context.Context`, then its parameters by name."""
+    """A CLI command, whose function receives the Context followed by the parsed parameters as keyword arguments."""
 
     def __init__(
         self,
@@ -198,10 +198,13 @@ class Command:
         options_first: bool = False,
         usage_code: int = 1,
     ) -> None:
-        """``function`` has the parameters and the help text. It also runs as the command, unless ``run`` is given.
+        """Create a command from the parameters and docstring of ``function``.
 
-        ``short_help`` is for the group's help page. With ``options_first``, the first argument ends the options, since
-        the words after it belong to another program. An invalid command line exits with ``usage_code``.
+        Args:
+            run: the function to call instead of ``function``.
+            short_help: the summary on the group's help page.
+            options_first: whether option parsing stops at the first positional argument.
+            usage_code: the exit code for an invalid command line.
         """
         self.run = run or function
         self.short_help = short_help or None
@@ -218,8 +221,7 @@ def command(name: str = "", **attributes: Any) -> Callable[[Function], Command]:
 
 
 class Group:
-    """Commands by name. Each is a :class:`Command`, a group, or the location of one (``module:name``), imported on
-    first use."""
+    """A group of subcommands. A subcommand may be given as a ``module:name`` string, which is imported on first use."""
 
     def __init__(
         self,
@@ -231,13 +233,14 @@ class Group:
         begin: Function | None = None,
         is_program: bool = False,
     ) -> None:
-        """``text`` is the group's help; ``aliases`` are other names of its commands.
+        """Create a command group with the help text ``text``.
 
-        ``default_command`` runs if the command line names none of the commands. The group has the options of
-        ``default_command``. Otherwise ``begin`` gets the values of its own options, before a command runs.
-
-        ``is_program``: the group has the command line of another program, such as kind. The options of a command may
-        precede its name, and ctl's own options are unknown.
+        Args:
+            aliases: a map from alternative names to subcommand names.
+            default_command: the command to run if no subcommand is given. Its options become the group's options.
+            begin: a callback that receives the group's own options before a subcommand runs.
+            is_program: whether the group imitates another program, such as kind. If so, options may precede their
+                subcommand, and ctl's global options are not accepted.
         """
         self.is_program = is_program
         self.text = text
@@ -248,7 +251,7 @@ class Group:
         self.parameters = default_command.parameters if default_command else parameters
 
     def find(self, name: str) -> Command | Group | None:
-        """The command with this name or alias, imported; None if there is none."""
+        """Return the subcommand with this name or alias, importing it if necessary, or None."""
         command = self.commands.get(self.aliases.get(name, name))
         return load(command) if isinstance(command, str) else command
 
@@ -261,7 +264,6 @@ def load(location: str) -> Any:
 
 
 def echo(text: str | int = "", nl: bool = True, err: bool = False, raw: bool = False) -> None:
-    """Print and flush, since the reader of a pipe may wait for the text. Escape control characters, unless the text is
-    ``raw``: data for programs, or ctl's own terminal codes."""
+    """Print text and flush it immediately. Control characters are escaped unless ``raw`` is set."""
     output = str(text) if raw else printable(str(text))
     print(output, end="\n" if nl else "", file=sys.stderr if err else sys.stdout, flush=True)

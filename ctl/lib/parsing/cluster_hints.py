@@ -68,7 +68,7 @@ COMMANDS: dict[str, str] = {
     "up --kubernetes-version": "use --kubernetes VERSION, which runs the control plane of that version",
     **dict.fromkeys(("down -v", "down --volumes"), "did you mean ctl compose down? 'ctl down' stops the cluster"),
 }
-"""By the words up to the unknown command or option."""
+"""Hints for other tools' commands, keyed by the command line up to the unknown command or option."""
 
 FAILED_COMMANDS: dict[str, str] = {
     **dict.fromkeys(("delete", "delete cluster", "delete clusters"), _DELETE),
@@ -79,11 +79,11 @@ FAILED_COMMANDS: dict[str, str] = {
 
 
 def advice(path: Sequence[str], name: str) -> str:
-    """The replacement for the unknown command or option ``name`` of the command at ``path``; empty if none is known."""
+    """Return a hint for the unknown subcommand or option ``name`` of the command at ``path``, or ""."""
     return COMMANDS.get(" ".join([*path, name]), "")
 
 
 def advice_after_failure(words: Sequence[str]) -> str:
-    """What the user may have meant by a command line that has failed; empty if nothing is known."""
+    """Return a hint for a failed command that means something else in minikube or kind, or ""."""
     has_only_flags = len(words) <= 2 or words[2].startswith(("--name", "--all"))
     return FAILED_COMMANDS.get(" ".join(words[:2]), "") if has_only_flags else ""

@@ -32,7 +32,7 @@ COMMANDS: dict[str, str] = {
     "system": "use 'ctl container system'",
     "version": "use 'ctl container system version'",
 }
-"""By docker's name, for ``ctl``, ``ctl container``, ``ctl image`` and their groups."""
+"""Maps Docker command names to hints about their equivalents in ctl."""
 
 _BLOCK = "CRI has no limits for block devices"
 _REALTIME = "CRI has no real-time scheduling: use --cpus and --cpu-shares"
@@ -41,9 +41,9 @@ _BUILD_LIMITS = "RUN has no limits of its own"
 PULL: dict[str, str] = dict.fromkeys(
     ("--all-tags", "-a"), "pull each tag by name: the registry lists them at /v2/NAME/tags/list"
 )
-"""By flag, for ``ctl image pull``."""
+"""Hints for the Docker flags that ``ctl image pull`` does not support."""
 ONE_PLATFORM: dict[str, str] = {"--platform": "'ctl image pull --platform' selects the platform that a name refers to"}
-"""By flag, for commands on local images."""
+"""The hint for ``--platform``, which commands on local images do not support."""
 RUN: dict[str, str] = {
     **dict.fromkeys(("--blkio-weight", "--blkio-weight-device", "--device-read-bps", "--device-read-iops"), _BLOCK),
     **dict.fromkeys(("--device-write-bps", "--device-write-iops"), _BLOCK),
@@ -58,7 +58,7 @@ RUN: dict[str, str] = {
     "--use-api-socket": "mount the socket in DOCKER_HOST of 'ctl env' with --volume",
     "--volume-driver": "the only driver is local: 'ctl container volume create --opt' mounts other file systems",
 }
-"""By flag, for the commands that create and update containers."""
+"""Hints for the unsupported Docker flags of ``ctl container run``, ``create`` and ``update``."""
 BUILD: dict[str, str] = {
     **dict.fromkeys(("--memory", "-m", "--memory-swap", "--cpu-period", "--cpu-quota", "--cpu-shares"), _BUILD_LIMITS),
     **dict.fromkeys(("--cpuset-cpus", "--cpuset-mems", "--cgroup-parent", "--ulimit", "--resource"), _BUILD_LIMITS),
@@ -75,7 +75,7 @@ BUILD: dict[str, str] = {
     "--shm-size": "mount a larger one: RUN --mount=type=tmpfs,target=/dev/shm,size=1g",
     "--squash": "end with a stage 'FROM scratch' and 'COPY --from=STAGE / /', which has one layer",
 }
-"""By flag, for ``ctl image build``."""
+"""Hints for the Docker flags that ``ctl image build`` does not support."""
 COMPOSE_COMMANDS: dict[str, str] = {
     **{
         name: f"ctl container {name}" for name in ("attach", "commit", "cp", "events", "export", "stats", "top", "wait")
@@ -105,12 +105,12 @@ _DOCKER_NAMES = {
     **{f"image {name}": f"docker {name}" for name in ("login", "logout")},
     **{name: f"docker {name}" for name in ("compose", "container", "image")},
 }
-"""Docker's words for the first words of a ctl command, or an empty string if it has none. The first match applies."""
+"""Maps ctl command prefixes to the equivalent Docker commands, or to "". The first matching prefix applies."""
 _WORKS_TOO = 'which works with knarr after eval "$(ctl env)"'
 
 
 def docker_alternative(path: Sequence[str]) -> str:
-    """Return a sentence that names docker's command for the one at ``path``, or an empty string if there is none."""
+    """Return a sentence that suggests the Docker equivalent of the ctl command at ``path``, or ""."""
     command = " ".join(path)
     for ours, theirs in _DOCKER_NAMES.items():
         if command.startswith(ours):
@@ -119,8 +119,7 @@ def docker_alternative(path: Sequence[str]) -> str:
 
 
 def advice(path: Sequence[str], name: str) -> str:
-    """The replacement for the command or option ``name`` of the command that ``path`` leads to; empty if docker has
-    none of this name there."""
+    """Return a hint for a Docker subcommand or option that the ctl command at ``path`` lacks, or ""."""
     command = " ".join(path)
     if command == "compose" and name in COMPOSE_COMMANDS:
         return f"use '{COMPOSE_COMMANDS[name]}', or 'docker compose {name}', {_WORKS_TOO}"

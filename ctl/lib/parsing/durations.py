@@ -1,4 +1,4 @@
-"""Parses the durations and start times in flags. Pure, except for the clock."""
+"""Parses durations and start times in command-line flags."""
 
 import re
 import time
@@ -9,7 +9,7 @@ from knarr.formats import units
 
 
 def parse_duration(text: str) -> float:
-    """Seconds of a Go duration (``1h30m``, ``500ms``, ``0``). Raises CtlError for anything else."""
+    """Parse a Go duration such as ``1h30m`` into seconds. Raises CtlError."""
     try:
         return units.parse_duration(text) / 1e9
     except ValueError as err:
@@ -17,10 +17,10 @@ def parse_duration(text: str) -> float:
 
 
 def parse_since(text: str) -> float:
-    """``--since`` as seconds since the epoch. It may be such a number, a duration before now (``42m``, ``1h30m``), or a
-    time.
+    """Parse ``--since`` into seconds since the epoch. Raises CtlError.
 
-    A time without a zone is local. Raises CtlError.
+    The value may be a Unix timestamp, a duration before now such as ``42m``, or an ISO 8601 time, which defaults to the
+    local time zone.
     """
     from datetime import datetime
 

@@ -20,32 +20,32 @@ FORMATS = (
 
 
 CASCADES = ("background", "foreground", "orphan")
-"""The values of ``--cascade``: delete what an object owns afterwards, before, or never."""
+"""The values of ``--cascade``, which delete an object's dependents after it, before it, or not at all."""
 
 
 class Format(str):
-    """The value of ``-o``, with that of ``--template`` in it."""
+    """The value of ``-o``, with any ``--template`` appended as ``FORMAT=TEMPLATE``."""
 
     owners = False
     """Whether ``--show-managed-fields`` was given."""
 
 
 def warn_ignored(reason: str, flags: Mapping[str, object]) -> None:
-    """Warn about flags that have no effect, for a ``reason`` such as "without --prune". A true value means given."""
+    """Warn that each flag with a truthy value has no effect, giving a ``reason`` such as "without --prune"."""
     for name, is_given in flags.items():
         if is_given:
             cli.echo(f"Warning: {name} has no effect {reason}", err=True)
 
 
 def refuse_with(other: str, flags: Mapping[str, object]) -> None:
-    """Raise CtlError for a flag that cannot be combined with the flag ``other``. A true value means given."""
+    """Raise CtlError if any of ``flags`` has a truthy value, because it cannot be combined with ``other``."""
     for name, is_given in flags.items():
         if is_given:
             raise CtlError(f"{name} cannot be used with {other}")
 
 
 def all_namespaces(function: Function) -> Function:
-    """Add ``-A``."""
+    """Add the ``--all-namespaces`` option to a command."""
     return cli.option("-A", "--all-namespaces", is_flag=True, help="List resources of all namespaces.")(function)
 
 
@@ -59,8 +59,7 @@ def selectors(function: Function) -> Function:
 
 
 def filenames(function: Function) -> Function:
-    """Add ``-f`` (repeatable), ``-R`` and ``-k``. The value of ``-k`` becomes one of ``files``, see
-    :func:`knarr.ctl.client.command.resolve_files`."""
+    """Add the ``-f``, ``-R`` and ``-k`` options, which select manifest files, to a command."""
     files = cli.option(
         "-f",
         "--filename",
@@ -137,7 +136,7 @@ _OWNERS = cli.option(
 
 
 def _with_template(form: str, template: str) -> str:
-    """The value of ``-o`` with the template, if the format takes one and has none. Otherwise warn."""
+    """Combine ``-o`` and ``--template`` into ``FORMAT=TEMPLATE``, or warn if the template cannot be used."""
     is_open = not form or ("=" not in form and form.startswith(("go-template", "template", "jsonpath")))
     warn_ignored(
         f"with --output {form.partition('=')[0]}{'=...' if '=' in form else ''}",
@@ -147,7 +146,7 @@ def _with_template(form: str, template: str) -> str:
 
 
 def validation(function: Function) -> Function:
-    """Add ``--validate``: what to do about fields that do not exist."""
+    """Add the ``--validate`` option, which controls how unknown fields are handled."""
     return cli.option(
         "--validate",
         type=_validation,
@@ -178,7 +177,7 @@ def save_config(function: Function) -> Function:
 
 
 def local(function: Function) -> Function:
-    """Add ``--local``. The command's client is None then."""
+    """Add the ``--local`` option. When it is given, the command receives None instead of an API client."""
     return cli.option(
         "--local", is_flag=True, help="Modify the objects in the files without contacting the server; print with -o."
     )(function)
@@ -192,7 +191,7 @@ def expected_version(function: Function) -> Function:
 
 
 def _validation(text: str) -> str:
-    """A level of validation; ``true`` and ``false`` are strict and ignore, as in kubectl. Raises ValueError."""
+    """Parse ``--validate``. As in kubectl, ``true`` means strict and ``false`` means ignore. Raises ValueError."""
     level = {"true": "strict", "false": "ignore"}.get(text, text)
     if level not in ("strict", "warn", "ignore"):
         raise ValueError(f"{text!r} is not one of 'strict' (or 'true'), 'warn', 'ignore' (or 'false')")
@@ -200,7 +199,7 @@ def _validation(text: str) -> str:
 
 
 def tcp_port(text: str) -> int:
-    """The type of an option whose value is a port. Raises ValueError."""
+    """Parse a port number from 1 to 65535. Raises ValueError."""
     if not (text.isdecimal() and 0 < int(text) < 65536):
         raise ValueError(f"{text!r} is not a port: use a number from 1 to 65535")
     return int(text)

@@ -229,11 +229,17 @@ version --client
 plugin list
 options
 """
-"""Command lines without ``ctl``. The page of a group shows the first of its commands, so the common ones come first."""
+"""Example command lines for help pages, without the leading ``ctl``.
+
+Common commands come first, because a group's help page shows only its first few examples.
+"""
 
 
 def examples_of(path: Sequence[str], subcommands: Sequence[str] = (), is_command: bool = True) -> list[str]:
-    """The examples for the help page at ``path``. ``is_command``: it also runs without one of its ``subcommands``."""
+    """Return the examples for the help page at ``path``.
+
+    ``is_command`` is false for a group that needs a subcommand.
+    """
     below = [(line, line.split()[len(path) :]) for line in EXAMPLES.split("\n") if line and _is_below(line, path)]
     if is_command:
         return [f"ctl {line}" for line, rest in below if not rest or rest[0] not in subcommands]

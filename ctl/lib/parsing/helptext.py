@@ -11,11 +11,11 @@ from knarr.ctl.lib.parsing.cli import PATH, Choice, Command, Group, Parameter
 from knarr.ctl.lib.parsing.helpexamples import examples_of
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
-"""The headings of the main help page, and below each the commands, with their location and a one-line description."""
+"""Maps each heading of the main help page to its commands, with their import paths and summaries."""
 
 
 def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
-    """The help of the command that ``path`` leads to, without the program's name; empty for the program itself."""
+    """Return the help text for the command at ``path``, such as ``["image", "ls"]``. An empty path means ctl itself."""
     settings: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
     context = click.Context(_Page(root, "ctl", sections), info_name="ctl", **settings)
     declared: Any = root
@@ -33,7 +33,7 @@ def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
 
 
 def global_options(root: Group) -> str:
-    """The options that every command takes."""
+    """Return the help text for the global options."""
     formatter = click.HelpFormatter(width=120)
     page = _Page(root, "ctl")
     records = [record for param in page.params if (record := param.get_help_record(click.Context(page)))]
@@ -42,7 +42,7 @@ def global_options(root: Group) -> str:
 
 
 class _Page(click.Group):
-    """The help page of a group. Its commands are imported, unless ``sections`` describe them."""
+    """Adapts a command group to click, in order to format its help page."""
 
     def __init__(self, declared: Group, name: str, sections: Sections | None = None) -> None:
         parameters = _parameters(declared.parameters)

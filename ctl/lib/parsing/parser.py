@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 Names = dict[str, tuple[Parameter, bool | None]]
-"""The option that has this name, and the value that the name sets. None: the value follows the name."""
+"""Maps each option name to its parameter and the boolean that it sets, or None if the option takes a value."""
 RawValues = dict[Parameter, list[str | bool]]
-"""The values that the command line has for each parameter."""
+"""Maps each parameter to its unconverted values from the command line."""
 
 HELP = Parameter("option", ("-h", "--help"), {"is_flag": True})
 
@@ -27,9 +27,9 @@ BOOLEANS = {
     **dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True),
     **dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False),
 }
-"""The values of a flag, as in ``--wait=false``."""
+"""The accepted spellings of a boolean flag's value, as in ``--wait=false``."""
 VARIABLES = {**BOOLEANS, "yes": True, "on": True, "no": False, "off": False}
-"""The values of a flag in an environment variable, in lower case."""
+"""The accepted spellings of a boolean in an environment variable."""
 
 FILES = (".yaml", ".yml", ".json")
 """File extensions of manifests."""
@@ -64,10 +64,10 @@ class HelpRequested(Exception):
 
 
 def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> tuple[Command, Any, dict[str, Any]]:
-    """The command that ``words`` name, its context object, and the values of its parameters.
+    """Parse a command line, and return the command, its context object and its parameter values.
 
-    ``context_of`` creates the context object from the values of ``root``'s options. These options may also follow a
-    command, unless the command has an option of the same name. Raises UsageError, HelpRequested.
+    ``context_of`` creates the context from the global options. Global options may also follow a command, unless the
+    command has an option of the same name. Raises UsageError or HelpRequested.
     """
     command: Any = root
     path: list[str] = []
@@ -102,7 +102,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
 
 
 def _commands_first(group: Group, words: list[str]) -> list[str]:
-    """Move the names of the commands before all options, so that the last command reads these, as in Go's cobra."""
+    """Move subcommand names in front of all options, so that options may precede their command, as in cobra."""
     switches = {name for name, (_, value) in _names([HELP, *group.parameters]).items() if value is not None}
     index = 0
     while index < len(words) and words[index].startswith("-") and words[index] != "--":
@@ -130,7 +130,7 @@ def _enter(group: Group, root: Group, context: object, raw: RawValues, name: str
 
 
 def _find(group: Group, name: str, path: list[str]) -> Command | Group:
-    """The command of a group, whose name is added to ``path``. Raises UsageError with a suggestion."""
+    """Look up a subcommand and append its name to ``path``. Raises UsageError if it is unknown."""
     command = group.find(name)
     if command is None:
         known = [candidate for candidate in (*group.commands, *group.aliases) if not candidate.startswith("_")]
@@ -154,7 +154,7 @@ def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -
 
 
 def _option_hint(command: Command | Group, path: Sequence[str], name: str) -> str:
-    """A hint for an unknown option. One of docker's commands suggests only its own options, and none of kubectl's."""
+    """Return a hint for an unknown option. Docker-style commands never suggest kubectl's global options."""
     from knarr.ctl.lib.parsing.docker_hints import docker_alternative
 
     hint = _replacement_hint(path, name)
@@ -201,9 +201,9 @@ def _names(parameters: Iterable[Parameter]) -> Names:
 
 
 def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[RawValues, list[str]]:
-    """Separate the options from the other words. ``options_first``: the first other word ends the options.
+    """Separate options from positional arguments. Raises UsageError or HelpRequested.
 
-    Raises UsageError, HelpRequested.
+    If ``options_first`` is set, option parsing stops at the first positional argument.
     """
     names = _names([HELP, *parameters])
     raw: RawValues = {}
@@ -228,7 +228,7 @@ def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first:
 
 
 def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str | bool]:
-    """The option at the beginning of ``word``, and its value, which is in the same word or in the next one."""
+    """Parse the option in ``word``, and return it with its value, which may be taken from ``remaining``."""
     name = word.partition("=")[0] if word.startswith("--") else word[:2]
     if name not in names:
         raise UnknownOption(name, _suggestion(name, [*names]))
@@ -248,7 +248,7 @@ def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str
 
 
 def _next_value(option: Parameter, name: str, remaining: list[str]) -> str:
-    """The value of an option that ends its word."""
+    """Take an option's value from the next argument, or use its implicit value if the value is optional."""
     if "flag_value" in option.attributes and not (remaining and _is_valid_value(option, remaining[0])):
         return str(option.attributes["flag_value"])
     if not remaining:
@@ -257,7 +257,7 @@ def _next_value(option: Parameter, name: str, remaining: list[str]) -> str:
 
 
 def _is_valid_value(option: Parameter, text: str) -> bool:
-    """Whether the text is a valid value for an option whose value is optional. If not, it is an argument."""
+    """Return whether ``text`` can be converted to the option's type."""
     try:
         _convert(option, text)
     except UsageError:
@@ -266,7 +266,7 @@ def _is_valid_value(option: Parameter, text: str) -> bool:
 
 
 def _values(parameters: Sequence[Parameter], raw: RawValues, words: Iterable[str]) -> dict[str, Any]:
-    """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
+    """Return the values of all parameters by name, assigning ``words`` to the positional arguments in order."""
     values = {}
     remaining = [*words]
     for parameter in parameters:
@@ -298,7 +298,7 @@ def _value(parameter: Parameter, texts: Sequence[str | bool]) -> object:
 
 
 def _split_list(parameter: Parameter, text: str) -> list[str]:
-    """The items of a comma-separated list, which may be quoted as in CSV. The name of an existing file is one item."""
+    """Split a comma-separated list with CSV quoting. The path of an existing file is not split."""
     is_file = "FILE" in parameter.attributes.get("metavar", "")
     if is_file and (os.path.exists(text) or not text):  # noqa: PTH110 - pathlib takes longer to load
         return [text]
@@ -326,7 +326,7 @@ def _convert(parameter: Parameter, value: str | bool) -> object:
 
 
 def _display_name(parameter: Parameter) -> str:
-    """The names of an option, or what help calls an argument; with the choices if there are any."""
+    """Return a parameter's name for error messages, such as ``'-f' / '--filename'``."""
     if parameter.kind == "option":
         return " / ".join(f"'{name}'" for name in parameter.names if name.startswith("-"))
     kind = parameter.attributes.get("type")

@@ -14,7 +14,7 @@ EXAMPLES = "use '10m', '2 hours ago', '14:05', '2026-01-31 14:05' or a resource 
 
 
 def parse_moment(text: str, now: datetime) -> pb.MomentRequest:
-    """The point in time that ``text`` specifies; ``now`` has the user's time zone. Raises CtlError."""
+    """Parse a point in time or a resource version. Local times use the time zone of ``now``. Raises CtlError."""
     text = text.strip()
     if text.isdecimal():
         return pb.MomentRequest(resource_version=text)
@@ -38,7 +38,7 @@ def parse_moment(text: str, now: datetime) -> pb.MomentRequest:
 
 
 def _seconds_ago(text: str) -> float:
-    """The seconds in a text such as ``1h 30m`` or ``5 minutes ago``; 0 if it is not a duration."""
+    """Parse text such as ``1h 30m`` or ``5 minutes ago`` into seconds. Return 0 if it is not a duration."""
     body = re.sub(r"\s*\bago$", "", text)
     parts = AGO.findall(body)
     if not parts or AGO.sub("", body):

@@ -26,11 +26,11 @@ HEADING_FUNCTIONS = {
     **dict.fromkeys(("json", "title", "lower", "upper"), checked(str, str)),
     **dict.fromkeys(("split", "join", "truncate"), checked(lambda heading, _: heading, str, object)),
 }
-"""The template of a table also renders its headings. There, most of docker's functions leave their text unchanged."""
+"""The template functions for a table's header row, where most of Docker's functions return their input unchanged."""
 
 
 class LabelText(str):
-    """The cell ``a=1,b=2``. It keeps the labels for ``{{.Label "a"}}``, because a value may contain a comma."""
+    """A string of labels such as ``a=1,b=2`` that also keeps the original mapping, for ``{{.Label "a"}}``."""
 
     labels: Mapping[str, str]
 
@@ -41,15 +41,14 @@ class LabelText(str):
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """A table like docker's."""
+    """Format rows as a table in Docker's style."""
     return render_table((), rows, DOCKER)
 
 
 def format_rows(rows: Sequence[Mapping[str, Any]], form: str, columns: Mapping[str, str]) -> str:
-    """The rows in the format ``form``: JSON lines, a template rendered for each row, or a table. The columns of the
-    table are those of its template, else ``columns`` (headings by name).
+    """Format rows according to Docker's ``--format``, as a table, as JSON lines or with a Go template.
 
-    Raises CtlError for an invalid template.
+    ``columns`` maps the default table's field names to their headings. Raises CtlError for an invalid template.
     """
     if form.strip() in ("", "table"):
         return table([[*columns.values()], *([show(row[name]) for name in columns] for row in rows)])

@@ -103,7 +103,7 @@ SCALARS: dict[str, type] = {"": str, "bool": bool, "int": int, "int64": Int64, "
 
 
 def format_documents(documents: Sequence[object], form: str, struct: str) -> str:
-    """Return the output of an ``inspect`` command with the ``--format`` ``form``. Raises CtlError."""
+    """Format the output of an ``inspect`` command according to its ``--format`` value. Raises CtlError."""
     if not form:
         return json.dumps(documents, indent=4, ensure_ascii=False)
     if form == "json":
@@ -112,7 +112,7 @@ def format_documents(documents: Sequence[object], form: str, struct: str) -> str
 
 
 def render_document(template: str, document: object, struct: str) -> str:
-    """Render a template for a JSON document, whose type is one of ``STRUCTS``. Raises CtlError."""
+    """Render a Go template for a JSON document, treating it as the Docker struct named ``struct``. Raises CtlError."""
     with suppress(CtlError):
         return render(template, _decode(document, struct, has_aliases=False))
     with suppress(CtlError):
@@ -122,7 +122,7 @@ def render_document(template: str, document: object, struct: str) -> str:
 
 
 def _decode(value: Any, kind: str, has_aliases: bool) -> object:
-    """Convert a JSON value to a type. With ``has_aliases``, structs also have their fields by the JSON's names."""
+    """Convert a JSON value to the Go type ``kind``. With ``has_aliases``, struct fields also keep their JSON names."""
     if kind.startswith("*") and value is None:
         return NilPointer()
     if kind.startswith("[]"):
@@ -161,7 +161,7 @@ def _decode_struct(document: dict[str, Any], kind: str, has_aliases: bool) -> St
 
 
 def decode_time(text: str) -> Time:
-    """Convert a time in the format of RFC 3339. The engine's times are in UTC."""
+    """Convert an RFC 3339 time in UTC to a value that prints like Go's time.Time."""
     text = re.sub(r"\.0+Z|(\.\d*?)0+Z", r"\1Z", text)
     time = Time(text.replace("T", " ").replace("Z", " +0000 UTC"))
     time.json_text = text
