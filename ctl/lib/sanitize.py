@@ -15,12 +15,12 @@ _ESCAPES = {
 
 
 def printable(text: str) -> str:
-    """``text`` without control characters other than tabs and line feeds."""
+    """Escape all control characters except tabs and newlines."""
     return text if text.isprintable() else text.translate(_ESCAPES)
 
 
 def cell(text: str) -> str:
-    """``text`` as a table cell: its first line, with dots in place of all others, like kubectl."""
+    """Make text fit in a table cell. As in kubectl, everything after the first line is replaced with ``...``."""
     if text.isprintable():
         return text
     end = min((at for char in BREAKS if (at := text.find(char)) >= 0), default=None)

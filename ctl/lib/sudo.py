@@ -15,7 +15,7 @@ PRESERVED_VARIABLES = ("KNARR_STATE_DIR", "CONTAINER_RUNTIME_ENDPOINT")
 
 
 def caller(environment: Mapping[str, str] | None = None) -> int | None:
-    """The UID of the user who ran ``sudo ctl``; None without sudo, and in a root shell that was opened by sudo."""
+    """Return the UID of the user who ran ``sudo ctl``, or None if ctl was run without sudo or from a root shell."""
     environment = os.environ if environment is None else environment
     uid = environment.get("SUDO_UID", "")
     command = environment.get("SUDO_COMMAND", "").split()
@@ -25,8 +25,10 @@ def caller(environment: Mapping[str, str] | None = None) -> int | None:
 
 
 def with_sudo(words: Sequence[str]) -> str:
-    """A command line that runs ``ctl words...`` as root. It has the path of this program, because a virtual environment
-    is not on root's PATH."""
+    """Return the shell command that runs ctl with these arguments under sudo.
+
+    It uses ctl's absolute path, because a virtual environment is not on root's PATH.
+    """
     import shlex
     import shutil
     from pathlib import Path
@@ -39,7 +41,7 @@ def with_sudo(words: Sequence[str]) -> str:
 
 
 def as_typed(words: Sequence[str]) -> str:
-    """``ctl words...`` as the user would type it: with sudo if they used it now."""
+    """Return a ctl command line to suggest to the user, with sudo if the current command was run with sudo."""
     import shlex
 
     return shlex.join(["ctl", *words]) if caller() is None else with_sudo(words)

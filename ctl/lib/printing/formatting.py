@@ -1,4 +1,4 @@
-"""Formats output like crictl: tables, ages, sizes and JSON. Pure, except for the functions that print."""
+"""Formats and prints tables, ages, sizes and JSON as crictl does."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """A table like crictl's."""
+    """Format rows as a table in crictl's style."""
     return render_table((), rows, CRICTL)
 
 
@@ -32,7 +32,7 @@ def short_id(text: str) -> str:
 
 
 def ago(created_ns: int) -> str:
-    """How long ago, in one unit, worded like docker and crictl."""
+    """Format a time as Docker does, for example ``5 minutes ago``."""
     return human_duration(time.time() - created_ns / 1e9) + " ago"
 
 
@@ -46,7 +46,7 @@ def human_size(size: float, precision: int = 4) -> str:
 
 
 def timestamp(nanoseconds: int) -> str:
-    """A time in RFC 3339 format, local, without trailing zeros; Go's zero time for 0."""
+    """Format a time as RFC 3339 in the local time zone. The value 0 becomes Go's zero time."""
     if nanoseconds == 0:
         return "0001-01-01T00:00:00Z"
     seconds, fraction = divmod(nanoseconds, 1_000_000_000)
@@ -72,8 +72,7 @@ def to_dict(message: Message) -> dict[str, Any]:
 
 
 def fields_set(message: Message) -> dict[str, Any]:
-    """A message in the form in which crictl prints handlers and features: with the field names of its definition,
-    without unset fields."""
+    """Convert a protobuf message to a dict, keeping the .proto field names and omitting unset fields."""
     from google.protobuf.json_format import MessageToDict
 
     return MessageToDict(message, preserving_proto_field_name=True)
@@ -108,7 +107,7 @@ def print_data(data: object, form: str, sort: bool = False) -> None:
 
 
 def print_statuses(statuses: Sequence[dict[str, Any]], form: str) -> None:
-    """Print the documents of inspect: a single one as it is, several as a list."""
+    """Print the results of an inspect command, wrapped in a list unless there is exactly one result."""
     print_data(statuses[0] if len(statuses) == 1 else list(statuses), form, sort=True)
 
 

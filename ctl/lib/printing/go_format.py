@@ -11,12 +11,12 @@ from knarr.ctl.lib.printing.go_values import Duration, NilPointer, Struct, type_
 from knarr.formats.units import format_duration
 
 VERB = re.compile(r"%([-+# 0]*)(?:\[(\d+)\])?(\*|\d*)(?:\.(\*|\d*))?(?:\[(\d+)\])?(.?)", re.DOTALL)
-"""Flags, the index of an argument, width, precision, again an index, and the verb."""
+"""Matches a Printf directive, capturing its flags, argument indexes, width, precision and verb."""
 ESCAPES = dict(zip("\a\b\f\n\r\t\v\\", "abfnrtv\\", strict=True))
 
 
 def sprint(*values: object) -> str:
-    """``fmt.Sprint``: a space separates two values if neither is a string."""
+    """Format values like Go's ``fmt.Sprint``, which puts a space between two values if neither is a string."""
     parts = []
     for at, value in enumerate(values):
         is_separated = at > 0 and not isinstance(value, str) and not isinstance(values[at - 1], str)
@@ -25,7 +25,7 @@ def sprint(*values: object) -> str:
 
 
 def sprintf(form: str, *values: object) -> str:
-    """``fmt.Sprintf``. As in Go, a wrong verb or number of arguments is reported in the text."""
+    """Format values like Go's ``fmt.Sprintf``. As in Go, bad verbs and argument counts are reported in the output."""
     position = 0
     is_indexed = False
 
@@ -65,7 +65,7 @@ def _with_type(value: object) -> str:
 
 
 def _format(value: object, verb: str, flags: str = "", width: int = 0, precision: int | None = None) -> str:
-    """One value. The verb applies to each element of a list or map."""
+    """Format one value with a Printf verb. For a list or map, the verb applies to each element."""
 
     def element(item: object) -> str:
         if item is None:
@@ -115,7 +115,7 @@ def _string(text: str, verb: str, flags: str) -> str | None:
 
 
 def _number(value: float, verb: str, flags: str, width: int, precision: int | None) -> str | None:
-    """A number, with its sign before the zeros that pad it. None if the verb is not for its type."""
+    """Format a number with a Printf verb, or return None if the verb does not apply to its type."""
     if isinstance(value, int) and verb in "cqU":
         char = chr(value) if 0 <= value <= 0x10FFFF else "\ufffd"
         return {"c": char, "q": quote(char, "'"), "U": f"U+{value:04X}"}[verb]
@@ -136,7 +136,7 @@ def _number(value: float, verb: str, flags: str, width: int, precision: int | No
 
 
 def _shortest(value: float, letter: str) -> str:
-    """The fewest digits that identify the number, with an exponent if it is large or small."""
+    """Format a float with as few digits as possible, using an exponent for very large or small values."""
     number = Decimal(repr(value)).normalize()
     if -4 <= number.adjusted() < 6:
         return format(number, "f")
@@ -144,7 +144,7 @@ def _shortest(value: float, letter: str) -> str:
 
 
 def quote(text: str, mark: str = '"', is_ascii: bool = False) -> str:
-    """A string literal of Go."""
+    """Quote ``text`` as a Go string literal."""
 
     def escape(char: str) -> str:
         if char == mark or char in ESCAPES:
@@ -160,7 +160,7 @@ def quote(text: str, mark: str = '"', is_ascii: bool = False) -> str:
 
 
 def unquote(literal: str) -> str:
-    """The text of a string or character literal of Go. Raises ValueError for an unknown escape sequence."""
+    """Decode a Go string or character literal. Raises ValueError for an unknown escape sequence."""
     letters = {letter.encode(): char.encode() for char, letter in ESCAPES.items()} | {b'"': b'"', b"'": b"'"}
 
     def unescape(match: re.Match[bytes]) -> bytes:

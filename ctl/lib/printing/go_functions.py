@@ -19,7 +19,7 @@ Functions = Mapping[str, Callable[..., object]]
 
 
 def show(value: object) -> str:
-    """Format a value as an action prints it. Unlike ``print``, an action follows a pointer."""
+    """Format a value as ``{{.}}`` prints it in a Go template, which dereferences pointers."""
     if isinstance(value, Struct):
         return sprint(value).removeprefix("&")
     return "<no value>" if value is None else sprint(value)

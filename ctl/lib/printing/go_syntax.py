@@ -15,10 +15,10 @@ LITERAL = r""""(?:[^"\\\n]|\\.)*"|`[^`]*`|'(?:[^'\\\n]|\\.)+'"""
 ACTION = re.compile(rf"\{{\{{(-\s)?(?:/\*.*?\*/|((?:{LITERAL}|[^\"`'])*?))(\s-)?\}}\}}", re.DOTALL)
 NUMBER = r"[-+]?\.?\d(?:[eE][-+]|[\w.])*"
 FIELDS = r"(?:\.[^\W\d][\w-]*)"
-"""Unlike Go, this allows a hyphen in the name of a field."""
+"""The pattern for a field access such as ``.Name``. Unlike Go, it allows hyphens in the name."""
 KEYWORD = re.compile(r"\s*(if|range|with|define|block|template|break|continue|else|end)(?=[\s.(]|$)")
 TOKEN = re.compile(rf"{LITERAL}|{NUMBER}|(?:\)|\$\w*|\w+){FIELDS}*|{FIELDS}+|:=|\S")
-"""The fields after a variable or a closing parenthesis belong to its token, as in ``).B``."""
+"""Matches one token in a template action. Trailing field accesses are part of the token, as in ``$x.A`` or ``).B``."""
 SEPARATORS = ("(", "|", ",", ":=", "=")
 CONSTANTS = {"true": True, "false": False, "nil": None}
 
@@ -36,7 +36,7 @@ class Function(NamedTuple):
 
 
 class Lookup(NamedTuple):
-    """A chain of fields, which may be empty. It starts at the dot, at a variable, or at a pipeline in parentheses."""
+    """A chain of field accesses that starts at the dot, a variable or a parenthesized pipeline."""
 
     start: "str | Pipeline"
     fields: Sequence[str]
@@ -46,7 +46,7 @@ Operand = Constant | Function | Lookup
 
 
 class Pipeline(NamedTuple):
-    """``$a, $b := command | command``. With ``=`` instead of ``:=``, it changes variables that already exist."""
+    """A template pipeline such as ``$a, $b := command | command``. ``is_assignment`` is true for ``=``."""
 
     commands: Sequence[Sequence[Operand]] = ()
     variables: Sequence[str] = ()
@@ -54,7 +54,7 @@ class Pipeline(NamedTuple):
 
 
 class Action(NamedTuple):
-    """``{{keyword "name" pipeline}}body{{else}}otherwise{{end}}``. A plain pipeline has no keyword."""
+    """A template action such as ``{{if pipeline}}body{{else}}otherwise{{end}}``. A plain pipeline has no keyword."""
 
     keyword: str
     pipeline: Pipeline = Pipeline()
@@ -91,7 +91,7 @@ def parse(template: str, functions: Container[str]) -> Template:
 
 
 def _split(template: str) -> Iterator[str | _Tag]:
-    """Yield the texts, with ``{{-`` and ``-}}`` applied, and the tags between them. Comments are omitted."""
+    """Split a template into literal text and ``{{...}}`` tags, applying whitespace trimming and dropping comments."""
     at = 0
     trims = False
     while True:
@@ -134,7 +134,10 @@ class _Parser:
         self._variables = ["$"]
 
     def nodes(self, is_in_range: bool, is_top_level: bool = False) -> tuple[Nodes, _Tag | None]:
-        """Return the nodes up to ``{{else}}`` or ``{{end}}``, and that tag. It is None at the end of the template."""
+        """Parse up to the next ``{{else}}`` or ``{{end}}``.
+
+        Return the nodes and the closing tag, or None at the end.
+        """
         nodes: list[str | Action] = []
         for part in self._parts:
             if isinstance(part, str):
@@ -199,7 +202,7 @@ class _Parser:
         return pipeline
 
     def _pipeline(self, tokens: Tokens, is_range: bool = False) -> Pipeline:
-        """Take the tokens up to a closing parenthesis, or all of them."""
+        """Parse a pipeline, consuming tokens up to a closing parenthesis or the end of the action."""
         pattern = r"(\$\w* , )?\$\w* :?=" if is_range else r"\$\w* :?="
         match = re.match(pattern, " ".join(tokens))
         declaration = [tokens.popleft() for _ in match[0].split()] if match else []

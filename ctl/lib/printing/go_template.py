@@ -17,10 +17,10 @@ from knarr.ctl.lib.printing.go_syntax import Action, Constant, Function, Nodes, 
 from knarr.ctl.lib.printing.go_values import Fields, NilPointer, Port, Struct, type_of
 
 Scope = ChainMap[str, Any]
-"""The variables by their names, those of the innermost block first. ``.`` is the current value, and ``$`` the root."""
+"""The template variables in scope, innermost block first. ``.`` is the current value, and ``$`` is the root."""
 
 LOGICAL_FUNCTIONS = ("and", "or")
-"""The renderer implements these itself, because they evaluate only the arguments that they need."""
+"""The template functions that the renderer implements itself, because they short-circuit."""
 
 
 @lru_cache(maxsize=8)  # a list command renders one template for each row
@@ -49,7 +49,7 @@ def execute(template: str, root: object, write: Callable[[str], object], functio
 
 
 class _Renderer:
-    """Executes nodes. A method that runs nodes returns ``break`` or ``continue`` until a ``range`` has handled it."""
+    """Executes a parsed template. ``break`` and ``continue`` propagate to the enclosing ``range`` as return values."""
 
     def __init__(self, definitions: Mapping[str, Nodes], write: Callable[[str], object], functions: Functions) -> None:
         self._definitions = definitions
@@ -97,7 +97,7 @@ class _Renderer:
         return self._run(node.otherwise, scope) if is_empty else ""
 
     def _pipeline(self, pipeline: Pipeline, scope: Scope) -> object:
-        """Evaluate the commands. Each one gets the value of the one before as its last argument."""
+        """Evaluate a pipeline, passing each command's result to the next command as its last argument."""
         value = None
         for number, (first, *arguments) in enumerate(pipeline.commands):
             if first == Constant(None):
@@ -132,7 +132,7 @@ class _Renderer:
 
 
 def _first_or_last(values: Iterable[object], truth: bool) -> object:
-    """Return the first value that is true or false, as ``truth`` requests, or else the last value."""
+    """Return the first value whose truthiness equals ``truth``, or else the last value."""
     value = None
     for value in values:
         if bool(value) == truth:

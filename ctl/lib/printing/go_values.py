@@ -9,7 +9,7 @@ from typing import Any
 
 
 class Fields(dict[str, Any]):
-    """A map in which a missing key has no value. For such a key, the function ``index`` returns ``zero``."""
+    """A Go map in which missing keys are allowed. The ``index`` function returns ``zero`` for a missing key."""
 
     zero: object = None
     key_type: type = str
@@ -40,7 +40,7 @@ class NilPointer:
 
 
 class Struct:
-    """A struct with these ``fields``, whose JSON has ``json_fields``. A field that is callable is a method."""
+    """A Go struct, with its fields under their Go names and their JSON names. Callable fields act as methods."""
 
     def __init__(self, fields: Mapping[str, Any], json_fields: Mapping[str, Any], is_pointer: bool = False) -> None:
         self.fields = fields
@@ -53,11 +53,11 @@ class Struct:
 
 
 class Int64(int):
-    """An ``int64``. A plain ``int`` is Go's ``int``; the name of the type shows in the output of ``printf``."""
+    """Go's ``int64``, which is distinct from ``int`` because ``printf`` can show a value's type."""
 
 
 class Byte(int):
-    """An element of a string."""
+    """Go's ``uint8``, the result of indexing a string."""
 
 
 class Duration(int):

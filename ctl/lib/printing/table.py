@@ -18,9 +18,9 @@ KUBECTL, DOCKER, CRICTL = 6, 10, 20
 
 
 def render(header: Sequence[str], rows: Sequence[Sequence[str]], min_width: int = KUBECTL) -> str:
-    """The table as text, each line ended by a newline; an empty ``header`` prints none.
+    """Format a table as text. If ``header`` is empty, no header line is printed.
 
-    Like kubectl's tab writer, this pads the last column but one even if the last one is empty.
+    As in kubectl, the second-to-last column is padded even if the last column is empty.
     """
     lines = [list(map(one_line, line)) for line in ([header, *rows] if header else rows)]
     columns = max(map(len, lines), default=0)
@@ -30,13 +30,13 @@ def render(header: Sequence[str], rows: Sequence[Sequence[str]], min_width: int 
 
 
 class StreamingTable:
-    """A table to which rows are added after it was printed. They are aligned with its first rows."""
+    """A table that is printed incrementally, using the column widths of its first rows."""
 
     def __init__(self) -> None:
         self.widths: list[int] = []
 
     def text(self, lines: Sequence[Sequence[str]]) -> str:
-        """The next lines, each ended by a newline."""
+        """Format the next batch of rows."""
         lines = [list(map(one_line, line)) for line in lines]
         if not self.widths:
             columns = max((len(line) for line in lines), default=0)

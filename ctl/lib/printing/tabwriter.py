@@ -25,7 +25,7 @@ def layout(lines: Sequence[str], gap: int = GAP, min_width: int = 0) -> str:
 
 
 def _measure(cells: Sequence[list[str]], widths: list[list[int]], start: int, end: int, column: int) -> None:
-    """Find the blocks of ``column`` in lines [start, end), and in each the blocks of the next column."""
+    """Compute the width of ``column`` for each run of consecutive lines, and then recurse into the next column."""
     at = start
     while at < end:
         if len(cells[at]) - 1 <= column:

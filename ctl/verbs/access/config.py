@@ -20,7 +20,7 @@ FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""
 
 EMPTY = {"apiVersion": "v1", "clusters": None, "contexts": None, "current-context": "", "kind": "Config", "users": None}
-"""What a missing file stands for, and what a new file starts with."""
+"""An empty kubeconfig, used when the file does not exist yet."""
 
 HIDDEN = {
     **dict.fromkeys(("token", "password", "id-token", "refresh-token", "client-secret", "access-token"), "REDACTED"),
@@ -42,7 +42,7 @@ def config_source(context: Context) -> Source:
 
 
 def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
-    """Change the config with ``change``; returns the changed file. Raises CtlError."""
+    """Apply ``change`` to the kubeconfig, and return the path of its primary file. Raises CtlError."""
     from knarr.ctl.client.kubeconfig import change_merged
 
     def edit(config: dict[str, Any]) -> None:
@@ -87,7 +87,7 @@ def view(
 
 
 def minify_config(config: dict[str, Any], name: str) -> dict[str, Any]:
-    """The config with only what the context ``name`` needs. Raises CtlError. Pure."""
+    """Reduce a kubeconfig to one context with its cluster and user. Raises CtlError."""
     if (current := entries(config, "contexts").get(name)) is None:
         raise CtlError("current-context must exist in order to minify")
     names = {"contexts": name, "clusters": current.get("cluster"), "users": current.get("user")}
@@ -99,7 +99,7 @@ def minify_config(config: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 def flatten_config(config: Any, directory: Path) -> Any:
-    """The config with the content of the files that it names. Paths are relative to ``directory``."""
+    """Embed a kubeconfig's certificate and key files, resolving relative paths against ``directory``."""
     if isinstance(config, list):
         return [flatten_config(item, directory) for item in config]
     if not isinstance(config, dict):
@@ -114,7 +114,7 @@ def _embed_file(key: str, value: Any, directory: Path) -> tuple[str, Any]:
 
 
 def without_secrets(config: object) -> Any:
-    """A config without secrets, with kubectl's placeholders. Pure."""
+    """Replace the secrets in a kubeconfig with kubectl's placeholders, such as ``REDACTED``."""
     if isinstance(config, list):
         return [without_secrets(item) for item in config]
     if not isinstance(config, dict):

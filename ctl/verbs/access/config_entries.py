@@ -16,7 +16,7 @@ from knarr.storage.user_files import read_file
 EXEC_API_VERSION = "client.authentication.k8s.io/v1"
 """The current API version of exec credentials. Its entries must set interactiveMode."""
 BOOLEANS = ("insecure-skip-tls-verify", "disable-compression")
-"""The boolean fields."""
+"""The kubeconfig fields whose values are booleans."""
 
 
 def _print_names(context: Context, section: str) -> None:
@@ -82,8 +82,10 @@ def rename_context(context: Context, old: str = cli.argument(), new: str = cli.a
 
 
 def _parse_property(config: dict[str, Any], text: str) -> tuple[str, str, str]:
-    """Section, entry and field of ``users.ann.token``. The name of an entry that exists may have dots. Raises
-    CtlError."""
+    """Split a path such as ``users.ann.token`` into section, entry name and field. Raises CtlError.
+
+    The names of existing entries may contain dots.
+    """
     section, _, rest = text.partition(".")
     if section not in ("clusters", "users", "contexts") or not rest:
         raise CtlError(f'"{text}" is not a property: use current-context, or SECTION.NAME.FIELD as in users.ann.token')
@@ -117,7 +119,7 @@ def set_(
 
 
 def _convert_value(field: str, text: str, is_raw: bool) -> object:
-    """The value of a field. Raises CtlError."""
+    """Convert a command-line value to the type of a kubeconfig field. Raises CtlError."""
     if field in BOOLEANS:
         if text not in ("true", "false"):
             raise CtlError(f"{field} must be true or false, not {text!r}")
@@ -154,7 +156,7 @@ def unset(context: Context, path: str = cli.argument(metavar="PROPERTY")) -> Non
 
 
 def _file(field: str, path: str, embeds: bool) -> Iterator[tuple[str, Any]]:
-    """The fields for a file with a certificate or key. The other one of the two is removed."""
+    """Yield updates that set either ``FIELD`` to a file's path or ``FIELD-data`` to its content, and clear the other."""
     if not path:
         return
     file = Path(path).expanduser().absolute()

@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 async def write_each(
     targets: Iterable[Any], write: Callable[[Any], Awaitable[tuple[Any, str]]], output_format: str, dry_run: str
 ) -> None:
-    """Call ``write`` for each target. It returns the written object, and a word for what was done ("": nothing).
+    """Call ``write`` for each target, and print the results. API errors are reported without stopping the loop.
 
-    Results are printed immediately. Documents are printed at the end, several as one List. Raises what ``for_each``
-    raises.
+    ``write`` returns the object and a verb such as "created", or "" to print nothing. With ``-o``, all objects are
+    printed together at the end. Raises Failure if any write was rejected, or Unavailable at once if the server is
+    unreachable.
     """
     parsed = parse_output(output_format)
     written = []
@@ -49,8 +50,7 @@ async def write_local(
     recursive: bool,
     **which: object,
 ) -> None:
-    """Call ``edit`` for each object in ``files``, as ``--local`` asks for, and print the results. Raises CtlError if
-    there are no files."""
+    """Implement ``--local`` by editing the objects in ``files`` and printing them. Raises CtlError without files."""
     from knarr.ctl.client.objects.manifests import read_objects
 
     if not files:
