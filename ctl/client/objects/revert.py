@@ -5,6 +5,7 @@ field still has the value that the change set. Otherwise the field was modified 
 """
 
 from collections.abc import Mapping
+from copy import deepcopy
 from typing import Any
 
 USER_METADATA = ("labels", "annotations", "finalizers")
@@ -67,4 +68,10 @@ def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
     result = {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
     if data.get("kind") == "Pod":
         result["spec"] = {key: value for key, value in data["spec"].items() if key != "nodeName"}
+    if (data.get("apiVersion"), data.get("kind")) == ("batch/v1", "Job") and not data["spec"].get("manualSelector"):
+        # The server generates these from the Job's UID, and rejects those of the previous Job.
+        spec = result["spec"] = deepcopy(data["spec"])
+        spec.pop("selector", None)
+        for label in ("controller-uid", "batch.kubernetes.io/controller-uid"):
+            spec["template"].get("metadata", {}).get("labels", {}).pop(label, None)
     return result
