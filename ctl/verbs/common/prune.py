@@ -32,7 +32,7 @@ DEFAULT_PRUNE_KINDS = (
 
 @dataclass(frozen=True)
 class Deletion:
-    """How to delete objects: the values of ``knarr.ctl.lib.parsing.flags.deletion``."""
+    """The values of the deletion flags ``--cascade``, ``--grace-period``, ``--wait`` and ``--timeout``."""
 
     cascade: str = "background"
     grace_period: int = -1
@@ -40,12 +40,11 @@ class Deletion:
     timeout: str = "0s"
 
     def given_flags(self) -> dict[str, bool]:
-        """For each flag, whether it differs from its default."""
+        """Map each flag's name to whether its value differs from the default."""
         return {f"--{name.replace('_', '-')}": value != getattr(Deletion, name) for name, value in vars(self).items()}
 
     async def delete(self, client: Client, obj: "ApiObject", waits: bool = False) -> None:
-        """Delete the object with the name of ``obj``, if there is one. ``waits``: return when it is gone. Raises
-        CtlError if it is not gone in time."""
+        """Delete the object if it exists. With ``waits`` or ``--wait``, wait until it is gone, or raise CtlError."""
         name, namespace = obj.metadata.name, obj.metadata.namespace
         grace_s = None if self.grace_period < 0 else self.grace_period
         try:
@@ -72,9 +71,9 @@ async def prune_objects(
     output_format: str,
     rules: Deletion,
 ) -> None:
-    """Delete the objects that were applied once, match ``selector`` and are not among ``applied``.
+    """Delete previously applied objects that match ``selector`` and are not in ``applied``.
 
-    ``has_namespace``: the user specified a namespace, so only objects in it may be deleted.
+    If the user specified a namespace (``has_namespace``), cluster-scoped objects are never deleted.
     """
     applied_uids = {obj.metadata.uid for obj in applied}
     namespaces = sorted({obj.metadata.namespace for obj in applied} - {""})

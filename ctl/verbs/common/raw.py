@@ -16,7 +16,7 @@ from knarr.storage.user_files import read_file
 
 
 def send_raw(context: Context, method: str, path: str, files: Sequence[str]) -> None:
-    """Send a file (``-`` is stdin), if there is one, to ``path``, and print the response. Raises as ``print_raw``."""
+    """Send a request to ``path`` with an optional file as its body, and print the response."""
     if len(files) > 1 or any("://" in name for name in files):
         raise CtlError("--raw can only use a single local file or stdin")
     body = b"".join(read_stdin() if name == "-" else read_file(name) for name in files)

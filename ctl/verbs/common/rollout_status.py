@@ -14,8 +14,7 @@ REVISION = "deployment.kubernetes.io/revision"
 
 
 def progress(obj: Any) -> tuple[str, bool]:
-    """A message about what remains to be done, and whether the rollout is complete. Raises CtlError if it cannot
-    succeed."""
+    """Return a rollout's status message and whether the rollout is complete. Raises CtlError if it has failed."""
     kind = obj.DESCRIPTOR.name
     if kind != "Deployment" and obj.spec.updateStrategy.type != "RollingUpdate":
         raise CtlError(f"rollout status is only available for RollingUpdate strategy type: {obj.metadata.name}")

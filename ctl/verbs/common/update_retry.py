@@ -12,9 +12,9 @@ ATTEMPTS = 5
 async def update(
     client: Client, kind: Kind, name: str, namespace: str, edit: Callable[[Any], None], dry_run: str = "none"
 ) -> tuple[Any, bool]:
-    """Apply ``edit``, which changes the object in place. Returns the object and whether it changed.
+    """Fetch an object, modify it in place with ``edit``, and update it, retrying on conflicts.
 
-    ``dry_run`` is the value of the flag. Raises ApiError, and whatever ``edit`` raises.
+    Return the object and whether it changed. Raises ApiError.
     """
     for last in (*[False] * (ATTEMPTS - 1), True):
         obj = await client.get(kind.message, name, namespace=namespace if kind.namespaced else "")

@@ -18,9 +18,9 @@ EXIT_STATUS_TIMEOUT_S = 5.0
 async def attach_or_print_log(
     client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool, stays: bool = False
 ) -> int:
-    """Attach to the container's process, or print its log if it has exited; returns its exit code.
+    """Attach to a container, or print its log if it has already exited, and return its exit code.
 
-    See ``attach_to`` for ``stays``. Raises ApiError and CtlError.
+    If ``stays`` is set, EOF on stdin does not detach. Raises ApiError or CtlError.
     """
     meta = pod.metadata
     try:
@@ -41,7 +41,7 @@ async def attach_or_print_log(
 
 
 async def wait_until_started(client: Client, pod: core.Pod, container: str) -> None:
-    """Return when the container runs or has run. Raises CtlError after the deadline."""
+    """Wait until the container is running or has terminated. Raises CtlError on a timeout."""
     name, namespace = pod.metadata.name, pod.metadata.namespace
 
     def has_started(pod: core.Pod | None) -> bool:
@@ -61,5 +61,5 @@ def _states(pod: core.Pod | None, container: str) -> list[core.ContainerState]:
 
 
 def _exit_codes(pod: core.Pod | None, container: str) -> list[int]:
-    """The exit codes of the container's runs, the last one first."""
+    """Return the exit codes in the container's current and previous states, newest first."""
     return [state.terminated.exitCode for state in _states(pod, container) if state.HasField("terminated")]

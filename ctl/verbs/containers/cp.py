@@ -76,14 +76,14 @@ async def cp(
 
 
 class _Container(NamedTuple):
-    """The container in which commands run."""
+    """Runs the commands that ``ctl cp`` needs in a pod's container."""
 
     client: Client
     pod: core.Pod
     name: str
 
     async def run(self, *command: str, source: BinaryIO | None = None, sink: BinaryIO | None = None) -> tuple[int, str]:
-        """Run a command; returns its exit code and stderr."""
+        """Run a command in the container, and return its exit code and stderr."""
         return await exec_with_files(self.client, self.pod, self.name, [*command], source, sink or io.BytesIO())
 
     async def tar(self, *flags: str, source: BinaryIO | None = None, sink: BinaryIO | None = None) -> None:
@@ -96,8 +96,7 @@ class _Container(NamedTuple):
 
 
 async def _download(files: _Container, path: str, target: Path) -> None:
-    """Copy from the container. The files of a directory go into ``target``. A single file goes into ``target`` if that
-    is a directory, else it gets that name."""
+    """Copy a file, or the contents of a directory, from the container to ``target``."""
     remote = PurePosixPath(path)
     with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
         await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
@@ -122,9 +121,9 @@ def _unpack_all(directory: Path, archive: BinaryIO) -> None:
 
 
 def unpack_files(directory: Path, archive: BinaryIO) -> None:
-    """Unpack only files and directories into an empty directory. Raises CtlError.
+    """Unpack only the regular files and directories of an archive into an empty directory. Raises CtlError.
 
-    Without links no path can lead out of it, so this does not need Linux's openat2.
+    Skipping links keeps paths from escaping the directory on systems without Linux's openat2.
     """
     archive.seek(0)
     try:
@@ -145,8 +144,10 @@ def unpack_files(directory: Path, archive: BinaryIO) -> None:
 
 
 async def _upload(files: _Container, source: str, path: str, flags: Sequence[str]) -> None:
-    """Copy to the container: into ``path`` if that is a directory, else under that name. Of ``DIRECTORY/.``, only the
-    contents go into a directory."""
+    """Copy a local file or directory to ``path`` in the container, or into ``path`` if it is a directory.
+
+    For a source of the form ``DIRECTORY/.``, only the directory's contents are copied.
+    """
     local = Path(source)
     remote = PurePosixPath(path)
     if not local.exists():

@@ -16,7 +16,7 @@ from knarr.ctl.verbs.containers.attach_session import attach_or_print_log, wait_
 from knarr.protos.k8s import core_v1_pb2 as core
 
 LETTERS = "bcdfghjklmnpqrstvwxz2456789"
-"""The characters of generated names. They form no words."""
+"""The characters for random name suffixes. Vowels are excluded so that no words appear."""
 
 
 @cluster_command(in_loop=True)

@@ -45,7 +45,7 @@ async def logs(
     limit: int | None,
     insecure_skip_tls_verify_backend: bool,
 ) -> None:
-    """The full path of ``knarr.ctl.verbs.fastpath.logs``."""
+    """Run ``ctl logs`` with the full API client, for the cases that the fast path does not handle."""
     if bool(words) == bool(selector) or len(words) > 2:
         raise CtlError("expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]', or -l LABELS")
     if since and since_time:

@@ -24,7 +24,7 @@ LOOPBACK = ("127.0.0.1", "::1")
 
 @dataclass(frozen=True)
 class Forward:
-    """A local port (0: any free one; None: the same number) and the port of the pod or service, by number or name."""
+    """A port to forward. ``local`` is 0 to pick any free port, or None to use the remote port's number."""
 
     local: int | None
     remote: int | str

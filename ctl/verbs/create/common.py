@@ -43,10 +43,12 @@ def create_objects(
     saves: bool = False,
     documents: Sequence[dict[str, Any]] = (),
 ) -> None:
-    """Create all objects and print the result for each. If the server rejects one, continue, and then raise Failure.
+    """Create the objects and print each result. If any is rejected, continue with the rest and then raise Failure.
 
-    ``mode`` is the value of ``--dry-run``; with "client" no server is needed. ``saves``: as for ``--save-config``.
-    ``documents``: the JSON of objects that were read from files.
+    Args:
+        mode: the value of ``--dry-run``.
+        saves: whether ``--save-config`` was given.
+        documents: the original JSON of the objects, if they were read from files.
     """
     if saves:
         from knarr.control.commands.apply import set_last_applied

@@ -85,7 +85,7 @@ def append_hash(obj: core.ConfigMap | core.Secret) -> None:
 
 
 def entries(literals: Sequence[str], files: Sequence[str], env_files: Sequence[str]) -> dict[str, bytes]:
-    """The entries that the flags describe, by key. Raises CtlError if a file cannot be read or a key occurs twice."""
+    """Collect ConfigMap or Secret data from the ``--from-*`` flags. Raises CtlError for bad files or duplicate keys."""
     if env_files and (literals or files):
         raise CtlError("--from-env-file cannot be combined with --from-file or --from-literal")
     data: dict[str, bytes] = {}
@@ -117,7 +117,7 @@ def _files(texts: Sequence[str]) -> Iterable[tuple[str, bytes]]:
 
 
 def _lines(names: Sequence[str]) -> Iterable[tuple[str, bytes]]:
-    """Read env files like kubectl: a key without a value takes it from the environment."""
+    """Yield the entries of env files. As in kubectl, a bare key takes its value from the environment."""
     for name in names:
         try:
             lines = list(env_lines(_content(Path(name))))

@@ -36,7 +36,7 @@ def _split_commas(texts: Sequence[str]) -> list[str]:
 
 
 def _rules(verbs: Sequence[str], resources: Sequence[str], names: Sequence[str]) -> Iterator[rbac.PolicyRule]:
-    """A rule per API group."""
+    """Yield one PolicyRule for each API group among the resources."""
     if not _split_commas(verbs):
         raise CtlError("at least one verb must be specified")
     if not _split_commas(resources):
@@ -57,7 +57,7 @@ def _verbs(texts: Sequence[str]) -> list[str]:
 
 
 def _resource(word: str) -> tuple[str, str]:
-    """(API group, plural) of ``deployments.apps`` or ``pods/log``. Raises CtlError."""
+    """Resolve ``deployments.apps`` or ``pods/log`` to an API group and a resource name. Raises CtlError."""
     name, slash, subresource = word.partition("/")
     if name.partition(".")[0] == "*":
         return name.partition(".")[2], "*" + slash + subresource
@@ -131,7 +131,7 @@ Binding = TypeVar("Binding", rbac.RoleBinding, rbac.ClusterRoleBinding)
 def _bind(
     binding: Binding, roles: dict[str, str], users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
 ) -> Binding:
-    """Fill in a binding. ``roles`` has the given name for each kind of role; exactly one must be set."""
+    """Set a binding's role and subjects. ``roles`` maps role kinds to names, and exactly one name must be set."""
     specified = [(kind, name) for kind, name in roles.items() if name]
     if len(specified) != 1:
         raise CtlError(f"exactly one of {' and '.join('--' + kind.lower() for kind in roles)} must be specified")
@@ -143,7 +143,7 @@ def _bind(
 def subjects_of(
     users: Sequence[str], groups: Sequence[str], accounts: Sequence[str], default_namespace: str = ""
 ) -> list[rbac.Subject]:
-    """The subjects that the options name. Raises CtlError."""
+    """Build RBAC subjects from ``--user``, ``--group`` and ``--serviceaccount``. Raises CtlError."""
     subjects = [rbac.Subject(apiGroup=GROUP, kind="User", name=name) for name in users]
     subjects += [rbac.Subject(apiGroup=GROUP, kind="Group", name=name) for name in groups]
     for account in accounts:

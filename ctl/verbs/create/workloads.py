@@ -19,7 +19,7 @@ from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 from knarr.rpc import blocking_client
 
 MANUAL = {"cronjob.kubernetes.io/instantiate": "manual"}
-"""The annotation of jobs that a user created from a CronJob, not its schedule."""
+"""The annotation that marks a Job as created manually from a CronJob."""
 
 words_after_dashes = cli.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 

@@ -1,4 +1,4 @@
-"""``ctl apply``: its flags, and the fast path (the server does the merge). See ``knarr.ctl.verbs.manifests.apply``."""
+"""The flags of ``ctl apply``, and a fast path in which the API server merges the manifests."""
 
 from __future__ import annotations
 
