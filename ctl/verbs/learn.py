@@ -69,7 +69,7 @@ async def _selects_disk(client: Client, namespace: str) -> bool:
 
 
 async def _nodes_of_far_deployment(client: Client, namespace: str) -> list[core.Node]:
-    """The ready nodes with ready pods of the deployment far."""
+    """Return the ready nodes that run ready pods of the Deployment named ``far``."""
     pods = (await client.list(core.Pod, namespace, label_selector="app=far")).items
     names = {pod.spec.nodeName for pod in pods if pod_is_ready(pod) and not pod.metadata.HasField("deletionTimestamp")}
     nodes = (await client.list(core.Node)).items

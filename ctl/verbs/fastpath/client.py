@@ -17,16 +17,19 @@ if TYPE_CHECKING:
 TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
-"""The trailer that is present in all errors from a server, but not in connection errors."""
+"""The gRPC trailer that distinguishes API server errors from connection errors."""
 GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path", "given_flags")
-"""The attributes of the context that the fast path implements: three global flags, and what the parser records."""
+"""The Context attributes that may be set without disabling the fast path."""
 
 
 class Server:
-    """The apiserver of the current context. ``messages`` are those of a .proto file in protos/knarr."""
+    """A minimal gRPC client for the API server. ``messages`` holds the message classes of one .proto file."""
 
     def __init__(self, access: Any, namespace: str, messages: Any) -> None:
-        """Raises OSError for a certificate that cannot be used, AttributeError if this Python is not supported."""
+        """Load the TLS credentials.
+
+        Raises OSError if they are unusable, and AttributeError on an unsupported Python.
+        """
         from knarr.rpc.lite_tls import Files
 
         self.address = access.server
@@ -35,7 +38,7 @@ class Server:
         self._files: Any = Files(access.cert, access.key, access.ca)
 
     def read(self, method: str, request: Any, response_type: str) -> Any:
-        """Return the response to a read; None for an error, which the full path of the command then reports."""
+        """Make a read-only call and return the response. On failure, return None so that the caller can fall back."""
         from knarr.rpc.blocking_client import CallFailed
 
         try:
@@ -47,8 +50,10 @@ class Server:
         return response
 
     def stream(self, method: str, request: object, response_type: str) -> Iterator[Any]:
-        """Yield the responses as they arrive. Raises FallbackNeeded if there is none and the server has changed
-        nothing, and an ApiError for all other failures."""
+        """Yield the responses of a streaming call.
+
+        Raises FallbackNeeded if the call fails before the server has changed anything, and ApiError for other failures.
+        """
         from knarr.rpc.blocking_client import CallFailed
 
         has_started = False
@@ -62,8 +67,10 @@ class Server:
             raise self.error(err) from err
 
     def stream_output(self, method: str, request: object) -> bool:
-        """Print the server's output while it works. Returns False if it has done nothing. Raises Failure(1) at the end
-        if part of the work failed, and what ``stream`` raises."""
+        """Run a command on the server and print its output. Return False if the server did not run it.
+
+        Raises Failure if part of the command failed, and ApiError if the call broke.
+        """
         failed = False
         try:
             for output in self.stream(method, request, "Said"):
@@ -100,14 +107,13 @@ class Server:
 
 
 class FallbackNeeded(Exception):
-    """The server has not done the work, so ctl must fall back to the full path."""
+    """The server did not run the command, so ctl must run it on the client side."""
 
 
 def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, Any]) -> bool:
-    """Whether all options of ``command`` have their defaults, except the ``allowed`` ones.
+    """Return whether all options of ``command`` have their default values, except for the options in ``allowed``.
 
-    Each fast path lists the options that it implements. Any other option, including one that is added later, sends the
-    command to its full path.
+    With such an allowlist, a fast path can never silently ignore a newly added option.
     """
     return all(
         values[option.name] == (() if option.is_many else option.default)
@@ -117,7 +123,7 @@ def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, 
 
 
 def server_of(context: Context, file: str = "answers") -> Server | None:
-    """A client that uses the messages of a .proto file. None if the flags or the config need the full client."""
+    """Return a minimal API client, or None if the flags or the config require the full client."""
     from knarr.ctl.client.fast_config import access_of
 
     has_more = any(
@@ -139,12 +145,15 @@ def server_of(context: Context, file: str = "answers") -> Server | None:
 
 
 def to_targets(server: Server, words: Sequence[str]) -> list[Any]:
-    """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]`` as types with names. Empty if the words have no such form."""
+    """Convert resource arguments such as ``po a b`` to request messages. Unsupported forms give an empty list."""
     return [server.messages.Wanted(type=name, names=names) for name, names in split(words)]
 
 
 def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
-    """The types with their names, see ``to_targets``."""
+    """Parse resource arguments such as ``po/a svc/b`` into (type, names) pairs.
+
+    Unsupported forms give an empty list.
+    """
     if not any("/" in word for word in words):
         types = words[0].split(",") if words else []
         return [] if types[1:] and words[1:] else [(name, words[1:]) for name in types]
@@ -153,7 +162,7 @@ def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
 
 
 def fallback(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
-    """Run the full path of a command, which is the function in ``module`` that has the module's name."""
+    """Import and run a command's client-side implementation, which is the function named after ``module``."""
     from knarr.ctl.client.command import cluster_command
 
     name = module.rpartition(".")[2]

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 
 FAST_OPTIONS = ("output_format", "grace_period", "now", "force", "wait", "ignore_not_found")
-"""The options that the fast path implements, in addition to ``-f`` or to ``FAST_SELECTORS``."""
+"""The options that the fast path supports, however the objects are selected."""
 FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
-"""The options that it implements for types without names."""
+"""The selection options that the fast path supports when no object names are given."""
 
 
 @cli.command()
@@ -94,7 +94,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
 
 
 def grace_s(period: int, now: bool, force: bool) -> int | None:
-    """The grace period in seconds; None for the object's own. Raises CtlError."""
+    """Return the grace period in seconds that the flags request, or None for the object's default. Raises CtlError."""
     if now and period >= 0:
         raise CtlError("--now and --grace-period cannot be specified together")
     if period == 0 and not force:

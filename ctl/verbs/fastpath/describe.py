@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
 """The options that the fast path implements."""
 WITH_URL = ("svc", "service", "ing", "ingress", "gtw", "gateway", "httproute", "grpcroute", "all")
-"""The types whose description has a URL. Only the full path can check it, from this host."""
+"""The resource types that skip the fast path, because their description has a URL that the client must check."""
 
 
 @cli.command()

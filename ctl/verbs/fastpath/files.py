@@ -15,11 +15,14 @@ if TYPE_CHECKING:
 BYTES_MAX = 1 << 16
 """The maximum size of the manifests that the server parses for a command."""
 DEFINITION = "CustomResourceDefinition"
-"""Kinds that a manifest defines may also be used in it. Only ctl can do that."""
+"""Manifests that mention this kind skip the fast path, because they may use a custom kind that they define."""
 
 
 def manifests_of(files: Sequence[str]) -> list[str] | None:
-    """The texts of ``-f``. None if there is a directory, a URL or something else that only ``verbs`` reads."""
+    """Read the ``-f`` files.
+
+    Return None if the fast path cannot handle them, as with directories, URLs or large files.
+    """
     # The full path could not read a pipe again.
     if not all(sys.stdin if name == "-" else os.path.isfile(name) for name in files):  # noqa: PTH113 - avoids pathlib
         return None

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 FAST_OPTIONS = ("all_namespaces", "selector", "field_selector", "output_format", "no_headers")
 """The options that the fast path implements."""
 FAST_TABLE_OPTIONS = ("watch", "watch_only", "show_labels", "label_columns", "show_kind")
-"""The options that it implements only for tables."""
+"""The additional options that the fast path supports for table output."""
 DOCUMENTS = ("yaml", "json", "name")
 """The output formats that the server renders."""
 RECONNECT_TIMEOUT_S, RETRY_INTERVAL_S = 3.0, 0.1
@@ -53,7 +53,7 @@ def get(context: Context, **values: Any) -> None:
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
-    """Print the server's output. False if the fast path does not apply, or on an error, which the full path reports."""
+    """Print the server-rendered output. Return False if the command must run on the client side instead."""
     targets = split(values["resources"])
     form, _, template = values["output_format"].partition("=")
     is_table = form in ("", "wide")
@@ -137,8 +137,10 @@ def _text(table: Any, has_header: bool) -> str:
 
 
 def _watch(server: Server, values: dict[str, Any]) -> bool:
-    """Print the objects and their changes until Ctrl-C. Survives a restart of the server. False if nothing was printed
-    and the server rejects the request. Raises Unavailable if the server remains unreachable."""
+    """Print the objects and their changes until Ctrl-C, reconnecting if the server restarts.
+
+    Return False if the request fails before any output. Raises Unavailable if the server stays unreachable.
+    """
     import time
 
     from knarr.rpc.blocking_client import CallFailed

@@ -48,7 +48,7 @@ def logs(context: Context, **values: Any) -> None:
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
-    """Print the log of a pod's container. False if the target is not a pod, or the server rejects the request."""
+    """Print a pod's log using the minimal client. Return False if the full client is needed."""
     words = values["words"]
     if len(words) not in ((1,) if values["container"] else (1, 2)) or not uses_only(FAST_OPTIONS, logs, values):
         return False

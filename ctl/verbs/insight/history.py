@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from knarr.protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
-"""The author of partitions, kills and pauses of lab machines (``knarr.ctl.lab.events``)."""
+"""The author that the history shows for ``ctl lab`` actions, such as partitioning or killing a machine."""
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
-"""The prefixes of changes that no user requested. The last matches "and 3 more"."""
+"""The prefixes of change descriptions that count as controller bookkeeping. "and " matches "and 3 more"."""
 SEARCH_LIMIT = 500
-"""How many versions of an object are searched for those that are not status updates."""
+"""The number of versions to fetch when searching an object's history for user changes."""
 CHANGES_PER_LINE = 4
-"""How many changes of a version fit into a line; '-o json' has all."""
+"""The maximum number of field changes to show in one table row."""
 
 
 @cluster_command()
@@ -83,7 +83,7 @@ async def history(
 
 
 async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
-    """Add to each update what it changed, as far as the history of its object still has it."""
+    """Fill in the changed fields of each update, if the object's history still contains that version."""
     from knarr.control.client import errors
 
     known: dict[str, dict[str, pb.Version]] = {}
@@ -135,7 +135,7 @@ def merge_lab_events(versions: Iterable[pb.Version], events: "Iterable[core.Even
 
 
 async def url_line(context: Context, client: Client, ref: pb.ObjectRef) -> list[str]:
-    """The line with the URL of an object, if it has one."""
+    """Return a list with the object's ``URL:`` line, or an empty list if it has no URL."""
     if not ref.name or ref.kind not in ("Service", "Ingress", "Gateway", "HTTPRoute", "GRPCRoute"):
         return []
     from knarr.control.api.kinds import by_kind
@@ -149,7 +149,7 @@ async def url_line(context: Context, client: Client, ref: pb.ObjectRef) -> list[
 
 
 def reference(context: Context, words: Sequence[str]) -> pb.ObjectRef:
-    """The object that the words name. Raises CtlError."""
+    """Parse ``TYPE/NAME`` or ``TYPE NAME`` into an object reference. Raises CtlError."""
     kind, name = one_object(words)
     namespace = context.current_namespace() if kind.namespaced else ""
     return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace, name=name)

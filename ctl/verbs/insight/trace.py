@@ -16,7 +16,7 @@ from knarr.ctl.verbs.insight.history import reference
 from knarr.protos.knarr import insight_pb2 as pb
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
-"""OpenTelemetry's variable: the URL of a collector, which then also gets the trace."""
+"""The environment variable with the URL of an OpenTelemetry collector to which traces are sent."""
 WIDTH = 32
 POST_S = 5.0
 
@@ -68,7 +68,7 @@ def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
 
 
 def format_duration(seconds: float) -> str:
-    """``12ms``, ``3.4s``."""
+    """Format a duration compactly, such as ``12ms`` or ``3.4s``."""
     if seconds < 1:
         return f"{seconds * 1000:.0f}ms"
     return f"{seconds:.1f}s" if seconds < 120 else f"{seconds / 60:.0f}m"

@@ -36,7 +36,7 @@ WRITES = 2000
 
 DEV_STATUS = re.compile(rf"{STATUS_PREFIX}.*-[0-9a-f]{{8}}")
 DEV_IMAGE = re.compile(r"[\w./:-]+:dev-[0-9a-f]{8}-[0-9a-f]{12}")
-"""The names of the status ConfigMaps of ``ctl dev``, and of the images that it builds."""
+"""Matches the names of the images that ``ctl dev`` builds."""
 
 RESPONSE_TIMEOUT_S = 3.0
 """The timeout for listing the writes of one of several API servers, in seconds."""
@@ -52,24 +52,24 @@ ATTEMPTS = 5
 
 @dataclass(frozen=True)
 class UndoPlan:
-    """The write that undoes a change: it replaces ``current`` with ``desired``, which are None for no object."""
+    """A planned undo, which replaces ``current`` with ``desired``. None means that the object does not exist."""
 
     title: str
     current: Any | None
     desired: Any
     versions: frozenset[str]
-    """The writes that it reverts."""
+    """The resource versions that this plan reverts."""
     kept_because: str = ""
-    """If this is set, nothing is written."""
+    """The reason why the object must be left unchanged, or an empty string if the undo can proceed."""
 
     @property
     def deletes(self) -> bool:
-        """Whether the write deletes an object."""
+        """Whether the plan deletes the object."""
         return self.outcome == "deleted"
 
     @property
     def outcome(self) -> str:
-        """What has happened to the object after the write."""
+        """The word that describes the plan's result, such as "deleted" or "reverted"."""
         if self.kept_because:
             return "kept"
         if self.current is None:
@@ -77,7 +77,7 @@ class UndoPlan:
         return "deleted" if self.desired is None else "reverted"
 
     def print_changes(self) -> None:
-        """Print what the write changes."""
+        """Print the changes that the plan would make."""
         if self.kept_because:
             return cli.echo(f"{self.title}: keep it, because {self.kept_because}")
         if self.current is None and self.desired is None:
@@ -136,7 +136,7 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
 
 
 async def _keep_containers(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
-    """Cancel the deletion of each namespace or CRD that contains more than the plans delete."""
+    """Cancel the planned deletion of any namespace or CRD that would also delete unrelated objects."""
     deleted = [plan.current for plan in plans if plan.deletes]
     checked = []
     for plan in plans:
@@ -146,7 +146,7 @@ async def _keep_containers(client: Client, plans: Sequence[UndoPlan]) -> list[Un
 
 
 async def _check(context: Context, client: Client, plan: UndoPlan) -> None:
-    """Raise CtlError or ApiError if the earlier version of an object cannot work. It runs before the first write."""
+    """Check that the object's earlier version can be restored, without changing it. Raises CtlError or ApiError."""
     if plan.desired is None or plan.kept_because:
         return
     for image in set(DEV_IMAGE.findall(str(plan.desired))) - set(DEV_IMAGE.findall(str(plan.current))):
@@ -172,7 +172,7 @@ def _confirm() -> bool:
 
 
 async def _last_command(context: Context, client: Client) -> list[tuple[pb.ObjectRef, set[str]]]:
-    """The objects that the user's last command changed, the last one first, each with the versions it wrote."""
+    """Return the objects that the user's last command changed, newest first, with the resource versions it wrote."""
     user = (await client.create(SelfSubjectReview())).status.userInfo.username
     last = await _writes(context, client, pb.ChangesRequest(user=user, limit=WRITES, with_components=True))
     trace = find_last_trace(last)
@@ -210,8 +210,9 @@ def _is_dev_status(version: pb.Version) -> bool:
 
 
 async def _writes(context: Context, client: Client, request: pb.ChangesRequest) -> Sequence[pb.Version]:
-    """The latest writes, newest first. Each API server knows its own immediately, and those of the others later."""
+    """Collect the latest writes from all API servers, newest first."""
     versions = [*(await client.changes(request)).versions]
+    # Each API server learns of the other servers' writes only after a delay, so all of them are asked.
     for server in context.servers():
         try:
             async with context.client(True, server, RESPONSE_TIMEOUT_S) as other:
@@ -240,9 +241,9 @@ async def _plan(client: Client, ref: pb.ObjectRef, versions: Set[str]) -> UndoPl
 
 
 def plan_undo(kind: Kind, name: str, past: Sequence[pb.Version], versions: Set[str]) -> UndoPlan:
-    """Plan how to revert the writes ``versions`` of an object, or its last change if there are none. Pure.
+    """Plan how to revert the given resource versions of an object, or its last change if ``versions`` is empty.
 
-    ``past`` is its history, oldest first. Raises CtlError.
+    ``past`` is the object's history, oldest first. Raises CtlError.
     """
     title = format_name(kind, name)
     states = [None if v.verb == "delete" else kind.message.FromString(v.content.value) for v in past]
@@ -309,9 +310,9 @@ def _recreate(title: str, last: "ApiObject") -> "ApiObject":
 
 
 async def _execute(client: Client, ref: pb.ObjectRef, plan: UndoPlan) -> UndoPlan:
-    """Write, with the resource version that the plan is based on, and return the plan that was executed.
+    """Execute an undo plan, and return the plan that was finally applied.
 
-    After a conflict, it plans again for the writes that the user has confirmed, which are no longer the last change.
+    After a conflict, a new plan is made for the same resource versions that the user confirmed.
     """
     for _ in range(ATTEMPTS):
         try:

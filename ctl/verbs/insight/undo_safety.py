@@ -18,7 +18,7 @@ NAMESPACE_DEFAULTS = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca
 
 
 def reason_to_keep(current: Any, desired: Any) -> str:
-    """Why ``current`` must not become ``desired``, which is None for a deletion. Empty if that is safe. Pure."""
+    """Return why it is unsafe to revert ``current`` to ``desired`` (None for a deletion), or "" if it is safe."""
     if SUPPLIED in current.metadata.annotations:
         lost_keys = set(getattr(current, "data", ())) - set(getattr(desired, "data", ()))
         if desired is None or lost_keys:
@@ -37,7 +37,7 @@ def _has_data(obj: Any) -> bool:
 
 
 async def list_contents(client: Client, container: Any) -> list[Any]:
-    """The objects in a namespace, or of a CRD. Other kinds have none. Raises ApiError."""
+    """List the objects in a Namespace, or the custom resources of a CRD. For other kinds, return an empty list."""
     container_kind = by_message(container).kind
     if container_kind not in ("Namespace", "CustomResourceDefinition"):
         return []
@@ -54,7 +54,7 @@ async def list_contents(client: Client, container: Any) -> list[Any]:
 
 
 def find_survivor(contents: Sequence[Any], deleted: Sequence[Any]) -> str:
-    """The name of an object in ``contents`` that would outlive the ``deleted`` ones, or an empty string. Pure."""
+    """Return the name of an object in ``contents`` that is neither in ``deleted`` nor dependent on them, or ""."""
     gone = {obj.metadata.uid for obj in deleted}
     # Endpoints are deleted with their Service, although they have no owner reference.
     endpoints = {("Endpoints", obj.metadata.name) for obj in contents if by_message(obj).native == "Service"}

@@ -27,7 +27,7 @@ LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolu
 """The kinds in which a bare name is looked up, after pods."""
 CONTAINER_KINDS = ("container", "containers")
 WIDTH_MAX = 100
-"""Longer lines are hard to read."""
+"""The maximum line width of the output, in columns."""
 
 
 @cli.command()
@@ -84,7 +84,7 @@ def why(
 
 
 def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.WhyResponse | None:
-    """Explain a container, or all of them, if the engine is running and no other cluster is meant; otherwise None."""
+    """Explain one or all Docker containers. Return None if that fails, or if the command targets another cluster."""
     with suppress(CtlError, OSError):
         if (not has_cluster or context.is_own_cluster()) and (path := context.listening_engine_socket()):
             from knarr.ctl.client.docker import why as why_containers
@@ -121,7 +121,7 @@ def _print(
 
 
 async def _resolve_target(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:
-    """The object that the words name; without a name in it, all objects of a kind or of the namespace."""
+    """Resolve the arguments to an object reference. An empty name selects a whole kind or namespace."""
     if len(words) > 1 or (words and "/" in words[0]):
         return reference(context, words)
     namespace = context.current_namespace()
@@ -143,7 +143,7 @@ async def _resolve_target(context: Context, client: Client, words: Sequence[str]
 
 
 async def _find_gateway_object(client: Client, name: str, namespace: str) -> str:
-    """``TYPE/NAME`` of the route or the Gateway with this name; "" if there is none."""
+    """Return ``TYPE/NAME`` for the route or Gateway with this name, or an empty string."""
     from knarr.control.api.gateway import names
 
     await discover_gateway_api(client)

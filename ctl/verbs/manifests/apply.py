@@ -44,7 +44,7 @@ async def apply(
     overwrite: bool,
     **deletion: Any,
 ) -> None:
-    """The full path of ``knarr.ctl.verbs.fastpath.apply``."""
+    """Run ``ctl apply`` on the client side, for the cases that the fast path does not handle."""
     if not files:
         raise CtlError("must specify one of -f and -k")
     if prune and bool(selector) == everything:
@@ -103,7 +103,7 @@ async def apply(
 
 
 async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
-    """Delete an object, create it again, and return the new one. If that is rejected, restore the old one."""
+    """Delete and recreate an object. If the new object is rejected, restore the original."""
     obj = manifest.obj
     try:
         original = await client.get(type(obj), obj.metadata.name, obj.metadata.namespace)
@@ -133,8 +133,10 @@ async def _restore(client: Client, original: Any, cause: errors.ApiError) -> Non
 async def apply_on_server(
     client: Client, manifest: Manifest, mode: str, force: bool, manager: str | None, subresource: str
 ) -> tuple[Any, str]:
-    """Apply one object with server-side apply; returns the result and what was done. Raises CtlError if other managers
-    own any of its fields, unless ``force`` takes them over."""
+    """Apply one object with server-side apply, and return the result and the verb to print.
+
+    Raises CtlError for field conflicts with other managers, unless ``force`` is set.
+    """
     if mode == "client":
         raise CtlError("--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)")
     obj = manifest.obj
