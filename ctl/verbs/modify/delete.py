@@ -37,7 +37,7 @@ async def delete(
     raw: str,
     **which: Unpack[Selection],
 ) -> None:
-    """The full path of ``knarr.ctl.verbs.fastpath.delete``."""
+    """Run ``ctl delete`` on the client side, for the cases that the fast path does not handle."""
     if raw:
         from knarr.ctl.verbs.common.raw import send_raw
 
@@ -94,7 +94,10 @@ def _confirm(targets: Sequence[Target]) -> bool:
 
 
 def _control_planes(context: Context, targets: Sequence[Target], force: bool) -> list[str]:
-    """The nodes among ``targets`` that have a member of the store. Raises CtlError for one that is running."""
+    """Return the names of the control plane nodes among ``targets``.
+
+    Raises CtlError if such a node is still running.
+    """
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
@@ -143,8 +146,7 @@ def _print_deleted(target: Target, force: bool, dry_run: str, output_format: str
 
 
 async def _wait(client: Client, done: Sequence[tuple[Target, Any]], timeout_s: float) -> None:
-    """Return when every object is gone, also if a new one has its name. Raises CtlError after ``timeout_s`` (0:
-    never)."""
+    """Wait until the deleted objects are gone. Raises CtlError after ``timeout_s``, where 0 means no limit."""
     deadline = time.monotonic() + timeout_s if timeout_s else math.inf
     for target, response in done:
         try:

@@ -18,15 +18,16 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 Changes = dict[str, str | None]
-"""New values by key; None removes the key."""
+"""Maps label or annotation keys to their new values, where None removes the key."""
 
 
 def split_changes(
     words: Sequence[str], has_files: bool = False, may_be_none: bool = False
 ) -> tuple[list[str], Changes]:
-    """Split ``[pods, x, a=b, c-]`` into ``[pods, x]`` and ``{a: b, c: None}``. ``has_files``: objects may be missing.
+    """Split ``[pods, x, a=b, c-]`` into the resources ``[pods, x]`` and the changes ``{a: b, c: None}``.
 
-    Raises CtlError if there are no changes, unless ``may_be_none``.
+    With ``has_files``, the resources may be omitted. Raises CtlError if there are no changes, unless ``may_be_none`` is
+    set.
     """
     first = next(
         (at for at, word in enumerate(words) if (at or has_files) and ("=" in word or word.endswith("-"))), len(words)
@@ -65,8 +66,7 @@ async def _change(
     local: bool,
     **which: Unpack[Selection],
 ) -> None:
-    """Change ``field`` in the metadata of all selected objects. Print the result, or the field's content if
-    ``shows``."""
+    """Update the labels or annotations of the selected objects. If ``shows`` is set, list them afterwards."""
     resources, changes = split_changes(words, has_files=bool(which["files"]), may_be_none=shows)
     if local:
         refuse_with("--local", {"TYPE or NAME": resources, "--list": shows, "--resource-version": version})
@@ -111,7 +111,7 @@ def _show(target: Target, field: str, current: Mapping[str, str], alone: bool) -
 
 
 def change_map(current: MutableMapping[str, str], changes: Changes) -> None:
-    """Change the map like the server would."""
+    """Apply label or annotation changes to ``current`` in place."""
     for key, value in changes.items():
         if value is None:
             current.pop(key, None)

@@ -46,13 +46,13 @@ def pod_spec_of(obj: ApiObject) -> core.PodSpec:
 
 
 def containers_of(obj: ApiObject) -> Containers:
-    """The containers of ``pod_spec_of``, the ordinary ones first. Raises CtlError."""
+    """Return the regular containers and then the init containers of a pod or workload. Raises CtlError."""
     spec = pod_spec_of(obj)
     return [*spec.containers, *spec.initContainers]
 
 
 def select_containers(containers: Containers, name: str) -> Containers:
-    """The containers named ``name``, in which ``*`` stands for any text. Raises CtlError."""
+    """Return the containers whose names match the glob ``name``. Raises CtlError if there are none."""
     matches = [container for container in containers if fnmatchcase(container.name, name)]
     if not matches:
         raise CtlError(f'unable to find container named "{name}"; there are: {", ".join(c.name for c in containers)}')
@@ -75,7 +75,7 @@ async def _update_each(
     local: bool,
     **which: Any,
 ) -> None:
-    """Call ``edit`` for each object that ``words`` and options select, and print ``done`` for those that changed."""
+    """Apply ``edit`` to each selected object, and print the message ``done`` for each object that changed."""
     if local:
         refuse_with("--local", {"TYPE or NAME": words})
         return await write_local(edit, done, output_format, **which)
@@ -212,7 +212,7 @@ def _parse_variables(words: Sequence[str]) -> tuple[dict[str, str], set[str]]:
 async def _variables_from(
     context: Context, client: Client, source: str, keys: Sequence[str], prefix: str
 ) -> list[core.EnvVar]:
-    """Variables for the keys of a configmap or secret. Raises CtlError, ApiError."""
+    """Build environment variables that refer to the keys of a ConfigMap or Secret. Raises CtlError or ApiError."""
     kind, name = one_object([source])
     field = {"ConfigMap": "configMapKeyRef", "Secret": "secretKeyRef"}.get(kind.native)
     if field is None:
@@ -244,7 +244,7 @@ async def _list_env(client: Client, targets: Sequence[Target], name: str, resolv
 
 
 async def _resolve_value(client: Client, variable: core.EnvVar, namespace: str) -> str | None:
-    """The value that a variable has from a config map or secret; None if it is from neither."""
+    """Look up a variable's value in its ConfigMap or Secret. Return None if it refers to neither."""
     origin = variable.valueFrom
     if origin.configMapKeyRef.key:
         settings = await client.get(core.ConfigMap, origin.configMapKeyRef.localObjectReference.name, namespace)

@@ -18,7 +18,7 @@ EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 
 
 def parse_taint(word: str) -> tuple[core.Taint, bool]:
-    """Parse ``key=value:Effect``, and ``key:Effect-`` or ``key-``, which remove a taint. Raises CtlError."""
+    """Parse ``KEY[=VALUE]:EFFECT`` or ``KEY[:EFFECT]-``. Return the taint and whether to remove it."""
     removes = word.endswith("-")
     label, colon, effect = word.removesuffix("-").partition(":")
     key, _, value = label.partition("=")
@@ -30,8 +30,7 @@ def parse_taint(word: str) -> tuple[core.Taint, bool]:
 
 
 def apply_taints(node: core.Node, changes: Sequence[tuple[core.Taint, bool]], overwrite: bool) -> str:
-    """Change the node's taints in place; returns a word for what was done. Raises CtlError. Pure, except for
-    ``node``."""
+    """Change the node's taints in place, and return "tainted", "untainted" or "modified". Raises CtlError."""
     present = {(existing.key, existing.effect): existing for existing in node.spec.taints}
     outcomes = set()
     for taint, removes in changes:

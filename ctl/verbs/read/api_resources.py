@@ -14,7 +14,7 @@ HEADER = ("NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND")
 
 
 def _verbs(resource: Resource) -> list[str]:
-    """The verbs of a kind. A kind that this program does not know is a custom one."""
+    """Return the verbs that a resource supports. Unknown kinds are assumed to be custom resources."""
     try:
         return verbs_of(KNOWN.by_kind(resource.type.api_version, resource.type.kind))
     except UnknownKind:

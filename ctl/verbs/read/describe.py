@@ -27,7 +27,7 @@ async def describe(
     field_selector: str,
     show_events: bool | None,
 ) -> None:
-    """The full path of ``knarr.ctl.verbs.fastpath.describe``."""
+    """Run ``ctl describe`` on the client side, for the cases that the fast path does not handle."""
     namespace = "" if all_namespaces else context.current_namespace()
     targets: list[tuple[Kind, Any]] = []
     failed = False
@@ -54,7 +54,10 @@ async def describe(
 async def _objects(
     client: Client, request: Request, namespace: str, selector: str, field_selector: str
 ) -> tuple[list[Any], list[errors.NotFound]]:
-    """The objects of a request. Like kubectl, if no object has a name, take all whose names start with it."""
+    """Fetch the requested objects and collect NotFound errors.
+
+    As in kubectl, an unmatched name is tried as a prefix.
+    """
     scope = request.within(namespace)
     if not request.names:
         return await list_all(client, request.kind, scope, selector, field_selector), []

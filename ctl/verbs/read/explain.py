@@ -14,10 +14,10 @@ from knarr.ctl.lib.parsing.flags import warn_ignored
 
 WIDTH = 76
 ENUM_MAX = 4
-"""How many values kubectl shows in a list of fields."""
+"""The maximum number of enum values to show for each field, as in kubectl."""
 
 Definitions = Mapping[str, Schema]
-"""The schemas to which others refer, by name."""
+"""The OpenAPI schemas that ``$ref`` can point to, keyed by name."""
 
 
 @cli.command()
@@ -65,13 +65,13 @@ def _enum(schema: Schema) -> list[str]:
 
 
 def _reference(schema: Schema) -> str:
-    """The name of the schema to which this one refers; empty if it refers to none."""
+    """Return the name in a schema's ``$ref``, or an empty string."""
     reference: str = (schema.get("allOf") or [schema])[0].get("$ref", "")
     return reference.rpartition("/")[2]
 
 
 def _inner(schema: Schema, definitions: Definitions) -> Schema:
-    """The schema that has the fields: that of a list's items, of a map's values, or the one that is referred to."""
+    """Unwrap lists, maps and ``$ref`` to find the schema that defines the fields."""
     others = schema.get("additionalProperties")
     nested = schema.get("items") or (others if isinstance(others, dict) else definitions.get(_reference(schema)))
     return _inner(nested, definitions) if nested else schema
@@ -104,7 +104,7 @@ def _schema_lines(
     definitions: Definitions | None = None,
     ancestors: Sequence[Schema] = (),
 ) -> Iterator[str]:
-    """The lines for the fields of a schema. A schema that contains itself is not shown again below itself."""
+    """Yield the output lines for a schema's fields. Recursive schemas are expanded only once."""
     definitions = definitions or {}
     ancestors = (*ancestors, schema)
     for name, field in sorted(schema.get("properties", {}).items()):

@@ -40,11 +40,11 @@ class Options:
     show_kind: bool
     ignore_not_found: bool
     version: str = ""
-    """Show the objects as they were at this resourceVersion; empty for now."""
+    """The past resourceVersion at which to show the objects, or an empty string for their current state."""
     now: float | None = None
-    """The time from which ages count; None for the current time."""
+    """The reference time for the AGE column, or None for the current time."""
     with_events: bool = False
-    """Show changes as the server's watch events, which have a type."""
+    """Whether to print whole watch events, as ``--output-watch-events`` requests."""
 
 
 async def get(
@@ -70,7 +70,7 @@ async def get(
     subresource: str | None,
     with_events: bool,
 ) -> None:
-    """The full path of ``knarr.ctl.verbs.fastpath.get``."""
+    """Run ``ctl get`` on the client side, for the cases that the fast path does not handle."""
     selection = {"--selector": selector, "--field-selector": field_selector, "--all-namespaces": all_namespaces}
     columns = {"--show-labels": show_labels, "--label-columns": label_columns, "--show-kind": show_kind}
     changes = {"--watch": watch, "--watch-only": watch_only, "--output-watch-events": with_events}
@@ -193,7 +193,7 @@ def _group_by_kind(results: list[tuple[Kind, list[Any]]]) -> list[tuple[Kind, li
 
 
 async def fetch(client: Client, request: Request, options: Options) -> tuple[list[Any], list[errors.NotFound]]:
-    """The objects of a request, and an error for each named one that does not exist."""
+    """Return the requested objects, and a NotFound error for each missing name."""
     namespace = request.within(options.namespace)
     if not request.names:
         selectors = options.selector, options.field_selector
@@ -210,7 +210,7 @@ async def fetch(client: Client, request: Request, options: Options) -> tuple[lis
 
 
 async def get_one(client: Client, kind: Kind, namespace: str, name: str, version: str = "") -> Any:
-    """An object, as it is or as it was at ``version``. Raises NotFound."""
+    """Fetch an object, optionally at the past resource version ``version``. Raises NotFound."""
     if not version:
         return await client.get(kind.message, name, namespace=namespace)
     matches = await list_all(client, kind, namespace, field_selector=f"metadata.name={name}", version=version)
