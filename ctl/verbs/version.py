@@ -35,8 +35,10 @@ def version(
 
 
 def document(client: str, response: VersionResponse | None) -> dict[str, dict[str, str]]:
-    """Both versions with kubectl's field names. The server's is the version of the Kubernetes API, as over HTTP;
-    knarr's own is in another field. Pure."""
+    """Return the client and server versions in kubectl's JSON format.
+
+    The server's ``gitVersion`` is the Kubernetes API version, and ``knarrVersion`` is knarr's own version.
+    """
     versions = {"clientVersion": _parts(client)}
     if response is not None:
         versions["serverVersion"] = {

@@ -40,7 +40,10 @@ POLL_S_MAX = 0.5
 SETTLE_S = 5.0
 STABLE_S = 1.0
 RESTARTS_MIN = 2
-"""The first restart is immediate and the second comes after 10 s, so a short outage of a dependency is tolerated."""
+"""The number of restarts after which a crashing container counts as blocked.
+
+The second restart comes after 10 seconds, so a short outage of a dependency is tolerated.
+"""
 IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImagePullBackOff")
 START_ERRORS = ("CreateContainerConfigError", "CreateContainerError", FAILED_MOUNT)
 CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
@@ -48,7 +51,7 @@ READY_CONDITIONS = ("Ready", "Established")
 
 
 class State(IntEnum):
-    """See the module. Worse states are greater."""
+    """An object's readiness state, ordered from best to worst."""
 
     READY = 0
     PROGRESSING = 1
@@ -57,9 +60,10 @@ class State(IntEnum):
 
 
 class Verdict(NamedTuple):
-    """A state and its reason. ``crash`` identifies a container's last run, if that is the reason.
+    """An object's readiness state and the reason for it.
 
-    ``unprobed`` has the IDs of the containers that are ready only because they run.
+    ``crash`` identifies the container run that crashed, if any. ``unprobed`` lists the IDs of running containers
+    without a readiness probe.
     """
 
     state: State
@@ -81,7 +85,7 @@ class Progress:
         self._running_since: dict[str, float] = {}
 
     def observe(self, verdicts: Mapping[str, Verdict], now: float) -> dict[str, Verdict]:
-        """Return the objects that are not ready, by name. Raises CtlError if they will not become so."""
+        """Return the objects that are not ready yet, by name. Raises CtlError if they have failed or are stuck."""
         pending = {name: verdict for name, verdict in verdicts.items() if verdict.state}
         for name, verdict in verdicts.items():
             if (
@@ -103,9 +107,9 @@ class Progress:
 
 
 async def wait_until_ready(client: Client, targets: Sequence[Target], timeout_s: float, deadline: float) -> None:
-    """Return when all targets are ready at the same time. Raises CtlError with the reasons.
+    """Wait until all targets are ready at the same time. Raises CtlError on a failure or a timeout.
 
-    ``deadline`` is when the command's ``timeout_s`` is over, on the monotonic clock.
+    ``deadline`` is on the monotonic clock. ``timeout_s`` is only used in the error message.
     """
     has_several = len({target.namespace for target in targets} - {""}) > 1
     names = [
@@ -130,7 +134,7 @@ def _describe(pending: Mapping[str, Verdict]) -> str:
 
 
 async def check_target(client: Client, target: Target) -> Verdict:
-    """The state of an object, with that of its pods. Raises ApiError."""
+    """Return an object's readiness, taking its pods into account. Raises ApiError."""
     try:
         obj = await client.get(target.kind.message, target.name, target.namespace)
     except errors.NotFound:
@@ -151,7 +155,7 @@ async def check_target(client: Client, target: Target) -> Verdict:
 
 
 async def _current_pods(client: Client, kind: str, obj: Any) -> list[Pod]:
-    """The pods of a controller's current template: the failures of older ones are about to be replaced."""
+    """Return the pods of a controller's current revision. Older pods are ignored, because they will be replaced."""
     namespace = obj.metadata.namespace
     selector = selector_of(obj) or ""
     if kind != "Job" and obj.status.observedGeneration < obj.metadata.generation:
@@ -173,7 +177,7 @@ async def _current_pods(client: Client, kind: str, obj: Any) -> list[Pod]:
 
 
 async def _check_service(client: Client, service: "Service") -> Verdict:
-    """A Service need not have pods, but those that are ready must be its endpoints."""
+    """Check that all ready pods of a Service are among its endpoints. A Service without pods counts as ready."""
     if not service.spec.selector or service.spec.type == "ExternalName":
         return READY
     namespace = service.metadata.namespace
@@ -188,7 +192,7 @@ async def _check_service(client: Client, service: "Service") -> Verdict:
 
 
 def check_object(kind: str, obj: Any) -> Verdict:
-    """The state that an object itself reports. ``kind`` is "" for custom resources. Pure."""
+    """Return an object's readiness according to its own status. ``kind`` is empty for custom resources."""
     if kind == "Pod":
         return check_pod(obj)
     document = to_json(obj)
@@ -252,7 +256,7 @@ def _check_controller(kind: str, obj: Any) -> Verdict:
 
 
 def check_pod(pod: Pod) -> Verdict:
-    """The state of a pod. One that has succeeded is ready. Pure."""
+    """Return a pod's readiness. A pod that has succeeded counts as ready."""
     if pod.status.phase == "Succeeded":
         return READY
     if meta.pod_is_ready(pod) and 0 < pod.status.observedGeneration < pod.metadata.generation:

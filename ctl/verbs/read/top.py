@@ -25,14 +25,14 @@ UNKNOWN = "<unknown>"
 
 
 class Usage(NamedTuple):
-    """Usage: thousandths of a CPU, and bytes of memory."""
+    """Resource usage, with CPU in millicores and memory in bytes."""
 
     cpu: int = 0
     memory: int = 0
 
     @classmethod
     def of(cls, resources: Mapping[str, Any]) -> Self:
-        """Read both from a resource list."""
+        """Read the CPU and memory amounts from a ResourceList."""
         return cls(milli(resources["cpu"].string or 0), ceil_value(resources["memory"].string or 0))
 
     def cells(self) -> tuple[str, str]:
@@ -41,7 +41,7 @@ class Usage(NamedTuple):
 
 
 Row = tuple[tuple[str, ...], Usage]
-"""Names, and their usage."""
+"""A table row, made of its name columns and its resource usage."""
 
 sort_by = cli.option("--sort-by", type=cli.choice("cpu", "memory"), help="Sort by cpu or memory.")
 no_headers = cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
@@ -59,7 +59,7 @@ async def _list_metrics(call: "Awaitable[Page[Any]]") -> list[Any]:
 async def _get_metrics(
     client: Client, metrics: "type[ObjectT]", subject: type[Any], name: str, namespace: str = ""
 ) -> "ObjectT":
-    """The metrics of a pod or node. Raises NotFound if that does not exist, and CtlError if its usage is unknown."""
+    """Fetch the metrics of a pod or node. Raises NotFound if the object is missing, and CtlError if its metrics are."""
     try:
         return await client.get(metrics, name, namespace=namespace)
     except NotFound:
@@ -96,7 +96,7 @@ async def _report_unmeasured(
 
 
 def sort_rows(rows: Sequence[Row], by: str | None) -> list[Row]:
-    """Sort by name, or the largest first. Pure."""
+    """Sort rows by descending CPU or memory usage, or by name if ``by`` is None."""
     rows = sorted(rows)
     return sorted(rows, key=lambda row: -attrgetter(by)(row[1])) if by else rows
 

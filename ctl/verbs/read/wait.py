@@ -25,7 +25,7 @@ POLL_S = 0.2
 _JSONPATH_GOAL = re.compile(r"(\{.*?\}|[^{=](?:[^=]|==)*)(?:=(.*))?", re.DOTALL)
 
 Goal = Callable[[Any | None], bool]
-"""Whether the goal is reached. Gets the object, or None if it does not exist."""
+"""A predicate for ``ctl wait``. It receives the object, or None if the object does not exist."""
 
 
 def parse_goal(text: str) -> Goal:
@@ -59,7 +59,7 @@ def _condition(document: dict[str, Any], name: str, value: str) -> bool:
 
 
 def _field(document: dict[str, Any], path: str, value: str | None) -> bool:
-    """Raises CtlError if the path does not select one value that can be compared."""
+    """Return whether a JSONPath field equals ``value``, or merely exists if ``value`` is None. Raises CtlError."""
     try:
         matches = jsonpath.find(path, document)
     except jsonpath.JSONPathError:  # a list is still too short
@@ -142,7 +142,7 @@ def _met(target: Target) -> str:
 
 
 async def until(client: Client, kind: Kind, name: str, namespace: str, goal: Goal, once: bool = False) -> None:
-    """Return when ``goal`` is reached. With ``once``, check only once, and raise TimeoutError if it is not."""
+    """Wait until the object satisfies ``goal``. With ``once``, raise TimeoutError instead of waiting."""
     fields = f"metadata.name={name}"
     while True:
         page = await client.list(kind.message, namespace or None, field_selector=fields)

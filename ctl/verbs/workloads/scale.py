@@ -81,7 +81,7 @@ async def _scale(client: Client, target: Target, replicas: int, current: int, ve
 
 
 async def _wait(client: Client, target: Target, replicas: int, timeout_s: float) -> None:
-    """Return when the workload has that many replicas. Raises CtlError after ``timeout_s`` (0: does not wait)."""
+    """Wait until the workload has scaled, or raise CtlError after ``timeout_s``. A timeout of 0 skips the wait."""
     deadline = time.monotonic() + timeout_s
     while timeout_s:
         scale = await client.get_scale(target.kind.message, target.name, target.namespace)

@@ -28,8 +28,10 @@ def _check(kind: Kind, kinds: Sequence[str]) -> None:
 async def find_workloads(
     context: Context, client: Client, words: Sequence[str], kinds: Sequence[str], **which: Unpack[Selection]
 ) -> list[tuple[Kind, Any]]:
-    """The objects that words and options select; a TYPE without names means all in the namespace. Raises CtlError for
-    an object of none of ``kinds``."""
+    """Fetch the selected workloads. A type without names selects all objects of that type in the namespace.
+
+    Raises CtlError if an object's kind is not in ``kinds``.
+    """
     has_more = which["files"] or which["selector"] or which["field_selector"]
     if words and not has_more and "/" not in words[0] and not words[1:]:
         which["everything"] = True
@@ -45,7 +47,7 @@ def write_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def revision_of(obj: Any) -> int:
-    """The revision number of a ReplicaSet or ControllerRevision; 0 if it has none."""
+    """Return the revision number of a Deployment, ReplicaSet or ControllerRevision, or 0 if it has none."""
     if obj.DESCRIPTOR.name == "ControllerRevision":
         return int(obj.revision)
     text = obj.metadata.annotations.get(REVISION, "")

@@ -34,7 +34,7 @@ PRESERVED_ANNOTATIONS = (
     "deployment.kubernetes.io/revision-history",
     "kubectl.kubernetes.io/last-applied-configuration",
 )
-"""Annotations of the controller and of apply, which an undo does not change."""
+"""The Deployment annotations that a rollback leaves unchanged."""
 POD_TEMPLATE_HASH = "pod-template-hash"
 
 
@@ -48,7 +48,7 @@ def template_in(revision: Any) -> Any:
 
 
 def annotations_with(revision: "Revision", deployment: "Workload") -> dict[str, str]:
-    """The deployment's annotations after an undo: those of the old ReplicaSet, including the change cause."""
+    """Return the annotations that a Deployment should have after rolling back to the ReplicaSet ``revision``."""
     then = revision.metadata.annotations
     now = deployment.metadata.annotations
     preserved = {key: now[key] for key in PRESERVED_ANNOTATIONS if key in now}
@@ -56,8 +56,7 @@ def annotations_with(revision: "Revision", deployment: "Workload") -> dict[str, 
 
 
 async def _revisions(client: Client, obj: "Workload") -> "dict[int, Revision]":
-    """The objects that store the workload's templates, by revision: ReplicaSets for a Deployment, else
-    ControllerRevisions."""
+    """Return a workload's ReplicaSets or ControllerRevisions, keyed by revision number."""
     revision_kind = by_name("replicasets" if obj.DESCRIPTOR.name == "Deployment" else "controllerrevisions")
     candidates = await list_all(client, revision_kind, obj.metadata.namespace, selector_text(obj))
     owned = [
@@ -127,7 +126,7 @@ async def undo(
 
 
 async def _undo(client: Client, kind: Kind, obj: "Workload", to_revision: int, dry_run: str) -> tuple[Any, str]:
-    """Returns the workload, and what was done."""
+    """Roll a workload back, and return the workload and the message to print."""
     if getattr(obj.spec, "paused", False):
         raise CtlError(
             "you cannot rollback a paused deployment; resume it first with 'ctl rollout resume' and try again"

@@ -57,7 +57,7 @@ def status(
 
 
 async def _wait(client: Client, obj: "Workload", text: str, deadline: float | None) -> None:
-    """Follow a rollout until the monotonic clock reaches ``deadline``, and then raise CtlError."""
+    """Print a rollout's progress until it completes. Raises CtlError at the monotonic time ``deadline``."""
     import asyncio
 
     try:
@@ -68,7 +68,7 @@ async def _wait(client: Client, obj: "Workload", text: str, deadline: float | No
 
 
 async def _follow(client: Client, obj: "Workload", text: str) -> None:
-    """Print each change of the progress, which was ``text`` so far, until the rollout is complete."""
+    """Print each new status message until the rollout completes. ``text`` is the last message printed."""
     version = obj.metadata.resourceVersion
     fields = f"metadata.name={obj.metadata.name}"
     while True:
