@@ -23,6 +23,7 @@ DECLARED = {
     "needs ext4 or XFS": "set TMPDIR to a directory on such a file system",
     "needs dockerd": "make test-long K=guest-systemd runs them in a virtual machine",
     "the comparison is for another version of dockerd": "adapt tests/contract/engine/test_run_options.py to it",
+    "the templates are those of docker 28": "put that version of docker first on the PATH",
     "OCI_CONFORMANCE does not name a conformance suite": "see tests/contract/images/test_conformance.py",
     "does not apply": "the other parameters of these tests cover it",
 }

@@ -101,7 +101,7 @@ async def _descendants(engine: Engine, filters: Filters) -> list[str]:
             lineages[name] = config["rootfs"]["diff_ids"] or [], step_times
 
     def is_built_on(name: str, base: str) -> bool:
-        return all(own[: len(start)] == start for own, start in zip(lineages[name], lineages[base], strict=True))
+        return all(own[: len(head)] == head for own, head in zip(lineages[name], lineages[base], strict=True))
 
     bases = [name for name in filters.get("ancestor") if name in lineages]
     return [name for name in lineages if any(is_built_on(name, base) for base in bases)]

@@ -30,7 +30,7 @@ def exec_error(failure: StartFailure, message: str, program: str, cwd: str) -> t
     """The message and exit code of a command in a running container. ``message`` is that of the runtime."""
     code = CANNOT_INVOKE
     if cwd and not cwd.startswith("/"):
-        return f"{_EXEC_FAILED}: Cwd must be an absolute path", code
+        return f"{_EXEC_FAILED}: Cwd must be an absolute path", CANNOT_START
     match failure.cause:
         case StartFailure.UNKNOWN_USER:
             return f"unable to find user {failure.user}: no matching entries in passwd file", code
@@ -44,6 +44,7 @@ def exec_error(failure: StartFailure, message: str, program: str, cwd: str) -> t
             message = f'exec: "{program}": {_reason(failure)}'
         case StartFailure.WORKING_DIRECTORY if failure.errno:
             message = f'chdir to cwd ("{cwd}"), the working directory, failed: {_reason(failure)}'
+            code = NOT_FOUND if failure.errno == errno.ENOENT else code
     return f"{_EXEC_FAILED}: unable to start container process: {message}", code
 
 

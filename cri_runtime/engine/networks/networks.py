@@ -372,10 +372,18 @@ class Networks:
         await self.catalog.remove(network)
 
     async def connect(self, container: Container, name: str, endpoint: Endpoint) -> None:
-        """Connect a running or stopped container to a network."""
-        network = self.catalog.find(name)
+        """Connect a running or stopped container to a network. For a stopped one, the network need not exist yet."""
         if container.joined:
             raise BadRequest(endpoints.IS_SHARED)
+        try:
+            network = self.catalog.find(name)
+        except NotFound:
+            if container.id in self._members:
+                raise
+            endpoints.check_combination([*(container.endpoints | {name: endpoint})])
+            self._check(endpoint, name)
+            await self._change(container, container.endpoints | {name: endpoint}, None, "connect")
+            return
         self._check(endpoint, network.name)
         if network.name in container.endpoints and container.id in self._members:
             raise Forbidden(f"endpoint with name {container.name} already exists in network {network.name}")

@@ -241,7 +241,7 @@ def test_an_exec_that_cannot_run_reports_the_reason(client: docker.DockerClient)
     for command, options, code, text in [
         ("nosuch", {}, 127, b'exec: "nosuch": executable file not found in $PATH'),
         ("/bin", {}, 126, b'exec: "/bin": permission denied'),
-        ("true", {"workdir": "/no"}, 126, b"working directory"),
+        ("true", {"workdir": "/no"}, 127, b"working directory"),
     ]:
         result = container.exec_run(command, **options)
         assert result.exit_code == code and text in result.output

@@ -372,7 +372,7 @@ def test_exec_as_another_user_with_another_environment(node: Any) -> None:
         (("-w", "relative"), "needs to be an absolute path"),
     ):
         result = node.run("container", "exec", *args, *shell)
-        assert result.returncode == (126 if "/no/such" in args else 1) and text in result.stderr
+        assert result.returncode == (127 if "/no/such" in args else 1) and text in result.stderr
     capabilities = ("box", "busybox", "grep", "CapEff", "/proc/self/status")
     assert node.container("exec", "-u", "0", "--privileged", *capabilities) > node.container(
         "exec", "-u", "0", *capabilities

@@ -104,6 +104,7 @@ DIVERGENCES: dict[str, Callable[[Step], bool]] = {
         bool(re.search(r"network <\w+:64> not found", step.expected["stderr"]))
         and "not found" not in step.actual["stderr"]
     ),
+    "together with `none`": lambda step: step.expected["exit code"] == 0 and "(none) mode" in step.actual["stderr"],
     "an empty input": lambda step: "import" in step.command and "not a tar archive" in step.actual["stderr"],
 }
 """The deliberate differences after which the engines have different states, so that the comparison must end."""

@@ -25,7 +25,7 @@ def failed(step: str, number: int) -> Failure:
         (not_found_failure("x"), 127, 127, 'exec: "x": executable file not found in $PATH'),
         (failed(EXEC, errno.EACCES), 126, 126, 'exec: "x": permission denied'),
         (failed(EXEC, errno.ENOEXEC), 126, 126, "xec format error"),
-        (failed(ENTER_CWD, errno.ENOENT), 126, 126, "working directory"),
+        (failed(ENTER_CWD, errno.ENOENT), 126, 127, "working directory"),
         (failed("mount", errno.ENOENT), 128, 126, "cannot mount"),
     ],
 )
