@@ -17,6 +17,7 @@ KeyPath = tuple[str, ...]
 
 _REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.test")
 _MAY_REPEAT = ("services.post_start", "services.pre_start", "services.pre_stop", "services.develop.watch")
+"""In these lists, one file may have the same item twice."""
 _IDENTITIES: dict[str, Callable[[Data], object]] = {
     "services.volumes": lambda mount: mount["target"],
     "services.devices": lambda device: device["target"],
@@ -63,7 +64,7 @@ def _has_other_driver(base: Data, later: Data) -> bool:
 
 def _merge_lists(field: str, base: list[Any], later: list[Any]) -> list[Any]:
     if field in _MAY_REPEAT or any(key.startswith("x-") for key in field.split(".")):
-        return [*base, *later]
+        return [*base, *(item for item in later if item not in base)]
     if field == "networks.ipam.config":
         # The later file decides which subnets there are, but each subnet keeps its earlier settings.
         earlier = {pool.get("subnet"): pool for pool in base if isinstance(pool, dict)}
