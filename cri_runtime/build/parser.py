@@ -82,6 +82,10 @@ def parse(data: bytes) -> Dockerfile:
     directives = _directives(lines)
     escape = directives.get("escape", "\\")
     nodes = tuple(_nodes(lines, escape))
+    warnings = list(_encoding_warnings(data))
+    if nodes and not nodes[-1].keyword:
+        warnings.append(docker_warning(nodes[-1].line, f"this line has only a {escape} and no instruction follows"))
+        nodes = nodes[:-1]
     if not nodes:
         raise DockerfileError(0, "the Dockerfile is empty: it needs at least a FROM")
     for node in nodes:
@@ -90,8 +94,8 @@ def parse(data: bytes) -> Dockerfile:
         if _UNREADABLE.search("".join([node.keyword, *flags, node.text, *documents])):
             raise DockerfileError(node.line, "this is not UTF-8 text: save the Dockerfile in that encoding")
     wants_checks = re.search(r"error\s*=\s*(1|t)|experimental", directives.get("check", ""), re.IGNORECASE)
-    warnings = [_NO_CHECKS] if wants_checks else []
-    warnings += _encoding_warnings(data)
+    if wants_checks:
+        warnings.append(_NO_CHECKS)
     return Dockerfile(nodes, escape, tuple(warnings), directives.get("syntax", ""))
 
 
@@ -157,8 +161,6 @@ def _nodes(lines: list[str], escape: str) -> Iterator[Node]:
             if match is None:
                 break
         joined = "".join(parts)  # without a separator: a word may continue on the next line
-        if not joined.strip():
-            continue
         node = split_instruction(joined, start + 1, escape)
         inner = split_instruction(node.text, node.line, escape) if node.keyword == "ONBUILD" else node
         if inner.keyword in _HEREDOC_INSTRUCTIONS and "<<" in inner.text and json_list(inner.text) is None:
@@ -173,7 +175,7 @@ def _is_blank_or_comment(line: str) -> bool:
 
 def split_fields(text: str, splits_max: int = 0) -> list[str]:
     """Split at ASCII blanks, even if they are in quotes."""
-    return _BLANKS.split(text, splits_max)
+    return _BLANKS.split(text, maxsplit=splits_max)
 
 
 def split_instruction(text: str, line: int, escape: str) -> Node:

@@ -261,7 +261,7 @@ def _run(state: StageState, i: Run) -> Step:
         raise DockerfileError(i.line, "RUN needs a command in its JSON list")
     config = state.config
     mounts = tuple(_resolve_target(state, mount) for mount in parse_mounts(i.mounts, state.expand))
-    directory = _absolute(state, ".")
+    directory = config.working_dir or "/"
     return state, RunCommand(
         i.line,
         argv,

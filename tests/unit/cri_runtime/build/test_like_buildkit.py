@@ -68,6 +68,7 @@ async def test_an_unknown_owner_is_root(build):
         ("COPY --link --chown=app a /", "--link cannot look up"),
         ("HEALTHCHECK --interval=1us CMD a", "less than 1ms"),
         ("EXPOSE web:80", '"web:80" is invalid'),
+        ("\\", "no instruction follows"),
         ("FROM First", "in lower case"),
         ("ONBUILD RUN cat <<EOF>/o\nEOF", "never ends"),
         ("ONBUILD RUN echo $((1 << 2))", "never ends"),
