@@ -8,7 +8,7 @@ from itertools import combinations
 import pytest
 
 from knarr.containers.kind import REAL_KIND, differences
-from knarr.ctl.admin.kind import lifecycle
+from knarr.ctl.admin.kind import docker_wrapper, lifecycle
 from knarr.ctl.admin.kind.lifecycle import delete
 from knarr.ctl.admin.kind.node_containers import print_list
 from knarr.ctl.lib.errors import CtlError, Failure
@@ -188,3 +188,19 @@ def test_docker_ps_says_when_it_omits_the_nodes(parent, capsys, flags, level):
     store(parent / "kind", "kind")
     assert not print_list(flags)
     assert capsys.readouterr().err.partition(":")[0] == level
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("run --network kind box", "run --add-host=vm:192.0.2.1 --network kind box"),
+        ("container create --net=kind box", "container create --add-host=vm:192.0.2.1 --net=kind box"),
+        ("run --network kinder box", "run --network kinder box"),
+    ],
+)
+def test_a_container_of_dockers_own_daemon_gets_the_names_of_the_nodes(parent, monkeypatch, line, expected):
+    store(parent / "kind", "kind")
+    executed = []
+    monkeypatch.setattr(docker_wrapper, "_run_docker", lambda docker, words: executed.extend(words))
+    docker_wrapper.run("docker", line.split())
+    assert executed == expected.split()
