@@ -83,7 +83,7 @@ class Context(GlobalFlags):
             client.go_over_http(login)
 
     def http_login(self) -> Login | None:
-        """Return the credentials and URL for the HTTP API of a cluster that is accessed over gRPC, or None if unknown."""
+        """Return the HTTP API's URL and credentials for a cluster that is accessed over gRPC, or None if unknown."""
         from knarr.control.client.http.login import Login
         from knarr.ctl.client.config_source import local_addresses
 

@@ -76,7 +76,7 @@ class GlobalFlags:
         self._resolved: dict[str, Any] = {}
 
     def resolve_once(self, key: str, resolve: Callable[[GlobalFlags], T]) -> T:
-        """Call ``resolve`` once per key and cache its result or CtlError, so that a command sees a consistent config."""
+        """Call ``resolve`` once per key and cache its result or CtlError, to keep the configuration consistent."""
         if key not in self._resolved:
             try:
                 self._resolved[key] = resolve(self)

@@ -30,7 +30,7 @@ LOCK_RETRY_S = 0.05
 
 
 class RawScalar(str):
-    """A YAML scalar that remembers its source form, so that ``0755`` or a quoted ``"true"`` is written back unchanged."""
+    """A YAML scalar that keeps its source form, so that ``0755`` or a quoted ``"true"`` is written back unchanged."""
 
     node: yaml_reader.Node
 

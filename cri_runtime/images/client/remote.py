@@ -420,7 +420,7 @@ def _cause(err: OSError) -> str:
 
 
 def _describe_route(url: str) -> str:
-    """Return a hint for error messages about the runtime's proxy, which may differ from the proxy of the user's shell."""
+    """Return a hint for error messages about the runtime's proxy, which may differ from the shell's proxy."""
     if proxy := split_login(proxy_of(url, os.environ))[0]:
         return f"; the runtime uses the proxy {proxy}"
     if is_loopback(urlsplit(url).netloc):

@@ -232,7 +232,7 @@ class Stack:
         return sorted(names)
 
     def _candidates(self, rel: Rel) -> Iterator[Tree]:
-        """Yield the layers to search for ``rel``, from the top down, stopping at a layer that hides the lower layers."""
+        """Yield the layers to search for ``rel``, topmost first, stopping at a layer that hides the lower layers."""
         for tree in self.trees:
             yield tree
             if self._hides(tree, rel):

@@ -92,7 +92,7 @@ class Pusher:
 
     @staticmethod
     async def _has_manifest(remote: Remote, top: Descriptor, reference: Reference) -> bool:
-        """Return whether the reference already points to ``top`` in the registry, so that nothing needs to be pushed."""
+        """Return whether the reference already points to ``top`` in the registry, so that no push is needed."""
         url = remote.url(f"manifests/{reference.tag or top.digest}")
         headers = {"Accept": top.media_type}
         async with remote.request(
@@ -198,7 +198,7 @@ class Pusher:
         return remote.absolute(location, remote.url_of(response))
 
     async def _upload_with_retries(self, remote: Remote, location: str, blob: Descriptor, report: Report) -> None:
-        """Upload a blob. Each retry starts a new upload session, because the old session would append duplicate data."""
+        """Upload a blob. Each retry starts a new session, because the old session would append duplicate data."""
         for attempt in range(_ATTEMPTS - 1):
             try:
                 return await self._upload(remote, location, blob, report)

@@ -104,7 +104,7 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
 
 
 def forwarder_report_dir(state_dir: Path) -> Path | None:
-    """Return the directory in which a rootless cluster lists its forwarded ports, or None if no forwarding is needed."""
+    """Return the directory where a rootless cluster lists its forwarded ports, or None if no forwarding is needed."""
     from knarr.ctl.local.state.layout import Layout
 
     layout = Layout(state_dir)

@@ -123,7 +123,7 @@ class Url:
         return notes
 
     def with_command(self) -> str:
-        """Return the URL, followed by a curl or grpcurl command if requests need a special host name, method or header."""
+        """Return the URL, plus a curl or grpcurl command if requests need a special host name, method or header."""
         command = self._grpcurl() if self.target.is_grpc else self._curl()
         return f"{self} (use: {shlex.join(command)})" if self._needs_options else str(self)
 

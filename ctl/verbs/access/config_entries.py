@@ -156,7 +156,7 @@ def unset(context: Context, path: str = cli.argument(metavar="PROPERTY")) -> Non
 
 
 def _file(field: str, path: str, embeds: bool) -> Iterator[tuple[str, Any]]:
-    """Yield updates that set either ``FIELD`` to a file's path or ``FIELD-data`` to its content, and clear the other."""
+    """Yield updates that set ``FIELD`` to a file's path or ``FIELD-data`` to its content, and clear the other."""
     if not path:
         return
     file = Path(path).expanduser().absolute()
