@@ -38,18 +38,23 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--registries", type=Path, metavar="FILE", help="TOML file with registry mirrors, CAs and credentials"
     )
-    flags.add_argument("--certs-dir", type=Path, metavar="DIR", help="another certs.d directory, which is read first")
+    flags.add_argument(
+        "--certs-dir",
+        type=Path,
+        metavar="DIR",
+        help="additional certs.d directory, which is read before the default ones",
+    )
     flags.add_argument(
         "--registry-containers",
         type=Path,
         metavar="SOCKET",
-        help="a Docker daemon whose containers are reached by their names, as registries",
+        help="socket of a Docker daemon whose container names can be used as registry hosts",
     )
     flags.add_argument(
         "--root-registry-port",
         type=parse_borrowed_port,
         metavar="PORT=TARGET",
-        help="a port of localhost on which only root may serve images; while it is free, the port TARGET is used",
+        help="accept only root's servers as the registry localhost:PORT, and use port TARGET if PORT is not in use",
     )
     flags.add_argument(
         "--cni-conf-dir",
@@ -64,7 +69,7 @@ def parser() -> argparse.ArgumentParser:
         "--pod-cidr",
         default="10.244.0.0/24",
         metavar="CIDR",
-        help="range of pod addresses on this node (10.244.0.0/24); empty: the kubelet sets it",
+        help="range of pod addresses on this node (10.244.0.0/24); if empty, the kubelet sets the range",
     )
     flags.add_argument(
         "--cluster-cidr",
@@ -85,8 +90,10 @@ def parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="give the node its own host network namespace, mounted at this path; default: use the host's",
     )
-    flags.add_argument("--node-ip", default="", metavar="IP", help="with --host-netns: its address, in --pod-cidr")
-    flags.add_argument("--node-name", default="", metavar="NAME", help="with --host-netns: its host name")
+    flags.add_argument(
+        "--node-ip", default="", metavar="IP", help="with --host-netns, the node's address in --pod-cidr"
+    )
+    flags.add_argument("--node-name", default="", metavar="NAME", help="with --host-netns, the node's host name")
     flags.add_argument(
         "--kubelet-port",
         type=int,
@@ -117,7 +124,7 @@ def parser() -> argparse.ArgumentParser:
         "--engine-dir",
         type=Path,
         metavar="DIR",
-        help="serve the Docker API on docker.sock next to the CRI socket, and store its volumes and logs here (no API)",
+        help="serve the Docker API on docker.sock next to the CRI socket, and store its data here (off by default)",
     )
     flags.add_argument(
         "--engine-tcp",
@@ -129,7 +136,7 @@ def parser() -> argparse.ArgumentParser:
         "--engine-log-max-size",
         default="",
         metavar="SIZE",
-        help="default for the log option max-size; -1: no limit (20m)",
+        help="default for the log option max-size, or -1 for no limit (20m)",
     )
     flags.add_argument(
         "--engine-log-max-files", default="", metavar="N", help="default for the log option max-file (5)"
@@ -139,13 +146,13 @@ def parser() -> argparse.ArgumentParser:
         type=parse_size,
         default=Config.build_cache_max_size,
         metavar="SIZE",
-        help="maximum size of the build cache, including cache mounts; 0: no limit (10g)",
+        help="maximum size of the build cache, including cache mounts, or 0 for no limit (10g)",
     )
     flags.add_argument(
         "--no-id-emulation",
         dest="id_emulation",
         action="store_false",
-        help="in a user namespace with one ID, let changes of users and owners in containers fail; default: fake them",
+        help="if the user namespace maps only one ID, let setuid and chown fail in containers instead of faking them",
     )
     flags.add_argument(
         "--userns-launcher",

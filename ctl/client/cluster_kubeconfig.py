@@ -60,7 +60,7 @@ options = cli.options(
     cli.option(
         "--keep-context/--switch-context",
         default=None,
-        help="In kubectl's config, keep the current context, or switch to the cluster's (default).",
+        help="Keep kubectl's current context, or switch to this cluster's context (default).",
     ),
 )
 """The flags of ``ctl up`` for kubectl's config."""

@@ -67,7 +67,7 @@ def filenames(function: Function) -> Function:
         multiple=True,
         commas=True,
         metavar="FILE",
-        help="A manifest, a directory of them, a URL, or - (stdin).",
+        help="Manifest file, directory or URL, or - for stdin.",
     )
     recursive = cli.option("-R", "--recursive", is_flag=True, help="With -f: also process subdirectories.")
     kustomization = cli.option(
@@ -92,10 +92,10 @@ def deletion(function: Function) -> Function:
         type=int,
         default=-1,
         metavar="S",
-        help="Seconds that deleted objects get to terminate; default their own grace period.",
+        help="Seconds to allow deleted objects to terminate. Defaults to each object's grace period.",
     )
     wait = cli.option("--wait/--no-wait", default=False, help="Wait until deleted objects are gone.")
-    limit = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
+    limit = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait, or 0 for no limit.")
     return cascade(grace(wait(limit(function))))
 
 
@@ -129,7 +129,9 @@ def output(formats: str = "json|yaml|name|jsonpath=...") -> Callable[[Function],
     return decorate
 
 
-_TEMPLATE = cli.option("--template", default="", metavar="TEMPLATE", help="Template for -o; a Go template without -o.")
+_TEMPLATE = cli.option(
+    "--template", default="", metavar="TEMPLATE", help="Template for the -o format. Without -o, it is a Go template."
+)
 _OWNERS = cli.option(
     "--show-managed-fields", "owners", is_flag=True, help="Keep managedFields in JSON and YAML output."
 )
@@ -165,7 +167,7 @@ def implied_validation(function: Function) -> Function:
         default="strict",
         flag_value="strict",
         metavar="strict|warn|ignore",
-        help="Accepted for compatibility; what this command sends has no unknown fields.",
+        help="Accepted for compatibility with kubectl. It has no effect on this command.",
     )(function)
 
 
@@ -186,7 +188,11 @@ def local(function: Function) -> Function:
 def expected_version(function: Function) -> Function:
     """Add ``--resource-version``."""
     return cli.option(
-        "--resource-version", "version", default="", metavar="VERSION", help="Fail if the object has another version."
+        "--resource-version",
+        "version",
+        default="",
+        metavar="VERSION",
+        help="Fail unless the object has this resource version.",
     )(function)
 
 

@@ -188,7 +188,7 @@ def set_cluster(
         "--certificate-authority", default="", metavar="FILE", help="Certificate of the cluster's CA."
     ),
     insecure: bool | None = cli.option(
-        "--insecure-skip-tls-verify", type=bool, flag_value="true", help="Trust any server."
+        "--insecure-skip-tls-verify", type=bool, flag_value="true", help="Do not verify the server's certificate."
     ),
     server_name: str = cli.option(
         "--tls-server-name", default="", metavar="NAME", help="Name in the server's certificate."

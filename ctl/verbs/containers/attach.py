@@ -17,7 +17,7 @@ async def attach(
     stdin: bool = cli.option("-i", "--stdin", help="Pass stdin to the command."),
     tty: bool = cli.option("-t", "--tty", help="Allocate a TTY."),
     container: str = cli.option(
-        "-c", "--container", default="", help="Container name; default the pod's default or first container."
+        "-c", "--container", default="", help="Container name. Defaults to the pod's default or first container."
     ),
     quiet: bool = cli.option("-q", "--quiet", help="Print only the container's output."),
 ) -> None:

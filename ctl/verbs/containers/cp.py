@@ -52,7 +52,7 @@ async def cp(
         "--container",
         default="",
         metavar="NAME",
-        help="Container name; default the pod's default or first container.",
+        help="Container name. Defaults to the pod's default or first container.",
     ),
     forgets: bool = cli.option("--no-preserve", help="Do not preserve ownership and modes in the container."),
     retries: int = cli.option("--retries", default=0, metavar="N", help="Number of times to retry a failed download."),

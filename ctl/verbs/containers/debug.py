@@ -41,7 +41,10 @@ async def debug(
     ),
     pull_policy: str | None = cli.option("--image-pull-policy", type=cli.choice("Always", "IfNotPresent", "Never")),
     profile: str = cli.option(
-        "--profile", type=cli.choice(*PROFILES), default="general", help="sysadmin: the container is privileged."
+        "--profile",
+        type=cli.choice(*PROFILES),
+        default="general",
+        help="Security profile. Use sysadmin for a privileged container.",
     ),
     stdin: bool = cli.option("-i", "--stdin", help="Keep stdin open, and attach to the container."),
     tty: bool = cli.option("-t", "--tty", help="Allocate a terminal for the container."),

@@ -18,7 +18,7 @@ async def exec_(
     stdin: bool = cli.option("-i", "--stdin", help="Pass stdin to the command."),
     tty: bool = cli.option("-t", "--tty", help="Allocate a terminal for the command."),
     container: str = cli.option(
-        "-c", "--container", default="", help="Container name; default the pod's default or first container."
+        "-c", "--container", default="", help="Container name. Defaults to the pod's default or first container."
     ),
     quiet: bool = cli.option("-q", "--quiet", help="Print only the command's output."),
     pod_name: str = cli.argument(metavar="POD|TYPE/NAME"),

@@ -52,7 +52,7 @@ async def port_forward(
         multiple=True,
         commas=True,
         metavar="ADDRESS,...",
-        help="Local addresses to listen on; default localhost, which is 127.0.0.1 and ::1.",
+        help="Local addresses to listen on. Defaults to localhost, which is 127.0.0.1 and ::1.",
     ),
 ) -> None:
     """Forward local ports to a pod: 'ctl port-forward POD 8080', 'ctl port-forward svc/web 8000:80'.

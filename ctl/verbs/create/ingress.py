@@ -22,7 +22,7 @@ def ingress(
         "--rule",
         multiple=True,
         metavar="HOST/PATH=SERVICE:PORT[,tls[=SECRET]]",
-        help="Rule as HOST/PATH=SERVICE:PORT; PATH* is a prefix; repeatable.",
+        help="Routing rule; repeatable. A path that ends with * matches as a prefix.",
     ),
     default: str = cli.option(
         "--default-backend", default="", metavar="SERVICE:PORT", help="Service for requests that match no rule."

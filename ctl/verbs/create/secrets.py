@@ -81,7 +81,7 @@ def docker_registry(
         multiple=True,
         commas=True,
         metavar="[KEY=]FILE",
-        help="Docker's config.json, instead of the other flags.",
+        help="Read the credentials from this Docker config.json instead of from flags.",
     ),
 ) -> core.Secret:
     """Create a secret for pulling images, to be listed in a pod's imagePullSecrets."""

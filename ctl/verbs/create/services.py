@@ -34,7 +34,7 @@ def clusterip(
     ports: Sequence[str],
     name: str = cli.argument(),
     cluster_ip: str = cli.option(
-        "--clusterip", default="", metavar="IP", help="Cluster IP; None for a headless service."
+        "--clusterip", default="", metavar="IP", help="Cluster IP, or None for a headless service."
     ),
 ) -> core.Service:
     """Create a ClusterIP service, which is reachable inside the cluster."""
@@ -51,7 +51,9 @@ def clusterip(
 def nodeport(
     ports: Sequence[str],
     name: str = cli.argument(),
-    node_port: int | None = cli.option("--node-port", metavar="N", help="Port on all nodes; default a free one."),
+    node_port: int | None = cli.option(
+        "--node-port", metavar="N", help="Port to open on every node. Defaults to a free port."
+    ),
 ) -> core.Service:
     """Create a NodePort service, which is reachable on a port of every node."""
     obj = _service(name, "NodePort", ports)

@@ -32,7 +32,10 @@ def token(
     ),
     bound: str = cli.option("--bound-object-name", default="", metavar="NAME", help="Name of the bound object."),
     uid: str = cli.option(
-        "--bound-object-uid", default="", metavar="UID", help="UID of the bound object; default its own."
+        "--bound-object-uid",
+        default="",
+        metavar="UID",
+        help="UID of the bound object. Defaults to the object's current UID.",
     ),
 ) -> None:
     """Request a service account token: 'ctl create token default'."""

@@ -25,18 +25,20 @@ FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
 @all_namespaces
 @selection
 @dry_run
-@cli.option("-o", "--output", "output_format", default="", metavar="FORMAT", help="One of: name.")
+@cli.option(
+    "-o", "--output", "output_format", default="", metavar="FORMAT", help="Output format. Only name is supported."
+)
 @cli.option(
     "--grace-period",
     type=int,
     default=-1,
     metavar="S",
-    help="Seconds that the object gets to terminate; 0 needs --force.",
+    help="Seconds to allow the object to terminate. Without --force, 0 is treated as 1.",
 )
 @cli.option("--now", is_flag=True, help="Same as --grace-period=1.")
 @cli.option("--force", is_flag=True, help="Delete immediately, without confirmation by the node.")
 @cli.option("--wait/--no-wait", default=True, help="Wait until the objects are gone (default).")
-@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
+@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait, or 0 for no limit.")
 @cli.option("--cascade", type=cli.choice(*CASCADES), default="background", flag_value="background")
 @cli.option("--ignore-not-found", is_flag=True, help="Exit with 0 if the object does not exist.")
 @cli.option("-i", "--interactive", is_flag=True, help="Ask for confirmation before deleting.")

@@ -21,7 +21,7 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 @cli.command()
 @cli.argument("words", nargs=-1, metavar="[POD|TYPE/NAME] [CONTAINER]")
 @cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector of the pods.")
-@cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
+@cli.option("-c", "--container", default="", help="Container name. Defaults to the pod's default or first container.")
 @cli.option("--all-containers", is_flag=True, help="Print the logs of all containers.")
 @cli.option("-f", "--follow", is_flag=True, help="Follow the log.")
 @cli.option("-p", "--previous", is_flag=True, help="Print the log of the previous instance.")
@@ -31,7 +31,7 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
     type=int,
     default=cli.DefaultInt(-1),
     metavar="N",
-    help="Show only the last N lines; -1 is all. With -l, the default is 10.",
+    help="Show only the last N lines, or all lines for -1. With -l, the default is 10.",
 )
 @cli.option("--since", default="", metavar="DURATION", help="Show only lines newer than this duration, such as 5m.")
 @cli.option("--since-time", default="", metavar="RFC3339", help="Show only lines after this time (RFC 3339).")

@@ -42,7 +42,7 @@ async def history(
         "--limit", type=cli.at_least(1), default=20, metavar="N", help="Maximum number of lines; default 20."
     ),
     with_components: bool = cli.option("--all", help="Also show changes made by cluster components."),
-    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="One of: json."),
+    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="Output format."),
 ) -> None:
     """Show who changed an object, when and how, even if it was deleted: 'ctl history deployment/web'.
 

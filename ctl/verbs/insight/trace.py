@@ -27,7 +27,7 @@ async def trace(
     client: Client,
     words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="TYPE/NAME"),
     output_format: str = cli.option(
-        "-o", "--output", type=cli.choice("json", "otlp"), default="", help="One of: json|otlp."
+        "-o", "--output", type=cli.choice("json", "otlp"), default="", help="Output format."
     ),
 ) -> None:
     """Show the timeline of a pod, even if it was deleted: 'ctl trace pod/web-1'.

@@ -16,7 +16,7 @@ async def tree(
     context: Context,
     client: Client,
     words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="TYPE/NAME"),
-    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="One of: json."),
+    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="Output format."),
 ) -> None:
     """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
     ref = reference(context, words)

@@ -37,12 +37,12 @@ def why(
     all_namespaces: bool,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="[NAME|TYPE|TYPE/NAME]"),
     verb: str = cli.option(
-        "--verb", default="", metavar="VERB", help="Explain whether you, or the user of --as, may do this."
+        "--verb", default="", metavar="VERB", help="Explain whether you, or the --as user, may use this verb."
     ),
     subresource: str = cli.option(
         "--subresource", default="", metavar="NAME", help="With --verb: the subresource, such as log or scale."
     ),
-    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="One of: json."),
+    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="Output format."),
 ) -> None:
     """Explain an object's state, even if it was deleted, and what to try next: 'ctl why pod/web-1', 'ctl why web'.
 

@@ -33,7 +33,7 @@ async def patch(
     patch_type: str | None = cli.option(
         "--type",
         type=cli.choice("strategic", "merge", "json"),
-        help="Default strategic; merge for custom kinds, whose lists have no keys.",
+        help="Patch type. Defaults to strategic, or to merge for custom resources.",
     ),
     subresource: str | None = cli.option(
         "--subresource", type=cli.choice("status", "scale", "resize"), help="Subresource to patch, such as status."

@@ -124,7 +124,9 @@ async def env(
     context: Context,
     client: Client,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE/NAME... KEY=VALUE... KEY-..."),
-    name: str = cli.option("-c", "--containers", default="*", metavar="NAME", help="Container name; default all."),
+    name: str = cli.option(
+        "-c", "--containers", default="*", metavar="NAME", help="Container name (default: all containers)."
+    ),
     source: str = cli.option(
         "--from", default="", metavar="TYPE/NAME", help="ConfigMap or secret to take variables from."
     ),
@@ -274,7 +276,9 @@ async def resources(
     context: Context,
     client: Client,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE/NAME..."),
-    name: str = cli.option("-c", "--containers", default="*", metavar="NAME", help="Container name; default all."),
+    name: str = cli.option(
+        "-c", "--containers", default="*", metavar="NAME", help="Container name (default: all containers)."
+    ),
     limits: str = cli.option(
         "--limits",
         default="",

@@ -30,9 +30,14 @@ async def drain(
         "--delete-emptydir-data", help="Also evict pods with emptyDir volumes, whose data is lost."
     ),
     grace_period: int = cli.option(
-        "--grace-period", default=-1, metavar="S", help="Seconds that pods get to terminate; default each pod's own."
+        "--grace-period",
+        default=-1,
+        metavar="S",
+        help="Seconds to allow pods to terminate. Defaults to each pod's grace period.",
     ),
-    timeout: str = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit."),
+    timeout: str = cli.option(
+        "--timeout", default="0s", metavar="DURATION", help="Maximum time to wait, or 0 for no limit."
+    ),
     pod_selector: str = cli.option(
         "--pod-selector", default="", metavar="LABELS", help="Label selector of the pods to evict."
     ),
@@ -41,7 +46,7 @@ async def drain(
         "--skip-wait-for-delete-timeout",
         default=0,
         metavar="S",
-        help="Do not wait for pods that have been terminating for longer than this; 0: wait for all.",
+        help="Do not wait for pods that have been terminating for more than this many seconds (0 waits for all).",
     ),
 ) -> None:
     """Drain nodes for maintenance: cordon them and evict their pods. 'ctl uncordon' makes them schedulable again."""

@@ -35,7 +35,7 @@ async def api_resources(
         default=None,
         flag_value="true",
         metavar="BOOL",
-        help="List only namespaced resources, or only others.",
+        help="List only namespaced resources if true, or only cluster-scoped resources if false.",
     ),
     group: str | None = cli.option(
         "--api-group", default=None, metavar="GROUP", help="List only resources of this API group."
@@ -55,10 +55,13 @@ async def api_resources(
         help="List only resources of all these categories.",
     ),
     order: str | None = cli.option(
-        "--sort-by", type=cli.choice("name", "kind"), help="Sort by name or kind; default by group."
+        "--sort-by", type=cli.choice("name", "kind"), help="Sort by name or kind instead of by API group."
     ),
     output_format: str | None = cli.option(
-        "-o", "--output", type=cli.choice("wide", "name"), help="wide adds VERBS and CATEGORIES."
+        "-o",
+        "--output",
+        type=cli.choice("wide", "name"),
+        help="Output format. The wide format adds verbs and categories.",
     ),
     no_headers: bool = cli.option("--no-headers", help="Do not print column headers."),
 ) -> None:

@@ -92,7 +92,7 @@ async def wait(
         default="30s",
         show_default=True,
         metavar="DURATION",
-        help="Maximum time to wait; 0: check once, negative: a week.",
+        help="Maximum time to wait. Use 0 to check only once, or a negative value to wait for a week.",
     ),
     **which: Unpack[Selection],
 ) -> None:

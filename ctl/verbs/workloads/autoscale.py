@@ -43,7 +43,7 @@ async def autoscale(
         metavar="TARGET",
         help="Target memory usage per pod: a percentage of the request, or an amount such as 200Mi.",
     ),
-    name: str = cli.option("--name", default="", help="Name of the autoscaler; default the workload's."),
+    name: str = cli.option("--name", default="", help="Name of the autoscaler. Defaults to the workload's name."),
 ) -> None:
     """Create an autoscaler for a workload: 'ctl autoscale deployment kubia --min=2 --max=5 --cpu=80%'."""
     if cpu and cpu_percent is not None:

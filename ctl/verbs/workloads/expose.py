@@ -34,27 +34,42 @@ async def expose(
     recursive: bool,
     saves: bool,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
-    name: str = cli.option("--name", default="", help="Name of the service; default the object's."),
+    name: str = cli.option("--name", default="", help="Name of the service. Defaults to the exposed object's name."),
     type_: str | None = cli.option(
         "--type", type=cli.choice(*SERVICE_TYPES), help="Type of the service; default ClusterIP."
     ),
     ports: Sequence[int] = cli.option(
-        "--port", type=int, multiple=True, commas=True, metavar="N", help="Port of the service; default the object's."
+        "--port",
+        type=int,
+        multiple=True,
+        commas=True,
+        metavar="N",
+        help="Port of the service. Defaults to the exposed object's ports.",
     ),
     target_port: str = cli.option(
-        "--target-port", default="", metavar="PORT", help="Port of the pods, by number or name; default the same port."
+        "--target-port",
+        default="",
+        metavar="PORT",
+        help="Port of the pods, by number or name. Defaults to the service's port.",
     ),
     protocol: str | None = cli.option(
         "--protocol", type=cli.choice("TCP", "UDP", "SCTP"), help="Protocol; default TCP."
     ),
     selector: str = cli.option(
-        "--selector", default="", metavar="KEY=VALUE,...", help="Label selector of the pods; default the object's."
+        "--selector",
+        default="",
+        metavar="KEY=VALUE,...",
+        help="Label selector of the pods. Defaults to the exposed object's selector.",
     ),
     labels: Sequence[str] = cli.option(
-        "-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the service; default the object's."
+        "-l",
+        "--labels",
+        multiple=True,
+        metavar="KEY=VALUE",
+        help="Labels of the service. Defaults to the exposed object's labels.",
     ),
     cluster_ip: str = cli.option(
-        "--cluster-ip", default="", metavar="IP", help="Cluster IP; None for a headless service."
+        "--cluster-ip", default="", metavar="IP", help="Cluster IP, or None for a headless service."
     ),
     external_ip: str = cli.option(
         "--external-ip", default="", metavar="IP", help="Additional service address that is routed to a node."
@@ -63,7 +78,9 @@ async def expose(
         "--load-balancer-ip", default="", metavar="IP", help="Address of the load balancer."
     ),
     session_affinity: str | None = cli.option(
-        "--session-affinity", type=cli.choice("None", "ClientIP"), help="ClientIP sends a client to the same pod."
+        "--session-affinity",
+        type=cli.choice("None", "ClientIP"),
+        help="Use ClientIP to send all connections from a client to the same pod.",
     ),
 ) -> None:
     """Expose an object as a new service: 'ctl expose rc kubia --type=LoadBalancer --name=kubia-http'."""

@@ -36,7 +36,10 @@ async def scale(
         "--current-replicas", default=-1, metavar="N", help="Scale only if this is the current number of replicas."
     ),
     timeout: str = cli.option(
-        "--timeout", default="0s", metavar="DURATION", help="Maximum time to wait for the replicas; 0: no wait."
+        "--timeout",
+        default="0s",
+        metavar="DURATION",
+        help="Maximum time to wait for the replicas. By default, the command does not wait.",
     ),
     **which: Unpack[Selection],
 ) -> None:

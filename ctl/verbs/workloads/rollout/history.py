@@ -113,7 +113,7 @@ async def undo(
     output_format: str,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
     to_revision: int = cli.option(
-        "--to-revision", default=0, metavar="N", help="Revision to return to; default the previous one."
+        "--to-revision", default=0, metavar="N", help="Revision to roll back to. Defaults to the previous revision."
     ),
     **which: Unpack[Selection],
 ) -> None:

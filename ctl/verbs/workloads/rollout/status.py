@@ -32,8 +32,12 @@ def status(
     watch: bool = cli.option(
         "-w", "--watch/--no-watch", default=True, help="Wait until the rollout is complete (default)."
     ),
-    timeout: str = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit."),
-    revision: int = cli.option("--revision", default=0, metavar="N", help="Fail if the workload has another revision."),
+    timeout: str = cli.option(
+        "--timeout", default="0s", metavar="DURATION", help="Maximum time to wait, or 0 for no limit."
+    ),
+    revision: int = cli.option(
+        "--revision", default=0, metavar="N", help="Fail unless the workload is at this revision."
+    ),
     **which: Any,
 ) -> None:
     """Show the status of a rollout, and wait until it completes."""
