@@ -316,8 +316,8 @@ class Remote:
             return response
         received = parse_challenges(response.headers.getall("Www-Authenticate", []))
         challenges: Sequence[Challenge] = received
-        if token and _name_token_service(token.challenges) and _may_reject_token(response.status, is_inherited):
-            challenges = challenges if _name_token_service(challenges) else token.challenges
+        if token and _has_bearer_challenge(token.challenges) and _may_reject_token(response.status, is_inherited):
+            challenges = challenges if _has_bearer_challenge(challenges) else token.challenges
         elif response.status != 401:
             return response
         with ExitStack() as cleanup:
@@ -467,7 +467,7 @@ async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
 __all__ = ["ATTEMPTS", "Remote", "Retries", "Session", "backoff_s", "read_bounded"]
 
 
-def _name_token_service(challenges: Sequence[Challenge]) -> bool:
+def _has_bearer_challenge(challenges: Sequence[Challenge]) -> bool:
     return any(challenge.scheme == "bearer" and challenge.parameters.get("realm") for challenge in challenges)
 
 

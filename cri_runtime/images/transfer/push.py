@@ -228,7 +228,7 @@ class Pusher:
             actions=_PUSH,
             headers=headers,
             data=lambda: self._stream(blob, report),
-            accept_status=(*_ACCEPTED, *_TOO_LARGE),
+            accept_status=(*_ACCEPTED, *_NEEDS_CHUNKS),
             attempts=1,
         ) as response:
             if response.status in _ACCEPTED:
@@ -292,7 +292,7 @@ class Pusher:
 _PUSH = "pull,push"
 _ACCEPTED = (200, 201, 202, 204)
 """Status codes for success. The specification says 201, but registries differ."""
-_TOO_LARGE = (400, 404, 405, 411, 413, 415, 416, 501)
+_NEEDS_CHUNKS = (400, 404, 405, 411, 413, 415, 416, 501)
 """The status codes with which registries reject a single-request upload. A chunked upload is tried next."""
 _HEAD_STATUSES = (200, 400, 404, 405, 406)
 """The status codes that a manifest HEAD request tolerates. Any code but 200 means that the manifest must be pushed."""

@@ -119,7 +119,7 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
         targets = await _last_command(context, client)
     if context.servers():
         await _wait_for_authors(client, [ref for ref, _ in targets])
-    plans = await _keep_containers(client, [await _plan(client, *target) for target in targets])
+    plans = await _cancel_unsafe_deletions(client, [await _plan(client, *target) for target in targets])
     for plan in plans:
         await _check(context, client, plan)
     for plan in plans:
@@ -129,13 +129,13 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
     if not yes:
         if not _confirm():
             raise Failure(1)
-        plans = await _keep_containers(client, plans)  # objects may have been added while it waited
+        plans = await _cancel_unsafe_deletions(client, plans)  # objects may have been added while it waited
     for (ref, _), plan in zip(targets, plans, strict=True):
         executed = await _execute(client, ref, plan)
         cli.echo(f"{plan.title} {executed.outcome}")
 
 
-async def _keep_containers(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
+async def _cancel_unsafe_deletions(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
     """Cancel the planned deletion of any namespace or CRD that would also delete unrelated objects."""
     deleted = [plan.current for plan in plans if plan.deletes]
     checked = []
