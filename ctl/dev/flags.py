@@ -1,4 +1,4 @@
-"""The values of the flags of ``ctl dev``, and the checks of how they are combined."""
+"""Holds the parsed flags of ``ctl dev``, and rejects invalid combinations."""
 
 import shutil
 from collections.abc import Sequence
@@ -13,10 +13,10 @@ from knarr.ctl.lib.parsing.flags import refuse_with
 
 @dataclass(frozen=True, kw_only=True)
 class Flags:
-    """The command line as it was typed. ``command.py`` has the help for each field."""
+    """The parsed command line of ``ctl dev``. See ``command.py`` for the meaning of each flag."""
 
     services: Sequence[str]
-    """With ``--exec`` and ``--local``, these words are the command to run."""
+    """The positional arguments. They are service names, or the command to run for ``--exec`` and ``--local``."""
     files: Sequence[str]
     kustomization: str
     values: Sequence[str]
@@ -100,7 +100,7 @@ def _check_actions(flags: Flags) -> None:
 
 
 def _refuse(flags: Flags, flag: str, others: Sequence[str]) -> None:
-    """Raise CtlError for the first of the ``others`` that is given together with ``flag``."""
+    """Raise CtlError if any flag in ``others`` is set, because it conflicts with ``flag``."""
     values = {
         "SERVICE": flags.services,
         "-f": flags.files,

@@ -1,10 +1,8 @@
-"""``ctl dev --local``: runs ``ctl intercept`` for one service while the loop serves the others.
+"""Implements ``ctl dev --local``, which runs one service as a program on the host.
 
-| state | until | then |
-| --- | --- | --- |
-| waiting | the service is deployed | running |
-| running | its container is replaced, as after a change of its settings | waiting |
-| running | the program exits | over: the service is built and watched like any other |
+Once the service is deployed, ``ctl intercept`` starts the program in place of the container. If the container is
+replaced, the program is started again for the new container. When the program exits, the service is built and watched
+like any other.
 """
 
 import os
@@ -31,9 +29,9 @@ from knarr.storage.files import replace_file
 
 
 class LocalService:
-    """The service ``name``, whose place ``command`` takes.
+    """Runs ``command`` on the host in place of the container of the service ``name``.
 
-    ``owner`` is that of the loop's images.
+    ``owner`` is the project identifier that is used in the names of built images.
     """
 
     def __init__(
@@ -58,7 +56,10 @@ class LocalService:
 
     @contextmanager
     def attached(self) -> Iterator[None]:
-        """Call the other methods during the block. The program has exited afterwards."""
+        """Prepare the placeholder image's build context on entry, and stop the host program on exit.
+
+        Call the other methods only inside this context.
+        """
         self._build_context = _placeholder_context()
         try:
             yield
@@ -70,11 +71,11 @@ class LocalService:
 
     @property
     def running(self) -> str:
-        """The name of the service while the program runs; otherwise empty."""
+        """The service's name while its host program is running, or an empty string otherwise."""
         return self._choice.name if self._choice and self._process else ""
 
     def adapt(self, application: Application) -> Application:
-        """The application to deploy. Raises CtlError."""
+        """Return the application without the local service's build, unless that build is needed. Raises CtlError."""
         if self._is_over:
             return application
         choice = choose(application, self._name)
@@ -93,7 +94,7 @@ class LocalService:
         return self._loop.images.last_pinned(draft_name(image, self._owner))
 
     def poll(self, target: Target) -> None:
-        """Take the next step of the module's table."""
+        """Start the host program if the service is deployed, or handle the program's exit."""
         if self._process is not None:
             code = self._process.poll()
             if code is not None:
@@ -126,8 +127,9 @@ class LocalService:
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    """Stop ``ctl intercept``. Only it knows whether the program is already handling a Ctrl-C."""
+    """Ask the ``ctl intercept`` process to stop, and wait for it to exit."""
     try:
+        # Only ctl intercept knows whether the program is already handling a Ctrl-C, so let it decide how to stop.
         process.send_signal(signal.SIGUSR1)
         process.wait()
     except KeyboardInterrupt:
@@ -136,9 +138,9 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def _placeholder_context() -> Path:
-    """The build context of every placeholder.
+    """Create and return the build context for placeholder images.
 
-    It is in the cache, so that a killed command leaves no directory.
+    The directory is in the user's cache, so that a killed process leaves no temporary directory behind.
     """
     directory = user_cache() / "placeholder"
     path = directory / "idle"

@@ -23,14 +23,14 @@ VERSION = 1
 ERROR_CHARACTERS_MAX = 4000
 LOG_CHARACTERS_MAX = 16_000
 ALL_LOGS_CHARACTERS_MAX = 120_000
-"""The build logs of all services must fit into one ConfigMap."""
+"""The size limit for the build logs of all services together, which must fit into one ConfigMap."""
 
 
 class WebStatus:
-    """The ConfigMap of one project.
+    """Reads and writes the ConfigMap that holds a project's status for the web UI.
 
-    Errors are ignored: the namespace may not exist yet, and the loop itself reports a cluster that
-    is down.
+    API errors are ignored, because the namespace may not exist yet, and the edit loop already reports an unreachable
+    cluster.
     """
 
     def __init__(self, client: Client, project: str, namespace: str) -> None:
@@ -53,15 +53,19 @@ class WebStatus:
             self._published = document
 
     def begin_edit(self) -> None:
-        """Start a new change for ``ctl undo``. The write shows it in the history, even if it only syncs files."""
+        """Start a new trace, so that ``ctl undo`` treats the following writes as one change."""
         trace_id = os.urandom(16).hex()
         self._client.set_trace_id(trace_id)
+        # This write makes the change appear in the history even if it only syncs files.
         patch = {"metadata": {"annotations": {"knarr.dev/edit": trace_id}}}
         with suppress(errors.ApiError):
             run_blocking(self._client.patch(ConfigMap, self._name, patch, self._namespace))
 
     def take_rebuild_requests(self) -> list[str]:
-        """The services that the UI wants rebuilt. An empty name stands for all."""
+        """Return and clear the names of the services that the web UI asked to rebuild.
+
+        An empty name means all services.
+        """
         if time.monotonic() < self._next_check:
             return []
         self._next_check = time.monotonic() + CHECK_S
@@ -91,7 +95,7 @@ class WebStatus:
 
 
 def to_document(project: Mapping[str, str], error: str, statuses: Sequence[ServiceStatus]) -> str:
-    """The JSON that the web UI reads. ``project`` has its name, its directory and where it runs."""
+    """Return the project's status as the JSON document that the web UI reads."""
     build_count = sum(status.has_build for status in statuses)
     log_size = min(LOG_CHARACTERS_MAX, ALL_LOGS_CHARACTERS_MAX // (build_count or 1))
     document = {
@@ -126,7 +130,7 @@ def _describe_service(status: ServiceStatus, log_size: int) -> dict[str, object]
 
 
 def _find_error_line(log: str) -> int:
-    """The index of the line from which the web UI highlights a failed build's log, or else -1."""
+    """Return the index of the last error line in a build log, or -1 if there is none."""
     lines = log.split("\n")
     indexes = [index for index, line in enumerate(lines) if line.startswith("error: ")]
     return max(indexes, default=-1)

@@ -1,1 +1,1 @@
-"""What precedes the first deployment: the questions about a project, and the cluster's start."""
+"""Prepares for the first deployment by asking the user about the project and starting the cluster."""

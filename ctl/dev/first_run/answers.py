@@ -1,7 +1,7 @@
-"""Stores the user's answers for a directory, in a private file outside the project.
+"""Stores the user's answers to setup questions in a private file outside the project.
 
-The file records the directory's identity, so that another project at the same path does not get its
-secrets.
+The answers may contain secrets. The file therefore records the identity of the project directory, so that a different
+project at the same path cannot reuse them.
 """
 
 import json
@@ -23,9 +23,9 @@ VERSION = 1
 
 @dataclass
 class Choices:
-    """The answers for one command line.
+    """The user's answers for one combination of command-line flags.
 
-    ``refused`` has the prompts of the offers that the user has turned down.
+    ``refused`` lists the prompts of the suggestions that the user declined.
     """
 
     flags: list[Flag] = field(default_factory=list)
@@ -35,10 +35,9 @@ class Choices:
 
 @dataclass
 class Answers:
-    """All answers for one directory.
+    """All stored answers for one project directory.
 
-    The keys of ``choices`` are the flags that the user has typed, since other flags select another
-    application.
+    ``choices`` is keyed by the flags that the user typed, because different flags may select a different application.
     """
 
     choices: dict[str, Choices] = field(default_factory=dict)
@@ -46,9 +45,10 @@ class Answers:
     object_values: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def assign_namespaces(self, keys: list[Key]) -> bool:
-        """Give a namespace to the values that version 0.4 stored without one, and return whether there were any.
+        """Add namespaces to the Secret and ConfigMap values stored by version 0.4. Return whether anything changed.
 
-        They go to the first object that needs them, unless ``keys`` has the same name in several namespaces.
+        The values are assigned to the object in ``keys`` with the same kind and name, unless that name is used in
+        several namespaces.
         """
         stored = self.object_values
         names = [str(key) for key in keys] + [name.partition(" ")[0] for name in stored if " " in name]
@@ -58,7 +58,7 @@ class Answers:
 
 
 def path_of(directory: Path) -> Path:
-    """The file with the answers for a directory."""
+    """Return the path of the file that stores the answers for a project directory."""
     base = Path(os.environ.get("XDG_STATE_HOME", ""))
     if not base.is_absolute():
         base = Path(os.path.expanduser("~/.local/state"))  # noqa: PTH111 (Path may raise)
@@ -67,7 +67,7 @@ def path_of(directory: Path) -> Path:
 
 
 def read_answers(directory: Path) -> Answers:
-    """The stored answers, if there are any. Raises CtlError if a newer version has written them."""
+    """Read a directory's stored answers. Raises CtlError if a newer version of knarr wrote the file."""
     path = path_of(directory)
     # Unlike Path, os.path does not raise for a directory that cannot be searched.
     if not os.path.isfile(path):  # noqa: PTH113
@@ -89,7 +89,7 @@ def read_answers(directory: Path) -> Answers:
 
 
 def write_answers(directory: Path, answers: Answers) -> None:
-    """Replace the stored answers. A failure is only a warning, since this run has them."""
+    """Save the answers. A failure only causes a warning, because the current run does not need the file."""
     path = path_of(directory)
     stored = {"version": VERSION, "directory": _identify(directory), **asdict(answers)}
     try:

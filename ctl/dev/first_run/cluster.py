@@ -14,7 +14,7 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 def needs_start(context: Context) -> bool:
-    """Whether the command is for the state directory's cluster, and that is stopped or missing."""
+    """Return whether the command targets the local cluster and that cluster is stopped or does not exist."""
     if context.server:
         return False
     try:
@@ -35,9 +35,9 @@ def needs_start(context: Context) -> bool:
 
 
 def start_cluster(context: Context) -> None:
-    """Run ``ctl up``. Raises CtlError.
+    """Start the cluster by running ``ctl up``. Raises CtlError.
 
-    It needs a process of its own, because without root it enters namespaces.
+    A subprocess is needed because a rootless ``ctl up`` enters other Linux namespaces.
     """
     report_progress("No cluster is running, so 'ctl up' starts it. 'ctl down' stops it again.")
     flags = [f"--state-dir={context.layout.state_dir}"] if context.state_dir else []

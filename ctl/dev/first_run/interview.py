@@ -1,10 +1,11 @@
-"""Completes the command line with the user's stored answers, and with new ones from the terminal.
+"""Asks the user for settings that the command line lacks, and reuses the answers from earlier runs.
 
-It loads the project without a cluster, and asks what that load lacks, until it lacks nothing. Then
-it makes the offers of ``project/offers.py``. Each question is asked at most once in a run.
+The project is loaded without a cluster, and the user is asked for anything that is missing. This repeats until the
+project loads. Then the optional suggestions ("offers") from ``project/offers.py`` are presented. Each question is asked
+at most once per run.
 
-A typed value is stored at once, because data may come to depend on it. A choice is stored by
-``remember``, once it has worked, so that a wrong one is not repeated in each later run.
+A typed value, such as a password, is saved immediately, because data may come to depend on it. A menu choice is saved
+only after it has worked, so that later runs do not repeat a wrong choice.
 """
 
 import io
@@ -47,14 +48,14 @@ from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
 
 _PUBLIC_VARIABLE = re.compile(r"(.*[_.])?(port|host|name|user|username|tag|version|dir|path|domain)", re.IGNORECASE)
-"""The values of all other variables are not shown while they are typed."""
+"""Matches the names of variables that are not secret. Input for any other variable is hidden."""
 _KEY = re.compile(r"[-.\w]+", re.ASCII)
 
 
 class Interview:
-    """The answers for the current directory.
+    """Collects the user's answers about the project in the current directory.
 
-    If the user has chosen a subdirectory, it becomes the current directory.
+    If the user chooses a project in a subdirectory, the process changes to that subdirectory.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Interview:
         run_on: str = "",
         current_namespace: str = "default",
     ) -> None:
-        """All arguments but the last are those of the command line. Raises CtlError."""
+        """Load the stored answers for this command line, or discard them if ``asks_again`` is set. Raises CtlError."""
         self._release = Release(NO_CLUSTER, namespace or current_namespace)
         self._plan: Plan | None = None
         self._typed = typed
@@ -83,14 +84,14 @@ class Interview:
             write_answers(self._directory, self._answers)
         self._stored = self._answers.choices.setdefault(key, Choices())
         self._choices = replace(self._stored, flags=list(self._stored.flags))
-        """It differs from ``_stored`` in the flags that have yet to work."""
+        """The stored choices, plus any newly chosen flags that are not yet known to work."""
         self._asked: set[str] = set()
         self._may_copy_examples = True
         self._enter_directory()
 
     @property
     def selection(self) -> Selection:
-        """The command line with the answers."""
+        """The command-line selection, extended with the user's answers."""
         selection = self._typed.with_flags(self._choices.flags)
         typed_keys = {text.partition("=")[0] for text in self._typed.settings}
         answered = self._choices.chart_values
@@ -108,10 +109,11 @@ class Interview:
         return bool(self._choices.flags or self._choices.chart_values or self._answers.variables)
 
     def complete(self, is_final: bool, check_plan: Callable[[Plan], None] | None = None) -> None:
-        """Ask all questions in a terminal, and otherwise print the offers. Raises CtlError.
+        """Ask all open questions. If there is no terminal, print the suggestions instead. Raises CtlError.
 
-        Unless it ``is_final``, a load with the cluster follows, which may lack less than this one.
-        ``check_plan`` is called before the offers, so that no question is answered in vain.
+        Unanswered questions are an error only if ``is_final`` is set, because a later load with a cluster may not need
+        the answers. ``check_plan`` runs before the optional questions, so that the user does not answer them for a plan
+        that cannot work.
         """
         for name, note in OTHER_TOOLS.items():
             if not self._typed.files and Path(name).is_file():
@@ -139,15 +141,16 @@ class Interview:
             self._print_command()
 
     def answer(self, error: UnansweredError) -> None:
-        """Ask the questions of a later load. Raises UnansweredError if there is no new answer."""
+        """Ask the questions that ``error`` carries. Raises UnansweredError if the user gives no new answer."""
         if not self._ask(error.questions):
             raise UnansweredError(self._with_full_commands(error.questions)) from error
         self._print_command()
 
     def remember(self, are_builds_ready: bool) -> None:
-        """Store the choices that have led to a deployment or a plan.
+        """Save the user's choices after they have led to a successful deployment or plan.
 
-        Only a service that is ready shows that it was built from the right Dockerfile.
+        A new ``--image`` choice is saved only if ``are_builds_ready`` is set, because only a ready service shows that
+        the right Dockerfile was chosen.
         """
         proven = []
         for flag in self._choices.flags:
@@ -173,10 +176,10 @@ class Interview:
                 write_answers(self._directory, self._answers)
 
     def _find_offers(self) -> list[Question]:
-        """Load the project without a cluster, and return its offers.
+        """Load the project without a cluster, and return optional suggestions for the user.
 
-        Raises UnansweredError, and CtlError if there is no application. The real load reports all
-        other errors.
+        Raises UnansweredError if required input is missing, and CtlError if no application is found. Other errors are
+        reported later, when the project is loaded for deployment.
         """
         directory = Path.cwd()
         release = self._release
@@ -208,7 +211,10 @@ class Interview:
         return link_references(application)
 
     def _ask(self, questions: Sequence[Question], is_offer: bool = False) -> bool:
-        """Ask until an answer may change the other questions. Returns whether anything changed."""
+        """Ask the questions in order, and return whether anything changed.
+
+        Stop early if an answer may make the remaining questions obsolete.
+        """
         if not prompts.has_terminal():
             return False
         has_changed = False
@@ -230,7 +236,7 @@ class Interview:
         return has_changed
 
     def _ask_one(self, question: Question) -> bool:
-        """Record the answer. Returns False if the user refuses."""
+        """Ask one question and record the answer. Return False if the user declines."""
         match question:
             case Choose() if question.options:
                 return self._choose(question)
@@ -289,7 +295,7 @@ class Interview:
         return True
 
     def _print(self, offers: Sequence[Question]) -> None:
-        """Print the offers that the user has not been asked about."""
+        """Print the suggestions that the user has neither been asked about nor declined."""
         new = [offer for offer in offers if offer.prompt not in self._asked]
         unseen = [offer for offer in new if offer.prompt not in self._choices.refused]
         refused = [offer for offer in new if offer.prompt in self._choices.refused]
@@ -299,7 +305,7 @@ class Interview:
             report_progress(text)
 
     def _with_full_commands(self, questions: Sequence[Question]) -> list[Question]:
-        """Add the current flags to the commands in the messages, which have only the flags of their own answer."""
+        """Return the questions with the current command-line flags added to each suggested command."""
         completed = []
         for question in questions:
             commands = {}
@@ -314,7 +320,7 @@ class Interview:
         return completed
 
     def arguments(self, selection: Selection) -> list[str]:
-        """The arguments that repeat this command for a selection."""
+        """Return the ``ctl dev`` arguments for ``selection``, including the current ``-n`` and ``--run-on``."""
         namespace = ["-n", self._namespace] if self._namespace else []
         run_on = ["--run-on", self._run_on] if self._run_on else []
         return [*namespace, *selection.arguments(), *run_on]
@@ -325,7 +331,7 @@ class Interview:
             report_progress(f"The same without questions: {command}")
 
     def _equivalent_command(self) -> str:
-        """It has the names of the variables, but not their values."""
+        """Return a command line equivalent to the user's answers, with possibly secret values shown as "..."."""
         settings = [("--set", f"{key}=...") for key in self._choices.chart_values]
         variables = [f"{name}=..." for name in self._answers.variables]
         return format_command([*self._choices.flags, *settings], self.arguments(self._typed), variables)
@@ -340,7 +346,10 @@ class Interview:
 
 
 def _enter_values(need: DataNeed, known: dict[str, str]) -> dict[str, str]:
-    """The ``known`` values of an object and those that it lacks; none if the user omits one."""
+    """Prompt for the missing values of a Secret or ConfigMap, and return them merged with ``known``.
+
+    Return an empty dict if the user skips a required key.
+    """
     report_progress(f"{need.referrer} needs {need.key.qualified}, which the project does not define.")
     values = dict(known)
     for name in need.data_keys:
@@ -369,7 +378,7 @@ def _enter_value(need: DataNeed, name: str) -> str:
 
 
 def create_file(question: CreateFile) -> None:
-    """Create the file of a question, but never replace one. Raises CtlError."""
+    """Create a missing file, either empty or copied from its example. An existing file is kept. Raises CtlError."""
     try:
         content = b""
         mode = 0o666
@@ -389,9 +398,10 @@ def create_file(question: CreateFile) -> None:
 
 @contextmanager
 def _silently() -> Iterator[None]:
-    """Drop the messages of a load. The real load prints them."""
+    """Suppress output on stderr during a trial load of the project."""
     try:
         with redirect_stderr(io.StringIO()):
             yield
     finally:
+        # Each warning is printed only once, so forget the suppressed ones for the real load.
         warn.cache_clear()

@@ -1,1 +1,1 @@
-"""Step 2: decides what to build, deploy, watch and forward, and where. Needs no cluster."""
+"""Plans what ``ctl dev`` will build, deploy, watch and forward. Planning needs no cluster."""

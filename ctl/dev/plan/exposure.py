@@ -1,4 +1,7 @@
-"""Decides which objects of an application have URLs, and gives some to those without. Pure."""
+"""Chooses the objects to print URLs for, and adds port forwards and localhost aliases where needed.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
@@ -15,11 +18,14 @@ from knarr.ctl.dev.project.skaffold.pipeline import Forward
 ROUTES = ("Ingress", "HTTPRoute", "GRPCRoute")
 EXTERNAL_TYPES = ("LoadBalancer", "NodePort")
 DEBUGGER_PORTS = interception.DEBUGGER_PORTS | {40000}
-"""A debugger takes any connection for its client. Guides to Delve in containers often use 40000."""
+"""Common debugger ports, including 40000 for Delve.
+
+They must not be probed, because a debugger treats any connection as its client.
+"""
 
 
 def tcp_services(documents: Sequence[Document]) -> list[Document]:
-    """The Services with a TCP port, apart from those of webhooks."""
+    """Return the Services that have a TCP port, excluding admission webhook backends."""
     services = [document for document in documents if _is_service_with_ports(document)]
     webhooks = set(_webhook_services(documents))  # only the API server calls these
     services = [service for service in services if key_of(service) not in webhooks]
@@ -27,7 +33,10 @@ def tcp_services(documents: Sequence[Document]) -> list[Document]:
 
 
 def exposed_objects(documents: Sequence[Document]) -> Iterator[Document]:
-    """The objects for clients outside the cluster, or else the Services with an address."""
+    """Yield the routes and Services that accept external traffic.
+
+    If there are none, yield the TCP Services that have a cluster IP.
+    """
     services = tcp_services(documents)
     external = [service for service in services if service["spec"].get("type") in EXTERNAL_TYPES]
     external += [document for document in documents if document["kind"] in ROUTES]
@@ -41,12 +50,12 @@ def exposed_objects(documents: Sequence[Document]) -> Iterator[Document]:
 
 
 def local_alias(host: str) -> str:
-    """A name for the host of an Ingress that browsers resolve to this host by themselves."""
+    """Append ``.localhost`` to an Ingress hostname if needed, so that browsers resolve it to the local machine."""
     return host if host.rpartition(".")[2] == "localhost" else f"{host}.localhost"
 
 
 def add_local_aliases(documents: Sequence[Document]) -> None:
-    """Repeat each rule of an Ingress for the ``local_alias`` of its host, in place."""
+    """Add a copy of each Ingress rule with ``.localhost`` appended to its host. The documents are modified in place."""
     for document in documents:
         rules = value_at(document, "spec", "rules") if document["kind"] == "Ingress" else None
         if not rules:
@@ -58,7 +67,7 @@ def add_local_aliases(documents: Sequence[Document]) -> None:
 
 
 def default_forwards(application: Application) -> list[Forward]:
-    """A port forward for each HTTP port of a built workload that nothing else leads to."""
+    """Return port forwards for the HTTP ports of locally built workloads that have no Service or port forward."""
     if application.is_converted:  # a Compose file says which ports are published
         return []
     declared = application.pipeline.forwards if application.pipeline else ()

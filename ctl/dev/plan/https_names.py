@@ -23,22 +23,22 @@ class SchemePort(NamedTuple):
 
 
 class WebPort(NamedTuple):
-    """A port that probably speaks HTTP, and the first label of its name."""
+    """A port that probably serves HTTP, with the first DNS label of its hostname (such as ``web``)."""
 
     label: str
     port: int
     scheme: str
 
     def named(self, domain: str) -> DevName:
-        """Its name in the project's domain."""
+        """Return this port's full hostname under ``domain``, with its number and scheme."""
         return DevName(f"{self.label}.{domain}", self.port, self.scheme)
 
 
 def choose_domain(directory: Path, namespace: str, suffix: str, own: Collection[str], taken: Collection[str]) -> str:
-    """The domain of a project: its directory's name, with ``suffix`` if another project has that.
+    """Return the project's domain, such as ``shop.localhost`` for a directory named ``shop``.
 
-    ``own`` are the domains of the project's names now. A project keeps the long domain when the
-    short one becomes free.
+    If that domain is in ``taken``, ``suffix`` is appended to its first label. ``own`` lists the domains that the
+    project already uses, so that a project keeps its suffix after the conflict ends.
     """
     if namespace == "default":
         name = object_name(directory.name)
@@ -50,9 +50,9 @@ def choose_domain(directory: Path, namespace: str, suffix: str, own: Collection[
 
 
 def label_ports(service: str, ports: Iterable[SchemePort], used: set[str]) -> list[WebPort]:
-    """Label the HTTP ports of a service, and add the labels to ``used``.
+    """Assign a DNS label to each HTTP port of a service, and add the labels to ``used``.
 
-    The first port gets the service's name, and the others also their number.
+    The first port gets the service's name, such as ``web``. Further ports get labels such as ``web-8081``.
     """
     name = object_name(service)
     labeled = []
@@ -67,7 +67,7 @@ def label_ports(service: str, ports: Iterable[SchemePort], used: set[str]) -> li
 
 
 def web_ports(documents: Sequence[Document]) -> Mapping[Key, list[WebPort]]:
-    """The HTTP ports of each Service that has pods or endpoints. It may have none."""
+    """Return the HTTP ports of each TCP Service, skipping ExternalName Services."""
     used: set[str] = set()
     ports = {}
     for service in tcp_services(documents):
@@ -89,7 +89,7 @@ def _ports_of(service: Document) -> Iterable[SchemePort]:
 
 
 def _plain_name(service: Document) -> str:
-    """The name of a Service, or of the Compose service whose published ports it has."""
+    """Return a Service's name, or the workload's name if the Service publishes a Compose service's ports."""
     name = key_of(service).name
     selector = service["spec"].get("selector") or {}
     workload = str(selector.get("app", ""))

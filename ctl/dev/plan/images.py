@@ -1,4 +1,4 @@
-"""Decides which builds provide the images that objects name outside their containers."""
+"""Matches image references outside container specs, such as in custom resources, to the project's builds."""
 
 from dataclasses import replace
 
@@ -13,9 +13,9 @@ from knarr.ctl.projects.progress import warn
 
 
 def link_references(application: Application) -> Application:
-    """The application with its ``builders`` and ``references``.
+    """Return a copy of the application that records which objects refer to which locally built images.
 
-    It warns of a string that may be a built image.
+    A string that only might be such a reference causes a warning.
     """
     if application.is_converted:  # Compose replaces no image in a variable
         return application
@@ -33,7 +33,7 @@ def _add_references(
     document: Document,
     builders: dict[str, str],
 ) -> None:
-    """Record the services whose images an object names, by the object's kind and name."""
+    """Record in ``references`` the services whose images ``document`` refers to."""
     key = key_of(document)
     if template_of(document) and not is_followed(document):
         services = providers(application, [document])

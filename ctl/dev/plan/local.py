@@ -1,8 +1,8 @@
-"""Changes an application so that the service of ``--local`` is neither built nor watched.
+"""Modifies an application so that the service chosen with ``--local`` is neither built nor watched.
 
-Its container still has to exist, because the host's program takes its place. It gets the image of
-the last build, or else a placeholder: an idle program, with the variables, ports and volumes that
-the Dockerfile declares.
+The service still needs a container for the host program to intercept. That container runs the most recently built image
+or, failing that, a placeholder image. The placeholder contains an idle program and declares the same variables, ports
+and volumes as the service's Dockerfile.
 """
 
 from collections.abc import Callable, Iterator
@@ -34,20 +34,20 @@ DECLARATIONS = (instructions.Arg, instructions.Env, instructions.Expose, instruc
 
 
 class Choice(NamedTuple):
-    """What ``--local`` names in an application."""
+    """The workload and container that ``--local`` replaces with a host program."""
 
     name: str
-    """The workload, or the service on the engine."""
+    """The name of the workload, or of the service if the project runs on the Compose engine."""
     container: str
-    """Empty on the engine."""
+    """The container's name, or an empty string if the project runs on the Compose engine."""
     service: str
-    """The service of the project that builds its image; empty if none does."""
+    """The service that builds the container's image, or an empty string if the image is not built."""
     is_shared: bool
-    """Whether other containers need that build."""
+    """Whether other containers also need the built image."""
 
 
 def choose(application: Application, name: str) -> Choice:
-    """Find the service that ``--local`` names. Raises CtlError."""
+    """Look up the service that was passed to ``--local``. Raises CtlError."""
     if application.documents:
         return _choose_workload(application, name)
     project = application.project
@@ -71,7 +71,7 @@ def _choose_workload(application: Application, name: str) -> Choice:
 
 
 def _has_other_users(application: Application, service: str) -> bool:
-    """Whether a second container, or a reference outside the containers, needs a build."""
+    """Return whether a service's image is used by several containers or referenced outside a container spec."""
     # A Compose service has its own build, even if the image has the same name as another's.
     if application.is_converted:
         return False
@@ -87,9 +87,10 @@ def _has_other_users(application: Application, service: str) -> bool:
 def without_build(
     application: Application, name: str, find_earlier: Callable[[str], str], context: Path
 ) -> Application:
-    """Replace the build of a service. ``context`` has the program of the placeholder.
+    """Return the application with a service's build replaced by its last built image, or by a placeholder.
 
-    ``find_earlier(image)`` is the name of the last build of an image; empty if there is none.
+    ``find_earlier(image)`` returns the name of the last build, or an empty string. ``context`` is the placeholder's
+    build context.
     """
     project = application.project
     original = project.services[name]
@@ -117,7 +118,7 @@ def without_build(
 
 
 def placeholder_dockerfile(service: Service) -> str:
-    """The Dockerfile of a service's placeholder. It reads the service's own."""
+    """Return a Dockerfile for an idle image with the same variables, ports and volumes as the service's image."""
     lines = [
         f"COPY --chmod=755 idle {PLACEHOLDER_PROGRAM}",
         f'ENTRYPOINT ["{PLACEHOLDER_PROGRAM}"]',
@@ -144,7 +145,7 @@ def _declarations(service: Service) -> Iterator[str]:
 
 
 def _numeric_user(user_and_group: str) -> str:
-    """A user ID that is root only if the given user is."""
+    """Convert a Dockerfile's USER to a numeric ID. Any user name other than root becomes 1000."""
     user = user_and_group.partition(":")[0]
     if user.isdecimal():
         return user
@@ -152,7 +153,7 @@ def _numeric_user(user_and_group: str) -> str:
 
 
 def _main_container(application: Application, name: str, workload: Document) -> Document:
-    """The first container that the project builds, preferably the one with the workload's name."""
+    """Return a workload's main container, preferring locally built images and then a container called ``name``."""
 
     def rank(container: Document) -> tuple[bool, bool]:
         is_built = bool(application.service_of(container))
@@ -164,7 +165,7 @@ def _main_container(application: Application, name: str, workload: Document) -> 
 
 
 def _is_needed_by_services(project: Project, name: str) -> bool:
-    """Whether another service builds on this one's image, or runs it without building it."""
+    """Return whether another service runs the image that ``name`` builds, or uses it as a base image."""
     if "build" not in project.services[name]:
         return False
     others = [other for other in project.services if other != name]

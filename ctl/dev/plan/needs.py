@@ -1,6 +1,7 @@
-"""Finds the needs of a plan: the things that its objects refer to, but that do not exist. Pure.
+"""Finds missing dependencies ("needs"), such as a Secret that a pod refers to but that does not exist.
 
-Only a missing API can stop a deployment, because a hook or an operator may still create anything else.
+Only a missing API can stop a deployment, because a hook or an operator may still create anything else. This module is
+pure (it does no I/O).
 """
 
 import json
@@ -44,7 +45,7 @@ CREATED = {
     "IngressClass": "the built-in ingress controller serves it",
     "StorageClass": "its volumes are on the node's disk",
 }
-"""The kinds that ``ctl dev`` creates without a question, each with what it tells the user."""
+"""The kinds that ``ctl dev`` creates automatically when missing, each with a note to show to the user."""
 _BUILT_IN = {(kind.api_version, kind.kind) for kind in SERVED}
 _CREATES_NOTHING = re.compile(r".*(Monitor|Rule|Route|Gateway|Policy)")
 """Common custom kinds whose operators create no objects for the application."""
@@ -54,23 +55,23 @@ _SIGNING_KEY = re.compile(r"(jwt|session|cookie|django|flask) ?secret( ?key)?|se
 
 
 class Found(NamedTuple):
-    """Something that exists. ``data_keys`` are the keys of a Secret or ConfigMap."""
+    """Describes a dependency that exists. For a Secret or ConfigMap, ``data_keys`` lists its keys."""
 
     data_keys: frozenset[str] = frozenset()
     is_supplied: bool = False
-    """Whether ``ctl dev`` has created it for this project, and so may add keys."""
+    """Whether ``ctl dev`` created the object for this project, and may therefore add keys to it."""
     other_versions: tuple[str, ...] = ()
     """For an API, the apiVersions that the cluster serves instead of the needed one."""
 
 
 @dataclass(frozen=True)
 class Need:
-    """Something that is missing, and the first object of the project that refers to it."""
+    """A missing dependency (``key``), and the first object in the project that refers to it (``referrer``)."""
 
     key: Key
     referrer: Key
     foreign_referrer: Key | None = None
-    """An object of another owner that refers to it too. If there is one, ``ctl dev`` supplies nothing."""
+    """An object outside the project with the same dependency. If set, ``ctl dev`` does not create the dependency."""
 
 
 @dataclass(frozen=True)
@@ -96,15 +97,15 @@ class ApiNeed(Need):
 
     api_version: str = ""
     enabling_value: str = ""
-    """The name of the Helm value that enables the referrer, if there is one."""
+    """The name of the Helm value that enables the object of this kind, or an empty string."""
     other_versions: tuple[str, ...] = ()
     omitted: tuple[Key, ...] = ()
-    """The objects of this kind, if the rest of the project is deployed without them."""
+    """The objects that are left out of the deployment because their kind is missing."""
     is_in_chart: bool = False
 
     @property
     def is_fatal(self) -> bool:
-        """Whether nothing can be deployed. If a chart needs the API, only its release fails."""
+        """Whether the missing API prevents the whole deployment, instead of one Helm release or optional objects."""
         return not self.omitted and not self.is_in_chart
 
 
@@ -119,13 +120,13 @@ def may_generate(object_name: str, data_key: str) -> bool:
 
 
 def referenced_keys(document: Document) -> set[Key]:
-    """Everything that an object refers to, including optional Secrets and ConfigMaps."""
+    """Return the keys of an object's dependencies, including optional Secrets and ConfigMaps."""
     settings = settings_in(document.get("spec"), key_of(document).namespace)
     return {need.key for need in _references(document, ())} | {key for key, _, _ in settings}
 
 
 def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
-    """The needs of the selected objects, namespaces first. ``cluster`` describes what exists in the cluster."""
+    """Return the dependencies that exist neither in the plan nor in ``cluster``, with namespaces first."""
     if plan.application.is_converted:  # the conversion defines all that it refers to
         return []
     defined = [*plan.defined_objects, *plan.unknown_objects]
@@ -154,7 +155,7 @@ def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
 
 
 def join_omissions(needs: Sequence[Need]) -> list[Need]:
-    """The needs, with one for all omitted objects of an API group, which have the same remedy."""
+    """Merge the missing optional kinds of each API group into one entry, because one command installs them all."""
     joined: dict[object, Need] = {}
     for need in needs:
         identity = group_of(need.api_version) if isinstance(need, ApiNeed) and need.omitted else need.key
@@ -329,8 +330,9 @@ def _references(document: Document, defined: Sequence[Document]) -> Iterator[Nee
 
 
 def _is_defined(document: Document, defined: Sequence[Document]) -> bool:
-    """Whether the project has an object's CRD in time. Manifests are read before the charts."""
+    """Return whether the project defines an object's CRD early enough for the object to be deployed."""
     is_omitted = bool(value_at(document, "metadata", "annotations", OMITTED))
+    # Manifests are read before charts, so a chart's CRD comes too late for them.
     if is_omitted and not chart_of(document):
         return False
     return defined_by(defined)(document)
@@ -353,7 +355,7 @@ def _of_api(document: Document) -> ApiNeed:
 
 
 def _of_pod(spec: Document, replaced: Sequence[str], referrer: Key) -> Iterator[Need]:
-    """A StatefulSet's claims take the place of the volumes whose names are ``replaced``."""
+    """Yield a pod spec's dependencies. Skip the volumes in ``replaced``, which volumeClaimTemplates override."""
     account = spec.get("serviceAccountName") or spec.get("serviceAccount")
     if account:
         yield Need(Key("ServiceAccount", referrer.namespace, account), referrer)

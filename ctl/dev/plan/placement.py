@@ -1,11 +1,10 @@
-"""Chooses whether a Compose project runs on pods or on the Compose engine. Needs no cluster.
+"""Chooses whether a Compose project runs as Kubernetes pods or on the Compose engine.
 
-The two keep their data in different volumes, so a project never moves by itself. The first rule
-that applies wins:
+Pods and the engine use different volumes, so a project is never moved automatically. The first applicable rule wins:
 
-1. ``--run-on``, unless ``ctl dev`` still has containers in the other place;
-2. the place where more of the project exists, in the order of ``Presence``;
-3. pods if the conversion is faithful, and else the engine.
+1. Follow ``--run-on``. This fails if ``ctl dev`` still has containers in the other place.
+2. Use the place where more of the project already exists, as ranked by ``Presence``.
+3. Use pods if the project would behave the same there, and otherwise use the engine.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +21,7 @@ PLACES = {PODS: "on pods", ENGINE: "on the Compose engine"}
 
 
 class Presence(IntEnum):
-    """What exists of a project in one place."""
+    """How much of a project already exists on pods or on the Compose engine, in increasing order."""
 
     NOTHING = 0
     COMPOSE_STOPPED = 1
@@ -33,7 +32,11 @@ class Presence(IntEnum):
 
 
 class Placement(NamedTuple):
-    """``reason`` continues "because". ``differences`` are those that pods would make."""
+    """The decision to run a project on pods or on the Compose engine.
+
+    ``reason`` is printed after the word "because". ``differences`` lists how the project would behave differently on
+    pods.
+    """
 
     runs_on: str
     reason: str = ""
@@ -50,9 +53,10 @@ def choose_placement(
     existing: Mapping[str, Presence] | None = None,
     down: str = "ctl dev --down",
 ) -> Placement:
-    """Choose where to run a project. Raises CtlError.
+    """Choose whether to run a project on pods or on the Compose engine. Raises CtlError.
 
-    ``existing`` is what each place has of the project, and ``down`` the command that stops it.
+    ``existing`` says how much of the project already exists in each place. ``down`` is the stop command to suggest in
+    errors.
     """
     presence = dict.fromkeys(PLACES, Presence.NOTHING) | dict(existing or {})
     differences = differences_on_pods(project)
@@ -71,7 +75,7 @@ def choose_placement(
 
 
 def _apply_rules(requested: str, presence: Mapping[str, Presence], differences: Sequence[str]) -> Placement:
-    """The result of the first of the module's rules that applies. Raises CtlError."""
+    """Choose pods or the engine based on ``--run-on``, then existing data, then compatibility. Raises CtlError."""
     if requested:
         return Placement(requested, f"of --run-on {requested}", differences)
     if presence[PODS] != presence[ENGINE]:

@@ -1,8 +1,7 @@
-"""Makes the plan: the value that ``--dry-run`` prints, and that a target executes.
+"""Creates the deployment plan, which ``ctl dev`` executes or, with ``--dry-run``, prints.
 
-A ``Request`` stays the same for a whole run. Each change to a file that defines the application
-makes a new ``Plan`` from it. No plan is changed afterwards, so a target recognizes a new one by its
-identity.
+The ``Request`` stays the same for a whole run. A new ``Plan`` is created whenever a file that defines the application
+changes. Plans are never modified, so callers can detect a new plan with ``is``.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -30,43 +29,44 @@ from knarr.ctl.projects.names import object_name
 
 @dataclass(frozen=True)
 class Request:
-    """What the user has asked for, and where it is to run."""
+    """The inputs to planning, which stay the same for a whole run of ``ctl dev``."""
 
     selection: Selection
     directory: Path
     placement: Placement
     release: Release
-    """The cluster and the default namespace. Charts are rendered for them."""
+    """The cluster and default namespace to use when rendering Helm charts."""
     namespace: str | None = None
-    """The namespace of ``-n``, which all objects must have."""
+    """The namespace passed with ``-n``. Objects must not declare a different namespace."""
     project_name: str = ""
-    """The name of the Compose project on the engine; empty for the one that its files give it."""
+    """Overrides the Compose project name on the engine, unless empty."""
     adapt: Callable[[Application], Application] = lambda application: application
-    """Changes the selected part of the application, for ``--local``."""
+    """A function that modifies the application before deployment. It is used by ``--local``."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What to build, deploy, watch and forward. On the engine, the application has no objects."""
+    """Describes what to build, deploy, watch and forward."""
 
     application: Application
     """The selected part of the application."""
+    # This includes unselected objects too.
     defined_objects: Sequence[Document] = ()
     defined_services: Collection[str] = ()
-    """These two include what is not selected, which is neither deployed nor deleted."""
+    """The names of all services, including unselected services, which are neither deployed nor deleted."""
     unknown_objects: Sequence[Document] = ()
-    """The objects whose kinds the cluster may lack. The other fields omit them."""
+    """The objects whose kinds the cluster may not serve. They are excluded from the other fields."""
 
     @property
     def project(self) -> Project:
-        """The services whose images are built and watched."""
+        """The Compose project that describes the images to build and watch."""
         return self.application.project
 
 
 def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None = None) -> Plan:
-    """Read the project. Raises CtlError.
+    """Load the project and return its plan. Raises CtlError.
 
-    The files that define the project are added to ``sources``, also after a failure.
+    The files that define the project are added to ``sources``, even if loading fails.
     """
     if request.placement.runs_on == ENGINE:
         return _plan_for_engine(request, sources)
@@ -102,7 +102,7 @@ def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
 
 
 def find_service(name: str, known: Collection[str]) -> str:
-    """The service with this name, which may be spelled as its workload's. Raises CtlError."""
+    """Look up a service by its own name or its Kubernetes name (``my_db`` or ``my-db``). Raises CtlError."""
     if name in known:
         return name
     for other in known:
