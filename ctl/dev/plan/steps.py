@@ -1,4 +1,4 @@
-"""Lists the steps of a plan with their reasons, by the same functions that the edit loop uses."""
+"""Lists a plan's builds, objects, watched paths and ports for ``--dry-run``."""
 
 from collections.abc import Iterator, Sequence
 from os.path import lexists, relpath
@@ -22,18 +22,18 @@ from knarr.ctl.projects.watch.reach import dependents_of
 from knarr.ctl.projects.watch.rules import Rule, rules_of
 
 Step = dict[str, Any]
-"""One step, with the keys of ``--dry-run -o json``."""
+"""One entry in the output of ``--dry-run -o json``."""
 
 
 def shorten(location: str) -> str:
-    """A path relative to the working directory. A URL stays as it is."""
+    """Make an absolute path relative to the working directory. Return other strings unchanged."""
     return relpath(location) if location.startswith("/") else location
 
 
 def list_builds(application: Application, image_flags: Sequence[str]) -> Iterator[Step]:
-    """The builds in order.
+    """Yield a description of each image build, in build order.
 
-    Only the names of their arguments are listed, because the values may be secrets.
+    The values of build arguments are omitted, because they may be secrets.
     """
     project = application.project
     services = project.services | project.inactive
@@ -64,7 +64,7 @@ def _compose_reason(image: str, image_flags: Sequence[str]) -> str:
 
 
 def _describe_dockerfile(name: str, service: Service) -> str:
-    """The Dockerfile of a service; empty if a program builds it. Warns if the file is missing."""
+    """Return a service's Dockerfile path, or an empty string for a custom builder. Warn if the file is missing."""
     build = service["build"]
     if "program" in build:
         return ""
@@ -81,7 +81,7 @@ def _describe_dockerfile(name: str, service: Service) -> str:
 
 
 def list_needs(plan: Plan) -> Iterator[Step]:
-    """What the plan would lack in a new cluster on this host."""
+    """Yield the dependencies that would be missing if the plan were deployed to a new local cluster."""
     namespaces = ("default", "kube-system", "kube-public", "kube-node-lease")
     keys = [Key("Namespace", "", name) for name in namespaces]
     keys.append(Key("IngressClass", "", default_objects.ingress_class().metadata.name))
@@ -94,7 +94,7 @@ def list_needs(plan: Plan) -> Iterator[Step]:
 
 
 def list_objects(application: Application) -> Iterator[Step]:
-    """The objects to deploy, or the containers on the engine, each with its images."""
+    """Yield each Kubernetes object or Compose container to deploy, with the images that it uses."""
     project = application.project
     if application.is_converted and not application.documents:
         for name in project.services:
@@ -106,7 +106,7 @@ def list_objects(application: Application) -> Iterator[Step]:
 
 
 def _images_of(application: Application, document: Document) -> Iterator[str]:
-    """The images of an object's containers, and then the built images that it names elsewhere."""
+    """Yield an object's container images, followed by the locally built images that its other fields refer to."""
     project = application.project
     template = template_of(document)
     if template:
@@ -121,7 +121,7 @@ def _images_of(application: Application, document: Document) -> Iterator[str]:
 
 
 def list_watches(application: Application) -> Iterator[Step]:
-    """What a change of each path causes."""
+    """Yield each watched path with the action that a change triggers."""
     for rule in rules_of(application.project, warn):
         for watch in _watches_of(application, rule):
             reason = watch.reason
@@ -137,7 +137,7 @@ def list_watches(application: Application) -> Iterator[Step]:
 
 
 class _Watch(NamedTuple):
-    """``target`` is the path in the container that a sync writes to, if it is known."""
+    """A watched path and its action. For a sync, ``target`` is the destination in the container, if known."""
 
     path: Path
     action: str
@@ -168,7 +168,7 @@ def _watches_of(application: Application, rule: Rule) -> Iterator[_Watch]:
 
 
 def _describe_dependents(application: Application, service: str) -> str:
-    """What to add to the reason of a sync if other images are built on the service's."""
+    """Return a note that images based on this service's image may be rebuilt, or "" if there are no such images."""
     dependents = dependents_of(application.project, service)
     if not dependents:
         return ""
@@ -177,9 +177,9 @@ def _describe_dependents(application: Application, service: str) -> str:
 
 
 def list_forwards(application: Application) -> Iterator[Step]:
-    """The ports that can be reached from this host.
+    """Yield the ports that will be reachable from the host.
 
-    ``localPort`` is empty if it is chosen later.
+    ``localPort`` is empty if the host port is not known until deployment.
     """
     if application.pipeline:
         for forward in application.pipeline.forwards:

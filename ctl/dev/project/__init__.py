@@ -1,4 +1,1 @@
-"""Step 1: reads the project, and finds the objects to deploy and the images to build.
-
-It changes nothing in a cluster.
-"""
+"""Reads a project to find the objects to deploy and the images to build, without changing the cluster."""

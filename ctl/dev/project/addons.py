@@ -1,8 +1,8 @@
-"""What is known about the APIs that a cluster may lack: those of add-ons, and removed ones. Pure.
+"""Describes the APIs that a cluster may lack, because they belong to add-ons or were removed from Kubernetes.
 
-An object whose kind the cluster lacks is omitted only if it is listed here as optional. These kinds
-add metrics, certificates, routes, scaling or the content of a Secret. Any other kind may restrict
-access or hold data, so the application must not run without it.
+An object of a missing kind is skipped only if the kind is listed here as optional. Optional kinds add metrics,
+certificates, routes, scaling or the content of a Secret. Any other kind may restrict access or hold data, so the
+application must not run without it. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection
@@ -12,7 +12,7 @@ from knarr.control.api.groups.addons import GATEWAY_API, INSTALL_URL
 
 
 class Addon(NamedTuple):
-    """The command that installs an API group, if there is one, and the group's optional kinds."""
+    """A cluster add-on, with its install command (if known) and the kinds that applications can run without."""
 
     command: str
     optional_kinds: Collection[str]
@@ -24,7 +24,7 @@ def _apply_release(repository: str, file: str) -> str:
 
 
 def _in_cluster(command: str) -> str:
-    """Other programs would use the user's current context, which may be another cluster."""
+    """Prefix a shell command so that it targets knarr's cluster instead of the user's current context."""
     return f'eval "$(ctl env)" && {command}'
 
 
@@ -85,17 +85,17 @@ _MIGRATIONS = {
 
 
 def is_optional(group: str, kind: str) -> bool:
-    """Whether an application can safely be deployed without its objects of a kind."""
+    """Return whether objects of this kind can safely be left out of a deployment."""
     return kind in _ADDONS.get(group, _UNKNOWN).optional_kinds
 
 
 def install_command(group: str) -> str:
-    """The command that installs the CRDs of a group; with a placeholder if they are not known."""
+    """Return the command that installs an API group's CRDs, or a generic example for an unknown group."""
     return _ADDONS.get(group, _UNKNOWN).command or "ctl apply --server-side -f CRD_FILE"
 
 
 def describe_migration(kind: str) -> str:
-    """What the current version of a built-in kind needs, unlike its removed ones; or empty."""
+    """Return a hint for migrating a built-in kind from a removed API version, or an empty string."""
     if kind not in _MIGRATIONS:
         return ""
     return f"The current version of {kind} also needs {_MIGRATIONS[kind]}."

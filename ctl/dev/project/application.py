@@ -53,30 +53,35 @@ from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 
 HookRunner = Callable[[Pipeline, str, Sequence[Sequence[Document]]], object]
-"""Runs the hooks of a phase of the rendering. After it, they get the objects of their modules."""
+"""A callback that runs the Skaffold hooks before or after rendering.
+
+After rendering, its last argument holds the rendered objects of each module.
+"""
 
 
 @dataclass(frozen=True)
 class Application:
-    """The objects to deploy, and a project whose services describe how to build their images."""
+    """The Kubernetes objects to deploy, plus a Compose project that describes how to build their images."""
 
     project: Project
     documents: list[Document]
     is_converted: bool
-    """Whether the objects come from the project itself, instead of from manifests."""
+    """Whether the application is defined by a Compose file instead of Kubernetes manifests or charts."""
     services_by_image: dict[str, list[str]] = field(default_factory=dict)
-    """The services that provide each image, by its name in the objects."""
+    """Maps each image name in the manifests to the services that provide the image."""
     releases: Sequence[Release] = ()
-    """The Helm releases, in order. ``documents`` has a preview of their objects (``charts.py``)."""
+    """The Helm releases in deployment order. A preview of their objects is included in ``documents``."""
     build_reasons: dict[str, str] = field(default_factory=dict)
-    """Why each service is built from its Dockerfile, unless a Compose file says so."""
+    """For each service, the reason why its Dockerfile was chosen. Builds from a Compose file have no entry."""
     pipeline: Pipeline | None = None
-    """The Skaffold configuration, if that defines the application."""
+    """The Skaffold configuration, or None if the application does not use Skaffold."""
     builders: dict[str, str] = field(default_factory=dict)
-    """The service that builds each repository."""
+    """Maps each image repository to the service that builds it."""
     references: dict[tuple[str, str], set[str]] = field(default_factory=dict)
-    """By an object's kind and name, the services whose images it needs where no sync reaches
-    (``references.py``)."""
+    """Maps an object's kind and name to the services whose images it refers to.
+
+    Only references that file sync cannot update are included, such as an image field in a custom resource.
+    """
 
     def possible_one_shots(self) -> set[str]:
         """The names of the workloads that Compose would not restart after a successful exit."""
@@ -92,7 +97,7 @@ class Application:
         return names
 
     def service_of(self, container: Document) -> str | None:
-        """The service that provides a container's image, preferably the one of the same name."""
+        """Return the service that provides a container's image, preferring a service named like the container."""
         candidates = self.services_by_image.get(container["image"], [])
         own_name = container["name"]
         for name in (own_name, own_name.removesuffix(SEEDER_SUFFIX)):
@@ -110,10 +115,10 @@ def load_application(
     namespace: str | None = None,
     run_hooks: HookRunner | None = None,
 ) -> Application:
-    """Read the application in ``directory``, and add the files that define it to ``sources``.
+    """Load the application in ``directory``, and add the files that define it to ``sources``.
 
-    ``release`` has the cluster and the namespace for which charts are rendered. ``namespace`` is
-    that of ``-n``. Raises CtlError.
+    ``release`` specifies the cluster and namespace for rendering charts. ``namespace`` is the value of ``-n``. Raises
+    CtlError.
     """
     try:
         return _load(selection, directory, sources, release, namespace, run_hooks)
@@ -148,9 +153,9 @@ def _load(
 
 
 def load_compose_project(selection: Selection, directory: Path, sources: set[Path], name: str = "") -> Project | None:
-    """The Compose project, if it is itself the application. Raises CtlError.
+    """Load the Compose project, or return None if the application has another format. Raises CtlError.
 
-    ``name`` replaces its own.
+    ``name`` overrides the project name.
     """
     choice = choose_files(selection, directory, sources)
     if not choice.is_compose:
@@ -159,9 +164,9 @@ def load_compose_project(selection: Selection, directory: Path, sources: set[Pat
 
 
 def assign_namespaces(documents: Sequence[Document], default: str, required: str | None) -> None:
-    """Give each object its final namespace.
+    """Set the namespace of each namespaced object that is not part of a Helm release.
 
-    Raises CtlError if an object has a namespace other than ``required``, which is that of ``-n``.
+    Raises CtlError if an object declares a namespace other than ``required``, the value of ``-n``.
     """
     for document in documents:
         if chart_of(document):  # the objects of a release already have theirs
@@ -177,7 +182,10 @@ def assign_namespaces(documents: Sequence[Document], default: str, required: str
 
 
 def guessed_flags(application: Application, directory: Path) -> list[Flag]:
-    """The flags for the builds that were guessed, since ``--image`` turns guessing off."""
+    """Return ``--image`` flags that reproduce the automatically detected builds.
+
+    A suggested command needs these flags, because any ``--image`` flag disables detection.
+    """
     flags = []
     for image, services in application.services_by_image.items():
         builder = services[0]
@@ -188,7 +196,6 @@ def guessed_flags(application: Application, directory: Path) -> list[Flag]:
 
 
 def dockerfile_of(project: Project, name: str) -> Path:
-    """The Dockerfile of a service."""
     build = project.services[name].get("build", {})
     context = Path(build.get("context", ""))
     dockerfile = context / build.get("dockerfile", "Dockerfile")
@@ -196,7 +203,7 @@ def dockerfile_of(project: Project, name: str) -> Path:
 
 
 def _can_copy_example(path: Path) -> bool:
-    """A broken symbolic link seems to be missing, but must not be replaced."""
+    """Return whether ``path`` is missing and has an example file. A broken symlink does not count as missing."""
     return not os.path.lexists(path) and find_example(path) is not None
 
 
@@ -261,7 +268,7 @@ def _render(
 
 
 def _read_unlisted_manifests(config: Config, base: Release, sources: set[Path]) -> Objects:
-    """What is in the usual places, for a configuration that deploys nothing. Raises CtlError."""
+    """Read manifests from the default locations when skaffold.yaml lists none. Raises CtlError."""
     found = [] if config.profiles else find_manifests(Path.cwd(), sources)
     if not found:
         _fail_without_objects(config)
@@ -288,7 +295,10 @@ def _artifact_images(pipeline: Pipeline) -> list[str]:
 
 
 def _with_artifacts(pipeline: Pipeline, objects: Objects, directory: Path) -> Application:
-    """An artifact provides all images of its repository, except for those pinned by a digest."""
+    """Create the application for a Skaffold project, matching images to artifacts by repository.
+
+    Images that are pinned by digest are not matched.
+    """
     artifacts = pipeline.artifacts
     builders = builders_of(artifacts)
     name_empty_images(objects.documents)
@@ -376,9 +386,9 @@ def _load_manifests(
 
 
 def _check_placeholders(application: Application, selection: Selection, directory: Path) -> None:
-    """Warn about each placeholder that a build replaces.
+    """Check placeholder image names, such as ``${IMAGE}``, and warn if a detected build replaces one.
 
-    Raises UnansweredError for the others, which cannot run.
+    Raises UnansweredError if a required placeholder has no build.
     """
     needed = []
     if not selection.services:
@@ -403,7 +413,7 @@ def _name_flags(keys: Sequence[str]) -> str:
 
 
 def _ask_about_placeholder(image: str, keys: Sequence[str], guessed: Sequence[Flag], directory: Path) -> list[Question]:
-    """Ask for a Dockerfile, or else for the chart's values ``keys``."""
+    """Return questions that resolve a placeholder image by choosing a Dockerfile or setting chart values."""
     problem = f"the image {image} is a placeholder"
     dockerfiles = find_dockerfiles(directory, may_be_unrelated=True)
     pairs, has_default = rank_pairs([image], dockerfiles, directory)

@@ -1,7 +1,6 @@
-"""Finds the builds for the images of manifests and charts, and describes each as a service.
+"""Determines how to build the images in manifests and charts, and represents each build as a Compose service.
 
-The source of an image is in ``--image``, or else in the Compose project, or else in a Dockerfile
-that seems to belong to it.
+An ``--image`` flag takes precedence, followed by the Compose file, and then by an automatically detected Dockerfile.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -31,15 +30,15 @@ from knarr.ctl.projects.names import object_name
 
 @dataclass
 class Builds:
-    """The services that provide images."""
+    """An application's image builds, represented as Compose services."""
 
     services: dict[str, Service] = field(default_factory=dict)
     services_by_image: dict[str, list[str]] = field(default_factory=dict)
     reasons: dict[str, str] = field(default_factory=dict)
-    """Why each service is built from its Dockerfile, unless a Compose file says so."""
+    """For each service, the reason why its Dockerfile was chosen. Builds from a Compose file have no entry."""
 
     def to_project(self, compose: Project | None, directory: Path) -> Project:
-        """A project with these services. The other services of ``compose`` are inactive in it."""
+        """Return a Compose project with these builds as its active services, based on ``compose`` if given."""
         name = object_name(directory.name)
         project = compose or Project(name, directory, [], {}, model_of({}), {})
         known = project.services | project.inactive
@@ -52,7 +51,7 @@ class Builds:
 def find_builds(
     documents: Sequence[Document], compose: Project | None, flags: Sequence[str], directory: Path
 ) -> Builds:
-    """The builds for the images of these objects. ``flags`` are ``--image``. Raises CtlError."""
+    """Find out how to build the images in ``documents``. ``flags`` holds the ``--image`` values. Raises CtlError."""
     in_containers = images_of(documents)
     referenced = [image for image in named_images(documents) if image not in in_containers]
     images = [*in_containers, *referenced]
@@ -80,9 +79,9 @@ def _add_compose_services(builds: Builds, project: Project, images: Sequence[str
 
 
 def _services_with_image(project: Project, image: str) -> list[str]:
-    """The watched services with this image.
+    """Return the built or watched services that use ``image``.
 
-    If there are none, those that build an image of its name with another registry or tag.
+    If there is no exact match, return the services that build the same image name with a different registry or tag.
     """
     exact = []
     similar = []
@@ -98,7 +97,7 @@ def _services_with_image(project: Project, image: str) -> list[str]:
 
 
 def _add_bases(builds: Builds, project: Project) -> None:
-    """Add the services whose images the builds use, so that they are watched too."""
+    """Add the services that build the base images, so that their files are watched too."""
     known = project.services | project.inactive
     names = [name for name, service in builds.services.items() if "build" in service]
     for name in names:  # the list grows during the loop
@@ -114,9 +113,9 @@ def _guess_sources(
     provided: Collection[str],
     directory: Path,
 ) -> dict[str, ImageSource]:
-    """The Dockerfiles for the images that are not yet ``provided``.
+    """Guess a Dockerfile for each image that is not in ``provided``.
 
-    The images of an operator's samples and of a chart's tests count only if there are no others.
+    Images in sample custom resources and Helm tests are considered only if there are no other images.
     """
     workloads = images_of(documents)
     is_sample = defined_by(documents)
@@ -131,7 +130,7 @@ def _guess_sources(
 def _without_other_tags(
     sources: Mapping[str, ImageSource], provided: Collection[str], in_containers: Collection[str]
 ) -> dict[str, ImageSource]:
-    """A reference gets the build of its repository, so another tag needs no second build."""
+    """Drop the builds of images that no container runs, if another tag of the same repository is already built."""
     built = {repository_of(image) for image in (*sources, *provided) if image in in_containers}
     needed = {}
     for image, source in sources.items():
@@ -155,7 +154,7 @@ def _add_dockerfile(builds: Builds, image: str, source: ImageSource) -> None:
 
 
 def _link_bases(builds: Builds, images: Collection[str]) -> None:
-    """Let the Dockerfiles of ``images`` use other builds, which they name as the manifests do."""
+    """Make the builds of ``images`` use the local build of any base image that the project also builds."""
     builders = {}
     for image, names in builds.services_by_image.items():
         if "build" in builds.services[names[0]]:

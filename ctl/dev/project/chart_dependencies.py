@@ -1,4 +1,4 @@
-"""Reads the dependencies that a chart declares and locks, and checks whether the two agree."""
+"""Reads a Helm chart's dependencies, and checks whether its lock file is up to date."""
 
 import hashlib
 import json
@@ -16,7 +16,7 @@ from knarr.ctl.lib.console.text_files import read_text
 DEPENDENCY_FILES = (CHART_FILE, "requirements.yaml")
 LOCK_FILES = ("Chart.lock", "requirements.lock")
 _OPTIONAL_FIELDS = ("condition", "tags", "enabled", "import-values", "alias")
-"""The last fields of a dependency, in the order in which helm hashes them."""
+"""The optional fields of a chart dependency, in the order in which Helm hashes them."""
 
 
 class Dependency(NamedTuple):
@@ -27,7 +27,7 @@ class Dependency(NamedTuple):
     repository: str
 
     def directory(self, chart: Path) -> Path | None:
-        """Where its source is, if that is a local chart."""
+        """Return the chart directory of a ``file://`` dependency, or None if there is no such local chart."""
         if not self.repository.startswith("file://"):
             return None
         path = chart / self.repository.removeprefix("file://")
@@ -35,15 +35,15 @@ class Dependency(NamedTuple):
 
 
 def read_dependencies(chart: Path, names: Sequence[str]) -> list[Dependency]:
-    """Those of the first of the files ``names`` that has any."""
+    """Return the dependencies from the first file in ``names`` that declares any."""
     items = _read_file(chart, names).get("dependencies", ())
     return [_parse_dependency(item) for item in items]
 
 
 def is_lock_outdated(chart: Path, repository_urls: Mapping[str, str]) -> bool:
-    """Whether a chart has a lock file that no longer fits its dependencies.
+    """Return whether a chart has a lock file that no longer matches its dependencies.
 
-    ``repository_urls`` has the user's repositories by name.
+    ``repository_urls`` maps the names of the user's Helm repositories to their URLs.
     """
     if not any((chart / name).is_file() for name in LOCK_FILES):
         return False
@@ -56,7 +56,7 @@ def is_lock_outdated(chart: Path, repository_urls: Mapping[str, str]) -> bool:
 
 
 def _read_file(chart: Path, names: Sequence[str]) -> Document:
-    """The first file that has dependencies. An invalid file has none, since helm reports it."""
+    """Parse the first file in ``names`` that declares dependencies. Skip invalid files, which Helm reports later."""
     for name in names:
         path = chart / name
         if not path.is_file():
@@ -86,7 +86,7 @@ def _has_new_version(chart: Path, locked: Dependency) -> bool:
 def _valid_digests(
     declared: Sequence[Document], locked: Sequence[Document], repository_urls: Mapping[str, str]
 ) -> list[str]:
-    """The digests that helm accepts in a lock file: its own, and that of Helm 2. Pure."""
+    """Return the lock file digests that Helm accepts, in the current format and the Helm 2 format."""
     as_written = [_hashed_fields(item, {}) for item in declared]
     with_urls = [_hashed_fields(item, repository_urls) for item in declared]
     exact = [_hashed_fields(item, {}) for item in locked]
@@ -94,7 +94,7 @@ def _valid_digests(
 
 
 def _hashed_fields(item: Document, repository_urls: Mapping[str, str]) -> Document:
-    """A dependency as helm serializes it for the digest of a lock file. Pure."""
+    """Return a dependency in the form that Helm serializes to compute the lock file digest."""
     name, version, repository = _parse_dependency(item)
     for prefix in ("@", "alias:"):
         if repository.startswith(prefix):
@@ -111,7 +111,7 @@ def _hashed_fields(item: Document, repository_urls: Mapping[str, str]) -> Docume
 
 
 def _digest(value: object) -> str:
-    """The SHA-256 of a value's JSON, as Go writes it. Pure."""
+    """Return the SHA-256 digest of ``value``, serialized as Go's JSON encoder would."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     for character in "<>&":
         text = text.replace(character, f"\\u{ord(character):04x}")

@@ -52,14 +52,14 @@ class PreviewError(ChartError):
 
 
 class Objects(NamedTuple):
-    """Objects to deploy, and the named Helm releases of which some of them are a preview."""
+    """The objects and Helm releases to deploy. ``documents`` includes a preview of each release's objects."""
 
     documents: list[Document]
     releases: list[Release]
 
 
 class Preview(NamedTuple):
-    """The objects of a chart's crds/, those of its templates, and those of unknown kinds."""
+    """A rendered chart, split into CRDs, regular objects, and objects of unknown kinds."""
 
     definitions: list[Document]
     objects: list[Document]
@@ -67,10 +67,9 @@ class Preview(NamedTuple):
 
 
 def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
-    """The objects of all releases, and the releases with their names. Raises CtlError.
+    """Fill in missing release names, and render a preview of each Helm release. Raises CtlError.
 
-    The objects of crds/ do not get ``CHART``. They are applied like manifests, because an upgrade
-    ignores them.
+    Objects in a chart's crds/ directory are treated as plain manifests, because ``helm upgrade`` ignores them.
     """
     for release in releases:
         sources.update(sources_of(release))
@@ -92,7 +91,7 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
 
 @contextmanager
 def _with_subcharts(release: Release) -> Iterator[Release]:
-    """The release to preview. Without a cluster it is a dry run, which changes no file."""
+    """Yield the release with its subcharts up to date. A dry run uses a copy, to leave the project unchanged."""
     if not _is_directory(release):
         yield release
         return
@@ -113,7 +112,7 @@ def _require_unique_name(release: Release, later: Sequence[Release]) -> None:
 
 
 def preview_objects(release: Release, number: str) -> Preview:
-    """The objects of a named release, whose value of ``CHART`` is ``number``. Raises CtlError."""
+    """Render a release, and annotate its objects with ``number`` to identify the release. Raises CtlError."""
     definitions, objects = preview(release)
     if definitions:
         text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
@@ -143,7 +142,7 @@ def require_types(documents: Sequence[Document], release: Release) -> None:
 
 
 def sources_of(release: Release) -> list[Path]:
-    """The local files of a release, in the format of ``reload_rules``."""
+    """Return the local paths and patterns to watch for changes to a Helm release."""
     chart = Path(release.chart)
     charts = []
     if _is_directory(release):
@@ -161,10 +160,10 @@ def _is_directory(release: Release) -> bool:
 
 
 def _chart_sources(chart: Path) -> list[Path]:
-    """All files of a chart, since templates can read any of them.
+    """Return the paths to watch for a chart. Normally this is every file, because templates can read any file.
 
-    If the chart shares its directory with the code, only its usual files count, so that an edit of
-    the code does not reload it.
+    If the chart shares a directory with source code, only the standard chart files are watched, so that editing the
+    code does not reload the chart.
     """
     if chart.is_file():
         return [chart]

@@ -1,4 +1,4 @@
-"""Chooses the files that define the application: by flags, in the usual places, or by a search."""
+"""Chooses the files that define the application, using the flags, the default locations or a directory search."""
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
@@ -35,7 +35,7 @@ OTHER_TOOLS = {
     "devspace.yaml": "This project has a devspace.yaml, which 'ctl dev' does not read. To use it, "
     "run DevSpace itself after 'ctl up'.",
 }
-"""What to tell the user of the files of other edit loops."""
+"""The messages to show when a project contains a Tilt or DevSpace configuration, keyed by file name."""
 _FIELD_OF_FLAG = {
     "-f": "files",
     "-k": "files",
@@ -48,7 +48,7 @@ _FIELD_OF_FLAG = {
 
 @dataclass(frozen=True)
 class Selection:
-    """The flags that select the application, and where else it may be found."""
+    """The command-line flags, search options and stored answers that determine which application is loaded."""
 
     files: Sequence[str] = ()
     images: Sequence[str] = ()
@@ -61,19 +61,19 @@ class Selection:
     may_search: bool = True
     may_use_skaffold: bool = True
     may_copy_examples: bool = True
+    # The next three fields hold the user's answers. Never print them, because they may be secrets.
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     chart_values: Mapping[str, str] = field(default_factory=dict, repr=False)
     object_values: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
-    """These three are the user's answers for Compose, for Helm, and for missing Secrets and
-    ConfigMaps. Never print them: they may be secrets."""
+    """The values that the user entered for missing Secrets and ConfigMaps."""
 
     @property
     def needs_chart(self) -> bool:
-        """Whether one of the flags is for Helm."""
+        """Whether a Helm flag (``--values``, ``--set`` or ``--release``) was given."""
         return bool(self.values or self.settings or self.release)
 
     def with_flags(self, flags: Iterable[Flag]) -> "Selection":
-        """The selection with more flags, except for repeated ones and those that select nothing."""
+        """Return a copy with ``flags`` added. Duplicates and unrelated flags are ignored."""
         fields: dict[str, Any] = {}
         for name in _FIELD_OF_FLAG.values():
             fields[name] = list(getattr(self, name))
@@ -107,41 +107,41 @@ class Selection:
 
 @dataclass(frozen=True)
 class Choice:
-    """The chosen files. With neither manifests nor a Skaffold file, it is a Compose project.
-
-    ``reason`` continues a sentence after "because".
-    """
+    """The files that were chosen to define the application. ``reason`` is printed after the word "because"."""
 
     reason: str
     compose_files: Sequence[str] = ()
     manifests: Sequence[str] = ()
     skaffold_file: str = ""
     note: str = ""
-    """What the user should know about a choice that is not obvious."""
+    """A message that explains the choice to the user, or an empty string."""
     is_searched: bool = False
 
     @property
     def files(self) -> list[str]:
-        """All of them; empty for Compose's default files."""
+        """All chosen files. The list is empty if the default Compose files are used."""
         names = (self.skaffold_file, *self.compose_files, *self.manifests)
         return [name for name in names if name]
 
     @property
     def is_compose(self) -> bool:
-        """Whether a Compose project is itself the application."""
+        """Whether the application is defined by Compose files instead of manifests or a Skaffold file."""
         return not self.manifests and not self.skaffold_file
 
     def pin(self, selection: Selection) -> Selection:
-        """The selection for later loads.
+        """Return a selection that reloads the same files without searching again.
 
-        A file that is missing for a moment must not select another application.
+        Otherwise a briefly missing file could cause a different application to be chosen.
         """
         files = self.files if self.is_searched else selection.files
         return replace(selection, files=files, may_search=False)
 
 
 def choose_files(selection: Selection, directory: Path, sources: set[Path]) -> Choice:
-    """``sources`` receives the places where files would change the choice. Raises CtlError."""
+    """Choose the files that define the application. Raises CtlError.
+
+    Paths at which a new file would change the result are added to ``sources``.
+    """
     if selection.files:
         choice = _classify(selection.files, "you selected it")
     else:
@@ -158,12 +158,12 @@ def choose_files(selection: Selection, directory: Path, sources: set[Path]) -> C
 
 
 def has_default_compose_file(directory: Path) -> bool:
-    """Whether Compose needs no ``-f`` in a directory. Raises CtlError."""
+    """Return whether COMPOSE_FILE is set or the directory contains a default Compose file. Raises CtlError."""
     return bool(os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn))
 
 
 def describe_files(names: Iterable[str]) -> str:
-    """Names for a sentence, where a directory must not read like a word or a period."""
+    """Format paths for use in a sentence, such as "app.yaml, the directory k8s"."""
     words = []
     for name in names:
         path = name if "://" in name else relpath(name)
@@ -175,7 +175,7 @@ def describe_files(names: Iterable[str]) -> str:
 
 
 def flag_for_file(name: str) -> str:
-    """The flag that selects a file or a kustomization."""
+    """Return ``-k`` for a kustomization, and ``-f`` for anything else."""
     return "-k" if isinstance(name, Kustomization) else "-f"
 
 

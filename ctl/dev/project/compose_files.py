@@ -1,8 +1,7 @@
-"""Loads a project's Compose files, and finds all that they lack at once: env files and variables.
+"""Loads a project's Compose files, and reports all missing env files and variables at once.
 
-The loader stops at its first error. So each missing file is replaced by its example, and each
-missing variable by a trial value, until the files load. A project with trial values is never
-deployed.
+The Compose loader stops at the first error. To find the remaining errors, this module retries with example files in
+place of missing files, and with dummy values for missing variables. A project with dummy values is never deployed.
 """
 
 import os
@@ -32,29 +31,29 @@ from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 
 TRIAL_VALUES = ("61", "62")
-"""They are valid as a port, a number, a name and a tag."""
+"""Dummy values for missing variables. Each is valid as a port, a number, a name and an image tag."""
 EMPTY_FILE = Path(os.devnull)
 
 
 @dataclass
 class _Trial:
-    """One attempt to load the files."""
+    """The result of one attempt to load the Compose files."""
 
     project: Project | None = None
     error: CtlError | None = None
     warnings: list[str] = field(default_factory=list)
     missing_files: dict[Path, set[str]] = field(default_factory=dict)
-    """The services that need each file. An empty name stands for the interpolation."""
+    """Maps each missing file to the services that need it. An empty name means that variable interpolation needs it."""
 
     @property
     def unset_variables(self) -> list[str]:
-        """The variables that became empty."""
+        """The names of the unset variables that were replaced with an empty string."""
         names = [text.name for text in self.warnings if isinstance(text, UnsetVariableWarning)]
         return list(dict.fromkeys(names))
 
     @property
     def required_variable(self) -> RequiredVariableError | None:
-        """The variable at which the load has failed."""
+        """The error for the required variable that made loading fail, or None."""
         for cause in causes(self.error):
             if isinstance(cause, RequiredVariableError):
                 return cause
@@ -66,21 +65,21 @@ class _Trial:
 
     @property
     def lacks_variables(self) -> bool:
-        """Whether a .env might help. It may also activate profiles."""
+        """Whether a variable is unset or no service is active. A .env file could fix either problem."""
         return bool(self.unset_variables) or not self.has_services
 
 
 class _Completion(NamedTuple):
-    """The last trial of a load with trial values."""
+    """The result of loading the Compose files with dummy values for missing variables."""
 
     trial: _Trial
     variables: dict[str, str]
-    """The variables that needed a trial value, each with the project's explanation."""
+    """Maps each variable that needed a dummy value to its error message from the Compose file."""
 
 
 @dataclass(frozen=True)
 class ComposeFiles:
-    """The Compose files of a choice. ``sources`` receives the files that are read or looked for."""
+    """Loads the chosen Compose files, and adds every path that it reads or looks for to ``sources``."""
 
     choice: Choice
     selection: Selection
@@ -89,7 +88,7 @@ class ComposeFiles:
     project_name: str = ""
 
     def load(self) -> Project:
-        """The project as the application. Raises UnansweredError and other CtlErrors."""
+        """Load the project for deployment. Raises UnansweredError if user input is needed, or another CtlError."""
         trial = self._try({}, uses_examples=False)
         if not trial.has_services or self._needed_files(trial):
             questions = self._find_questions(trial)
@@ -102,7 +101,7 @@ class ComposeFiles:
         return _with_images(trial.project, self.selection.images, self.directory)
 
     def load_builds(self) -> Project | None:
-        """The project beside manifests, which use its builds and watch rules. Raises CtlError."""
+        """Load the Compose project, if any, only to use its builds and watch rules with manifests. Raises CtlError."""
         try:
             if not self.choice.compose_files and not has_default_compose_file(self.directory):
                 return None
@@ -117,6 +116,7 @@ class ComposeFiles:
         trial, variables = self._complete(uses_examples=False)
         if trial.project is None:
             raise trial.error or CtlError("cannot load the Compose files")
+        # Missing variables matter only if they affect the builds, so compare with different dummy values.
         if variables:
             other_values = dict.fromkeys(variables, TRIAL_VALUES[1])
             other = self._try(other_values, uses_examples=False).project
@@ -136,7 +136,7 @@ class ComposeFiles:
         return [ask_to_create(path) for path in _with_examples(trial)]
 
     def _find_questions(self, failed: _Trial) -> list[Question]:
-        """All that the files lack, assuming that the user copies the examples."""
+        """Return a question for each missing file, variable or profile, assuming that example files get copied."""
         uses_examples = self.selection.may_copy_examples
         trial, variables = self._complete(uses_examples)
         files = []
@@ -153,7 +153,7 @@ class ComposeFiles:
         return questions
 
     def _complete(self, uses_examples: bool) -> _Completion:
-        """Load the files with a trial value for each variable that needs one."""
+        """Load the Compose files, substituting a dummy value for each missing variable that prevents loading."""
 
         def attempt(names: Iterable[str]) -> _Trial:
             return self._try(dict.fromkeys(names, TRIAL_VALUES[0]), uses_examples)
@@ -217,7 +217,7 @@ class ComposeFiles:
 
 
 def _with_examples(trial: _Trial) -> list[Path]:
-    """The missing files for the interpolation that have an example."""
+    """Return the missing interpolation files, such as .env, for which an example file exists."""
     missing = [path for path, services in trial.missing_files.items() if "" in services]
     return [path for path in missing if find_example(path)]
 
@@ -246,7 +246,7 @@ def _ask_for_profile(project: Project) -> list[Question]:
 
 
 def _builds(project: Project) -> list[object]:
-    """What manifests use of a project."""
+    """Return the ``image``, ``build`` and ``develop`` settings of each built or watched service."""
     services = project.services | project.inactive
     builds: list[object] = []
     for service in services.values():
@@ -256,7 +256,7 @@ def _builds(project: Project) -> list[object]:
 
 
 def _with_images(project: Project, flags: Sequence[str], directory: Path) -> Project:
-    """Let the services whose images ``--image`` names be built."""
+    """Return the project with a build section for each service whose image matches an ``--image`` flag."""
     if not flags:
         return project
     images = sorted({project.image_of(name) for name in project.services})

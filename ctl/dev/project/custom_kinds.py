@@ -27,10 +27,10 @@ def served_versions(group: str, kind: str) -> list[str]:
 
 
 def read_objects(files: Sequence[str], sources: set[Path]) -> list[Document]:
-    """The objects of manifests. Raises CtlError.
+    """Read the objects in manifest files. Raises CtlError.
 
-    Those of optional kinds that the cluster lacks are marked as omitted. If it has the kind in
-    another version, that is an error: the object may exist, and would be deleted.
+    An object is marked as omitted if its kind is optional and the cluster does not serve it. A kind that is served only
+    in another version is an error, because omitting the object would delete any existing copy.
     """
     look_up = KNOWN.ask
     notes: list[str] = []
@@ -67,7 +67,10 @@ def any_custom_kind() -> Iterator[None]:
 
 @contextmanager
 def _assuming(is_assumed: Callable[[str, str], bool]) -> Iterator[list[str]]:
-    """Define the unknown kinds that ``is_assumed`` accepts by group and kind, and list them."""
+    """Temporarily treat an unknown kind as defined if ``is_assumed(group, kind)`` is true.
+
+    Yield a list that collects the names of these kinds.
+    """
     assumed: list[str] = []
 
     def assume(name: str) -> None:
@@ -91,7 +94,7 @@ def _is_built_in(group: str) -> bool:
 
 
 def _in_usual_versions(kind: str, group: str) -> list[Kind]:
-    """The lookup names no version, and there is no cluster to ask, so all usual ones are used."""
+    """Return definitions of a custom kind for all common API versions, because its real version is unknown."""
     kinds: list[Kind] = []
     for version in _VERSIONS:
         type_meta = {"api_version": f"{group}/{version}", "kind": kind}

@@ -1,7 +1,7 @@
-"""Searches a project for what could be deployed, if it has nothing in the usual places.
+"""Searches a project for deployable files when the default locations contain none.
 
-A candidate is chosen only if it is in a place for deployment files, is not named for production or
-tests, and has no equal. Otherwise the user gets a command for each.
+A candidate is chosen automatically only if it is in a typical place for deployment files, its name does not suggest
+production or tests, and it outranks all other candidates. Otherwise the user has to choose.
 """
 
 import re
@@ -52,7 +52,7 @@ _DEFAULT_NAMES = (*NAMES, *OVERRIDES, "skaffold.yaml", "default", "base")
 
 
 class Format(IntEnum):
-    """What a candidate is, in the order of preference."""
+    """The formats in which an application can be defined, in order of preference."""
 
     COMPOSE = 1
     SKAFFOLD = 2
@@ -62,7 +62,7 @@ class Format(IntEnum):
 
 
 class Rank(NamedTuple):
-    """Orders candidates. The lowest is the most likely to be meant for development."""
+    """A sort key that puts first the deployment files that are most likely meant for development."""
 
     is_ineligible: bool
     format: Format
@@ -77,15 +77,15 @@ class Candidate:
     format: Format
     paths: tuple[Path, ...]
     doubt: str = ""
-    """Why it may not work as it is."""
+    """The reason why this candidate may not be deployable, or an empty string."""
     is_combined: bool = False
-    """Whether it consists of a directory from each service of a repository."""
+    """Whether this candidate combines the directories of several services, such as api/k8s and web/k8s."""
     subproject: Path = Path()
-    """The directory with its Dockerfile, if it seems to be a project of its own."""
+    """The directory that contains the candidate's Dockerfile, if the candidate looks like a separate project."""
 
     @property
     def option(self) -> Option:
-        """The answer that deploys it."""
+        """The menu option that selects this candidate."""
         flag = "-k" if self.format is Format.KUSTOMIZATION else "-f"
         directory = [(CHANGE_DIRECTORY, str(self.subproject))] if self.subproject.parts else []
         files = [(flag, str(path.relative_to(self.subproject))) for path in self.paths]
@@ -93,19 +93,19 @@ class Candidate:
 
     @property
     def command(self) -> str:
-        """The command that deploys it."""
+        """The ``ctl dev`` command that deploys this candidate."""
         return self.option.label
 
     @property
     def files(self) -> list[str]:
-        """What the flags of that command select."""
+        """The candidate's paths, as values for ``-f`` or ``-k``."""
         if self.format is Format.KUSTOMIZATION:
             return [Kustomization(path) for path in self.paths]
         return [str(path) for path in self.paths]
 
     @property
     def is_eligible(self) -> bool:
-        """Whether it may be deployed without being named."""
+        """Whether this candidate may be chosen without asking the user."""
         path = self.paths[-1]
         is_at_top = len(path.parts) == 1 and self.format <= Format.SKAFFOLD
         is_in_deployment_directory = bool(path.parts) and _has_word(path.parts[0], _DEPLOYMENT)
@@ -114,7 +114,6 @@ class Candidate:
 
     @property
     def rank(self) -> Rank:
-        """Its place among the candidates."""
         path = self.paths[-1]
         is_default = self.is_combined or path.name in _DEFAULT_NAMES
         return Rank(
@@ -126,7 +125,7 @@ class Candidate:
 
 
 def find_candidates(root: Path) -> list[Candidate]:
-    """All candidates, the best first."""
+    """Return all deployable sets of files under ``root``, with the best candidate first."""
     files = [path for path in project_files(root) if path.suffix.lower() in (".yaml", ".yml")]
     charts = {path.parent for path in files if path.name == CHART_FILE}
     top_charts = [path for path in sorted(charts) if charts.isdisjoint(path.parents)]
@@ -148,7 +147,7 @@ def find_candidates(root: Path) -> list[Candidate]:
 
 
 def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
-    """The first of ``find_candidates``, unless the choice is ambiguous. Pure."""
+    """Return the best of the sorted candidates, or None if the user has to choose."""
     best = [item for item in candidates if item.is_eligible and item.rank == candidates[0].rank]
     if len(best) != 1:
         return None
@@ -161,14 +160,14 @@ def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
 
 
 def has_favorite(candidates: Sequence[Candidate]) -> bool:
-    """Whether the first of ``find_candidates`` has no equal, and may be for development. Pure."""
+    """Return whether the first candidate outranks all others and is suitable as the default answer."""
     first, *others = candidates
     is_suitable = first.is_combined or not (first.doubt or _has_word(first.paths[-1], _OTHER_PURPOSE))
     return is_suitable and all(other.rank != first.rank for other in others)
 
 
 def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str:
-    """Indented lines, each with a line break before it. Pure."""
+    """Format up to ``limit`` commands as indented lines, each preceded by a newline."""
     lines = list(commands[:limit])
     if len(commands) > limit:
         lines.append(f"(and {len(commands) - limit} more)")
@@ -176,7 +175,7 @@ def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str
 
 
 def require_choice(problem: str, options: Sequence[Option], prompt: str, has_default: bool = False) -> NoReturn:
-    """Raise UnansweredError. Its message lists the commands of the options after ``problem``."""
+    """Raise UnansweredError with a multiple-choice question. The message lists a command for each option."""
     commands = format_commands([option.label for option in options])
     has_default = has_default or len(options) == 1
     question = Choose(problem + commands, prompt, options[:COMMANDS_SHOWN], has_default=has_default)
@@ -197,21 +196,22 @@ def _relative_to(candidate: Candidate, root: Path) -> Candidate:
 
 
 def _combine_services(candidates: Sequence[Candidate], root: Path) -> Iterator[Candidate]:
-    """Combine directories such as api/k8s and web/k8s.
-
-    They are one application in a repository, but not in a directory that holds repositories.
-    """
+    """Yield candidates that combine per-service directories, such as api/k8s and web/k8s."""
     for kind in (Format.MANIFESTS, Format.CHART):
         paths = _deployment_directories(candidates, kind)
         built = {path.parent for path in paths if _has_dockerfile(root / path.parent)}
         # Workloads of one name would overwrite each other, so their directories are alternatives.
         if len(built) > 1 and not _has_duplicates(_workloads_in(paths, root)):
+            # Unless the root is a Git repository, its subdirectories may be unrelated projects.
             doubt = "" if (root / ".git").exists() else "if these are one application"
             yield Candidate(kind, tuple(paths), doubt, is_combined=True)
 
 
 def _combine_tiers(candidates: Sequence[Candidate], root: Path) -> Iterator[Candidate]:
-    """Combine sibling directories such as cluster/api and cluster/db, which may be examples too."""
+    """Yield candidates that combine sibling directories, such as cluster/api and cluster/db.
+
+    The user has to confirm these candidates, because the directories may be unrelated examples.
+    """
     siblings: dict[tuple[Format, Path], list[Path]] = defaultdict(list)
     for candidate in candidates:
         path, *others = candidate.paths
@@ -234,7 +234,7 @@ def _workloads_in(directories: Sequence[Path], root: Path) -> list[str]:
 
 
 def _deployment_directories(candidates: Sequence[Candidate], kind: Format) -> list[Path]:
-    """The paths of one format that are named like k8s or chart, and serve no other purpose."""
+    """Return the candidate paths of one format with names like k8s or chart, excluding production and test paths."""
     directories = []
     for candidate in candidates:
         if candidate.format is not kind or candidate.doubt:
@@ -250,7 +250,10 @@ def _has_dockerfile(directory: Path) -> bool:
 
 
 def _with_subproject(candidate: Candidate, root: Path) -> Candidate:
-    """Images are matched with the working directory's Dockerfiles, so the command changes to it."""
+    """Record the nearest directory with a Dockerfile if the candidate looks like a separate project.
+
+    The suggested command changes to that directory, because Dockerfiles are searched for in the working directory.
+    """
     path, *others = candidate.paths
     if others or candidate.is_eligible or candidate.format <= Format.SKAFFOLD:
         return candidate
@@ -261,7 +264,7 @@ def _with_subproject(candidate: Candidate, root: Path) -> Candidate:
 
 
 def _compose_projects(files: Sequence[Path]) -> Iterator[Candidate]:
-    """A file that cannot run by itself is taken to extend the main file of its directory."""
+    """Yield a candidate for each Compose file. An incomplete file is combined with its directory's main file."""
     is_complete: dict[Path, bool] = {}
     for path in files:
         document = peek_mapping(path, "services|include")
@@ -288,7 +291,7 @@ def _is_base_file(path: Path) -> bool:
 
 
 def _is_compose_project(path: Path, document: dict[str, Any]) -> bool:
-    """Whether a file is for Compose. Those of other tools may also have services."""
+    """Return whether a YAML file is a Compose file, and not another tool's file with a ``services`` key."""
     if has_compose_name(path):
         return True
     services = document.get("services")
@@ -300,7 +303,7 @@ def _is_compose_project(path: Path, document: dict[str, Any]) -> bool:
 
 
 def _is_complete_project(document: dict[str, Any]) -> bool:
-    """Whether each service of a Compose file has an image, and needs none of another file."""
+    """Return whether a Compose file is usable alone, with an image for each service and no undefined dependency."""
     services = document.get("services")
     if not isinstance(services, dict):
         return "include" in document
@@ -329,7 +332,10 @@ def _kustomizations(files: Iterable[Path]) -> Iterator[Candidate]:
 
 
 def _manifest_directories(files: Sequence[Path], root: Path) -> Iterator[Candidate]:
-    """Directories such as k8s/api and k8s/db are one candidate, unless they share a workload."""
+    """Yield a candidate for each group of manifest directories, such as k8s/api and k8s/db.
+
+    A group is split up if it defines the same workload twice.
+    """
     workloads: dict[Path, list[str]] = defaultdict(list)
     for path in filter(is_manifest, files):
         workloads[path.parent] += _workload_names(path)
