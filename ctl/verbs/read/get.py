@@ -285,7 +285,7 @@ async def _watch(client: Client, requests: Sequence[Request], options: Options, 
 
 async def _follow(client: Client, request: Request, options: Options, only_changes: bool) -> None:
     table = Table(request.kind, options)
-    namespace = options.namespace if request.kind.namespaced else ""
+    namespace = request.within(options.namespace)
     fields = f"metadata.name={request.names[0]}" if request.names else options.field_selector
     while True:
         page = await client.list(request.kind.message, namespace or None, options.selector, fields)
