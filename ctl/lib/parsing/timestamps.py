@@ -8,7 +8,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.protos.knarr import insight_pb2 as pb
 
 UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
-AGO = re.compile(r"(?:(\d+(?:\.\d+)?)\s*|an?\s+)(s|m|h|d|w)[a-z]*\s*", re.IGNORECASE)
+UNIT_NAME = r"(?:second|sec|minute|min|hour|hr|day|week|wk)s?|[smhdw]"
+AGO = re.compile(rf"(?:(\d+(?:\.\d+)?)\s*|an?\s+)({UNIT_NAME})(?![a-z])\s*", re.IGNORECASE)
 FORMS = ("%H:%M", "%H:%M:%S", "%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S")
 EXAMPLES = "use '10m', '2 hours ago', '14:05', '2026-01-31 14:05' or a resource version"
 
@@ -43,7 +44,7 @@ def _seconds_ago(text: str) -> float:
     parts = AGO.findall(body)
     if not parts or AGO.sub("", body):
         return 0.0
-    return sum(float(number or 1) * UNITS[unit.lower()] for number, unit in parts)
+    return sum(float(number or 1) * UNITS[unit[0].lower()] for number, unit in parts)
 
 
 def format_local(text: str, now: datetime) -> str:

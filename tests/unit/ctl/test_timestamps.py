@@ -20,6 +20,8 @@ NOW = datetime(2026, 3, 5, 14, 0, tzinfo=timezone(timedelta(hours=1)))
         ("an hour ago", "seconds_ago", 3600),
         ("1.5 h", "seconds_ago", 5400),
         ("2 days ago", "seconds_ago", 172800),
+        ("2hrs 5 mins 3 secs", "seconds_ago", 7503),
+        ("1h30m", "seconds_ago", 5400),
         ("13:05", "time", "2026-03-05T13:05:00+01:00"),
         ("23:05:10", "time", "2026-03-04T23:05:10+01:00"),
         ("2026-03-01 10:00", "time", "2026-03-01T10:00:00+01:00"),
@@ -31,7 +33,7 @@ def test_valid_times_are_parsed(text: str, field: str, value: object) -> None:
     assert (descriptor.name, actual) == (field, value)
 
 
-@pytest.mark.parametrize("text", ["tomorrow", "10 x", "25:00", "-5m", "ago", "2026-13-01"])
+@pytest.mark.parametrize("text", ["tomorrow", "10 x", "25:00", "-5m", "ago", "2026-13-01", "2 months ago", "500ms"])
 def test_invalid_times_are_rejected(text: str) -> None:
     with pytest.raises(CtlError, match="is not a valid time: use"):
         parse_moment(text, NOW)
