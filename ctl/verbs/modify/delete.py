@@ -96,7 +96,7 @@ def _confirm(targets: Sequence[Target]) -> bool:
 def _control_planes(context: Context, targets: Sequence[Target], force: bool) -> list[str]:
     """Return the names of the control plane nodes among ``targets``.
 
-    Raises CtlError if removing one is refused.
+    Raises CtlError if such a node is still running, unless ``force`` is set.
     """
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
