@@ -28,7 +28,7 @@ def split_command(value: object) -> object:
         return value
     if "\u00a0" in value.partition(" ")[0]:
         raise ValueError("a no-break space (U+00A0) follows the program's name: replace it with a space")
-    arguments = []
+    arguments: list[str] = []
     for token in _TOKEN.finditer(value):
         if token["operator"]:
             if value[token.start() :].strip() == ";":
