@@ -23,7 +23,7 @@ from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
 from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin
-from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_take_over
+from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice, format_take_over
 from knarr.ctl.dev.targets.pods.objects import claims
 from knarr.ctl.dev.targets.pods.objects.rules import (
     CLAIM,
@@ -269,8 +269,9 @@ class Objects:
             place = mark.directory if mark.origin else mark.project
             problem = f"{subject} belongs to 'ctl dev' in another directory or namespace ({place})"
         if mark.has_identity(self._origin.namespace):
-            command = format_take_over(mark, self.arguments)
-            remedy = f"If this is the same project, take over its objects and data:\n  {command}"
+            if namespace == self._origin.namespace:
+                return f"{problem}.{format_choice(mark, self._origin, self.arguments)}"
+            remedy = f"If this is the same project, take it over:\n  {format_take_over(mark, self.arguments)}"
         elif mark.project and not mark.origin:
             remedy += "\nIf this project was moved, add --take-over with its previous directory."
         if namespace != self._origin.namespace:  # -n would not move the object
