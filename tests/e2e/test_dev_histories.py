@@ -5,6 +5,7 @@ from e2e import test_dev
 from e2e.test_dev import Host
 from support.dev_histories.model import History, seeds
 from support.dev_histories.real import RealDriver
+from support.waiting import until
 
 pytestmark = [
     pytest.mark.root,
@@ -23,3 +24,16 @@ def test_no_history_loses_data_or_changes_the_objects_of_others(host: Host, seed
         history = History(driver, seed)
         history.run(length=7)
     print("steps:", dict(history.seen))
+
+
+def test_an_undo_after_down_brings_back_a_project_that_runs(host: Host) -> None:
+    with RealDriver(host, "restored-") as driver:
+        history = History(driver, seed=0)
+        project = history.projects[0]
+        project.format, project.is_stateful_set, project.path = "manifests", False, driver.root / "store"
+        history.step("dev", project)
+        deployed = history.state.objects.keys()
+        history.step("down_volumes", project)
+        history.step("undo", project)
+        assert history.state.objects.keys() == deployed
+        until(lambda: driver.observe().volume_of(project), "a new volume", test_dev.TIMEOUT_S)
