@@ -1,4 +1,4 @@
-"""Reads and labels the documents of Kubernetes objects. Pure."""
+"""Helpers for inspecting and labeling Kubernetes objects in dict form. This module is pure (it does no I/O)."""
 
 from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
@@ -9,19 +9,19 @@ from knarr.control.api.kinds import KINDS
 from knarr.control.api.serialization.documents import Document
 
 PLACEHOLDER_PROGRAM = "/knarr-placeholder"
-"""The only file of the image that ``plan/local.py`` builds for an unbuilt service."""
+"""The path of the idle program in the placeholder image that ``ctl dev --local`` uses."""
 PROJECT = "knarr.dev/project"
-"""The label of the objects that ``ctl dev`` has created, and of the pods that it follows."""
+"""The label that holds the project ID, on objects that ``ctl dev`` creates and pods that it tracks."""
 SKAFFOLD = "knarr.dev/skaffold"
-"""An annotation of the objects that a Skaffold configuration lists."""
+"""The annotation that marks objects deployed from a Skaffold configuration."""
 CHART = "knarr.dev/chart"
-"""An annotation of a Helm release's objects: its position among all releases, from 1."""
+"""The annotation that identifies an object's Helm release by its 1-based position in the list of releases."""
 UNKNOWN_KIND = "knarr.dev/unknown-kind"
-"""An annotation of the objects of unknown kinds: the chart's value that enables it, if any."""
+"""The annotation that marks an object of an unknown kind. It holds the Helm value that enables the object, if any."""
 OMITTED = "knarr.dev/omitted"
-"""An annotation of the objects without which the rest is deployed, if their kind is unknown."""
+"""The annotation that marks an object to skip if the cluster does not serve its kind."""
 SETTINGS = ("ConfigMap", "Secret")
-"""The kinds whose content is part of the revision of the pods that use them."""
+"""The kinds that hold pod configuration. A change to their content replaces the pods that use them."""
 _BUILT_IN_GROUPS = {"extensions", *(kind.group for kind in KINDS)}
 WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 
@@ -43,21 +43,21 @@ class Key(NamedTuple):
 
 
 def key_of(document: Document) -> Key:
-    """The key of a document that has its final namespace."""
+    """Return a document's kind, namespace and name. Its namespace must already have been assigned."""
     kind = document["kind"]
     metadata = document["metadata"]
     return Key(kind, metadata.get("namespace", ""), metadata.get("name", ""))
 
 
 def chart_of(document: Document) -> str:
-    """The value of ``CHART``; empty unless helm deploys the object."""
+    """Return the number of the object's Helm release, or an empty string if Helm does not deploy the object."""
     metadata = document.get("metadata") or {}
     annotations = metadata.get("annotations") or {}
     return str(annotations.get(CHART, ""))
 
 
 def template_of(document: Document) -> Document | None:
-    """The pod template of an object, which for a pod is the object itself."""
+    """Return a workload's pod template, the object itself for a Pod, or None if there is no template."""
     template: Any = document
     if document["kind"] == "CronJob":
         template = value_at(document, "spec", "jobTemplate", "spec", "template")
@@ -68,7 +68,7 @@ def template_of(document: Document) -> Document | None:
 
 
 def value_at(value: Any, *keys: str) -> Any:
-    """The value at a path of keys; None if the path leads through anything but mappings."""
+    """Look up a path of keys in nested dicts. Return None if any step is missing or is not a dict."""
     for key in keys:
         if not isinstance(value, dict):
             return None
@@ -77,17 +77,17 @@ def value_at(value: Any, *keys: str) -> Any:
 
 
 def group_of(api_version: str) -> str:
-    """The API group; empty for the core group."""
+    """Return the group part of an apiVersion, or an empty string for the core group."""
     return api_version.rpartition("/")[0]
 
 
 def is_custom(api_version: str) -> bool:
-    """Whether a group is not one of those that Kubernetes has, or once had."""
+    """Return whether an apiVersion belongs to a group that is not built into Kubernetes."""
     return group_of(api_version) not in _BUILT_IN_GROUPS
 
 
 def settings_in(value: object, namespace: str) -> Iterator[tuple[Key, str, Document]]:
-    """The ConfigMaps and Secrets that a pod spec uses, each with its field's name and value."""
+    """Yield (object key, field name, field value) for each ConfigMap or Secret reference in a pod spec."""
     if isinstance(value, list):
         for item in value:
             yield from settings_in(item, namespace)
@@ -105,10 +105,7 @@ def settings_in(value: object, namespace: str) -> Iterator[tuple[Key, str, Docum
 
 
 def defined_by(documents: Sequence[Document]) -> Callable[[Document], bool]:
-    """A function that returns whether an object is of a kind that ``documents`` define.
-
-    An operator's sample is such an object.
-    """
+    """Return a predicate that tests whether an object's kind is defined by a CRD in ``documents``."""
     kinds = set()
     for definition in documents:
         if definition["kind"] == "CustomResourceDefinition":
@@ -131,7 +128,7 @@ def containers_of(template: Document) -> list[Document]:
 
 
 def images_of(documents: Sequence[Document]) -> dict[str, list[str]]:
-    """The images in alphabetical order, each with the names of the workloads that run it."""
+    """Map each container image to the names of the workloads that run it, sorted by image."""
     images: dict[str, list[str]] = {}
     for document in documents:
         template = template_of(document)
@@ -145,10 +142,9 @@ def images_of(documents: Sequence[Document]) -> dict[str, list[str]]:
 
 
 def name_empty_images(documents: Sequence[Document]) -> None:
-    """Give each container without an image a placeholder such as ``<web>``, in place.
+    """Set each missing container image to a placeholder named after the workload, such as ``<web>``.
 
-    Its name is the workload's, so that each gets its own build. An operator may supply the image
-    of a custom resource.
+    Custom resources are skipped, because their operator may supply the image.
     """
     for document in documents:
         template = template_of(document)
@@ -162,20 +158,15 @@ def name_empty_images(documents: Sequence[Document]) -> None:
 
 
 def add_metadata(document: Document, section: str, key: str, value: str) -> None:
-    """Add a label or an annotation.
-
-    The old mappings stay as they are, because a selector may be one of them.
-    """
+    """Add a label or an annotation to a document."""
+    # Copy the mappings, because a selector may share the same dict.
     metadata = document.get("metadata") or {}
     entries = metadata.get(section) or {}
     document["metadata"] = {**metadata, section: {**entries, key: value}}
 
 
 def accepts_metadata(document: Document) -> bool:
-    """Whether an object's template may have labels and annotations.
-
-    The schemas of many custom kinds omit them.
-    """
+    """Return whether an object's schema allows labels and annotations in its pod template. Many CRDs do not."""
     if "." not in document["apiVersion"]:
         return True
     trial = deepcopy(document)
@@ -192,5 +183,5 @@ def accepts_metadata(document: Document) -> bool:
 
 
 def is_followed(workload: Document) -> bool:
-    """Whether the pods of a workload can get synced files. Those of a CronJob exist too briefly."""
+    """Return whether files can be synced into a workload's pods. CronJob pods are too short-lived for that."""
     return workload["kind"] != "CronJob" and accepts_metadata(workload)

@@ -1,4 +1,4 @@
-"""Finds the example for a file that a project expects its user to create, such as .env."""
+"""Finds the template for a missing file that the user is expected to create, such as .env.example for .env."""
 
 import errno
 import os
@@ -25,13 +25,13 @@ MARKERS = (
     "defaults",
     "skel",
 )
-"""The words that mark an example, in the order of preference."""
+"""The words in a file name that identify an example file, in order of preference."""
 _DEVELOPMENT = ("dev", "development", "local", "docker", "compose")
 _SUFFIXES = {"txt", "file", "in"}
 
 
 class _Rank(NamedTuple):
-    """How well a file's name suits an example. The lowest is the best."""
+    """A sort key for possible example files. The best match sorts first."""
 
     lacks_marker: bool
     variant_count: int
@@ -39,12 +39,12 @@ class _Rank(NamedTuple):
 
 
 def file_not_found(path: Path) -> FileNotFoundError:
-    """The cause for an error about a missing file that no system call has reported."""
+    """Create a FileNotFoundError for ``path``, to use as the cause of another exception."""
     return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 
 def find_missing_file(error: BaseException) -> Path | None:
-    """The file whose absence has caused an error, directly or through other errors."""
+    """Return the path of the first FileNotFoundError in an exception's chain of causes, or None."""
     for cause in causes(error):
         if isinstance(cause, FileNotFoundError) and cause.filename:
             return Path(cause.filename)
@@ -52,10 +52,7 @@ def find_missing_file(error: BaseException) -> Path | None:
 
 
 def find_example(path: Path) -> Path | None:
-    """The example beside a missing file.
-
-    For .env, that may be .env.example, env.sample, example.env and others.
-    """
+    """Return the example file next to a missing file, such as .env.example for .env, or None."""
     siblings = []
     with suppress(OSError):
         siblings = list(path.parent.iterdir())
@@ -71,7 +68,7 @@ def find_example(path: Path) -> Path | None:
 
 
 def ask_to_create(path: Path) -> CreateFile:
-    """The question for a missing file."""
+    """Return a question that offers to create a missing file, from its example if one exists."""
     name = relpath(path)
     missing = f"{name} is missing."
     example = find_example(path)
@@ -89,7 +86,7 @@ def ask_to_create(path: Path) -> CreateFile:
 
 
 def _rank(candidate: str, name: str) -> _Rank | None:
-    """How well a file's name suits the example for ``name``; None if it does not. Pure."""
+    """Rank ``candidate`` as an example file for ``name``, or return None if the names are unrelated."""
     separated = re.sub(r"(?<=env)(?=example|sample)", ".", candidate.lower())
     candidate_words = set(words_of(separated))
     own_words = set(words_of(name))

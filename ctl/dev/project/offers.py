@@ -1,6 +1,6 @@
-"""Finds the questions for a project that loads, but may not run as its developer wants.
+"""Finds optional suggestions ("offers") for a project that loads but may not run as intended.
 
-It changes nothing.
+For example, it offers to build an image from a Dockerfile that would otherwise be unused.
 """
 
 import re
@@ -43,13 +43,13 @@ NO_OWN_CODE = "No service would run the code of this directory, so your edits wo
 NO_WORKLOAD = "There is no workload in"
 OPTIONS_MAX = 9
 FILES_MAX = 500
-"""How many files of a mounted directory are searched for code."""
+"""The maximum number of files to examine when checking whether a mounted directory contains source code."""
 _CODE = re.compile(r"\.(py|[cm]?[jt]sx?|rb|php|go|rs|java|kt|cs|exs?|pl|lua|html?|vue|svelte)")
 _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
 
 
 def find_offers(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
-    """The first question's answer may make the others needless."""
+    """Return optional questions that help run the project's own code. An answer may make later questions obsolete."""
     if not application.is_converted:
         questions = _for_objects(application, choice, selection, directory)
         if questions or selection.images:  # --image would no longer match a renamed placeholder
@@ -60,7 +60,7 @@ def find_offers(application: Application, choice: Choice, selection: Selection, 
 
 
 def runs_own_code(project: Project, directory: Path) -> bool:
-    """Whether a service is built from the directory, or gets its code by a mount or watch rule."""
+    """Return whether any service gets local source code through a build, a bind mount or a watch rule."""
     for service in project.services.values():
         if "develop" in service:
             return True
@@ -115,7 +115,7 @@ def _offer_overlays(project: Project, overlays: Sequence[Option]) -> Choose:
 
 
 def _overlays(project: Project) -> Iterator[Option]:
-    """The files for development that are beside the project's."""
+    """Yield menu options for unused development Compose files, such as compose.dev.yaml."""
     for path in sorted(project.directory.glob("*.y*ml")):
         is_for_development = not _DEVELOPMENT.isdisjoint(words_of(path.name))
         if path in project.files or not has_compose_name(path) or not is_for_development:
@@ -126,7 +126,7 @@ def _overlays(project: Project) -> Iterator[Option]:
 
 
 def _ways_to_use(path: Path, services: dict[str, object], project: Project) -> list[Option]:
-    """A file on top of the project's, and by itself if its services allow. The likelier first."""
+    """Return menu options for using a Compose file as an override or on its own, with the likelier option first."""
     base = [("-f", name) for name in _file_names(project)]
     own = ("-f", relpath(path))
     overlay = option_for(*base, own)
@@ -157,7 +157,7 @@ def _building_profiles(project: Project) -> list[Option]:
 
 
 def _building_images(project: Project, dockerfiles: Sequence[Path], directory: Path) -> tuple[list[Option], bool]:
-    """``_build_options`` for the images that may be the project's own."""
+    """Return menu options for building the project's images, and whether the first is the clear favorite."""
     files: list[Flag] = []
     if project.directory != directory:
         files = [("-f", name) for name in _file_names(project)]
@@ -209,7 +209,7 @@ def _unused_dockerfiles(project: Project, directory: Path) -> list[Path]:
 
 
 def offer_alternatives(fault: str, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
-    """Offer the other candidates, if the chosen files have a ``fault`` and are not the user's."""
+    """Offer other deployable files when the automatically chosen files have the problem described by ``fault``."""
     if selection.files:
         return []
     chosen = [relpath(name) for name in choice.files or NAMES]
@@ -238,13 +238,14 @@ def offer_alternatives(fault: str, choice: Choice, selection: Selection, directo
 def _match_images(
     images: Sequence[str], dockerfiles: Sequence[Path], guessed: Sequence[Flag], directory: Path
 ) -> Iterator[Question]:
-    """One question for each image, or for each Dockerfile if there are fewer of these."""
+    """Yield questions that pair images with Dockerfiles, one per image or per Dockerfile, whichever is fewer."""
 
     def option(label: str, image: str, path: Path) -> Option:
         return Option(label, [*guessed, image_flag(image, path, directory)])
 
     def is_likely(image: str, path: Path) -> bool:
-        """Each must suit the other best, or Enter would build all images from one Dockerfile."""
+        """Return whether the image and the Dockerfile are each other's best match."""
+        # Check both directions, or accepting the defaults could build all images from one Dockerfile.
         rankings = (
             rank_pairs([image], dockerfiles, directory),
             rank_pairs(images, [path], directory),
@@ -271,7 +272,7 @@ def _match_images(
 
 
 def _for_placeholders(application: Application, directory: Path) -> Iterator[Question]:
-    """The load has warned about these images, which are built under another name."""
+    """Yield questions for the chart values that would give placeholder images a real name."""
     for image in filter(is_placeholder, application.services_by_image):
         for key in keys_of_placeholder(image, application.releases):
             is_tag = re.search("tag|version", key.lower())
@@ -286,7 +287,7 @@ def _for_placeholders(application: Application, directory: Path) -> Iterator[Que
 def _build_options(
     images: Sequence[str], dockerfiles: Sequence[Path], directory: Path, files: Sequence[Flag] = ()
 ) -> tuple[list[Option], bool]:
-    """An option for each result of ``rank_pairs``, and whether the first is the likeliest."""
+    """Return a menu option for each (image, Dockerfile) pair, and whether the first is the clear favorite."""
     pairs, has_default = rank_pairs(images, dockerfiles, directory)
     flags = [image_flag(image, path, directory) for image, path in pairs]
     return [option_for(*files, flag) for flag in flags], has_default
@@ -301,7 +302,7 @@ def _offer_own_code(options: Sequence[Option], has_default: bool) -> Choose:
 
 
 def _other_applications(directory: Path, chosen: Sequence[str]) -> list[Option]:
-    """The other Compose files and Skaffold configurations that build something."""
+    """Return menu options for the other Compose files and Skaffold configurations that build an image."""
     options = []
     for candidate in find_candidates(directory):
         if candidate.doubt or set(candidate.files) <= set(chosen):
@@ -312,9 +313,9 @@ def _other_applications(directory: Path, chosen: Sequence[str]) -> list[Option]:
 
 
 def _additions(directory: Path, choice: Choice) -> list[Option]:
-    """Each other chart or directory of manifests, together with the chosen ones.
+    """Return menu options that add another chart or manifest directory to the chosen files.
 
-    Manifests without the project's code often have only what it needs, such as its database.
+    This helps when the chosen manifests contain only supporting services, such as a database.
     """
     chosen = [relpath(name) for name in choice.files]
     flags = [(flag_for_file(name), relpath(name)) for name in choice.files]

@@ -1,4 +1,4 @@
-"""Finds what a chart or a manifest leaves to its user: image placeholders and required values."""
+"""Finds the parts of a chart or manifest that the user must fill in, such as image names and required values."""
 
 import re
 import shlex
@@ -27,7 +27,7 @@ _DEFINITION = re.compile(r"\{\{-?\s*define\b")
 
 
 class _TemplateFailure(NamedTuple):
-    """Where a template has stopped the rendering, and its own explanation."""
+    """The location and message of an error raised by a Helm template."""
 
     file: str
     line_number: int
@@ -35,7 +35,7 @@ class _TemplateFailure(NamedTuple):
 
 
 def is_placeholder(image: str) -> bool:
-    """Whether no image can have this name, as with ``<REGISTRY>/app`` or ``${IMAGE}``. Pure."""
+    """Return whether a string is not a valid image name, such as ``<REGISTRY>/app`` or ``${IMAGE}``."""
     try:
         parse(image)
     except InvalidReference:
@@ -44,7 +44,7 @@ def is_placeholder(image: str) -> bool:
 
 
 def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:
-    """The keys of the charts' values that make an image's name invalid."""
+    """Return the keys of the Helm values that make an image name invalid."""
     values: dict[str, str] = {}
     for release in releases:
         for file in (Path(release.chart, "values.yaml"), *release.files()):
@@ -69,14 +69,17 @@ def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:
 
 
 def _is_empty_part(name: str, image: str) -> bool:
-    """Whether an image such as ``/:1.0`` lacks the part that a value of this name sets."""
+    """Return whether ``image`` lacks the registry or repository that the Helm value ``name`` should provide."""
     if name.lower().endswith("registry"):
         return image.startswith("/")
     return name.lower().endswith("repository") and bool(re.search(r"(^|/)(:|$)", image))
 
 
 def find_switch(chart: str, document: Document) -> str:
-    """The value with whose ``if`` the templates of an object's kind begin; empty if in doubt."""
+    """Return the Helm value that enables all templates for the object's kind, or an empty string.
+
+    Each such template must start with ``{{ if .Values.NAME }}``.
+    """
     switches = set()
     for text in _read_templates(chart, document["kind"]).values():
         match = _SWITCH.match(text)
@@ -85,7 +88,7 @@ def find_switch(chart: str, document: Document) -> str:
 
 
 def find_own_templates(chart: str, document: Document) -> list[Path]:
-    """The templates of an object's kind; none if one of them also has something else."""
+    """Return the template files for the object's kind, or [] if any also contains another kind or a ``define``."""
     templates = _read_templates(chart, document["kind"])
     for text in templates.values():
         if set(_KIND.findall(text)) != {document["kind"]} or _DEFINITION.search(text):
@@ -94,7 +97,7 @@ def find_own_templates(chart: str, document: Document) -> list[Path]:
 
 
 def _read_templates(chart: str, kind: str) -> dict[Path, str]:
-    """The templates that have an object of a kind."""
+    """Return the text of each chart template that contains an object of ``kind``, keyed by path."""
     templates = {}
     for path in Path(chart).glob("templates/**/*.y*ml"):
         text = read_text(path) if path.is_file() else ""
@@ -104,13 +107,13 @@ def _read_templates(chart: str, kind: str) -> dict[Path, str]:
 
 
 def set_flag(key: str, value: str) -> str:
-    """helm's flag that sets a string, whatever its characters. Pure."""
+    """Return a ``--set-string`` flag for Helm, with special characters in the value escaped."""
     escaped = re.sub(r"([\\,{])", r"\\\1", value)
     return f"--set-string={key}={escaped}"
 
 
 def ask_for_value(error: str, chart: str) -> EnterVariable | None:
-    """The question for the value whose absence helm has reported, if its template names it."""
+    """Turn Helm's error about a required value into a question. Return None if the value cannot be identified."""
     failure = _parse_template_failure(error)
     if not failure:
         return None

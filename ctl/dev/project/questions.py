@@ -1,7 +1,8 @@
-"""What only the user knows about a project, as values. Pure.
+"""Data types for the questions that ``ctl dev`` may need to ask about a project.
 
-Code that reads a project never prompts. It raises ``UnansweredError``, whose message has the
-remedies, and ``first_run/interview.py`` asks the same questions in a terminal.
+Code that loads a project never prompts. Instead it raises ``UnansweredError``, whose message explains how to supply the
+answers. In a terminal, ``first_run/interview.py`` catches the error and asks the questions. This module is pure (it
+does no I/O).
 """
 
 import shlex
@@ -15,11 +16,11 @@ from knarr.ctl.lib.errors import CtlError
 Flag = tuple[str, str]
 """A flag of ``ctl dev`` and its value."""
 CHANGE_DIRECTORY = "cd"
-"""In place of a flag: the directory in which the command runs."""
+"""A pseudo-flag whose value is the directory to change to before running the command."""
 
 
 class Option(NamedTuple):
-    """One answer to a ``Choose``."""
+    """A menu option, with the command-line flags that choosing it adds."""
 
     label: str
     flags: Sequence[Flag]
@@ -27,9 +28,10 @@ class Option(NamedTuple):
 
 @dataclass(frozen=True)
 class Question:
-    """``problem`` states what is missing, with the remedy.
+    """A question for the user.
 
-    ``prompt`` asks for it, and identifies the question.
+    ``prompt`` is shown in a terminal, and also identifies the question. ``problem`` is printed when the question cannot
+    be asked, and explains the fix.
     """
 
     problem: str
@@ -38,17 +40,17 @@ class Question:
 
 @dataclass(frozen=True)
 class Choose(Question):
-    """``refusal`` describes the answer that changes nothing; empty if there is none."""
+    """A multiple-choice question. ``refusal`` is the label of an optional choice that changes nothing."""
 
     options: Sequence[Option]
     refusal: str = ""
     has_default: bool = False
-    """Whether the first option is likelier than each other one, so that Enter may choose it."""
+    """Whether pressing Enter chooses the first option."""
 
 
 @dataclass(frozen=True)
 class CreateFile(Question):
-    """Without an ``example``, the file is created empty."""
+    """Asks whether to create a missing file, as a copy of ``example`` or else as an empty file."""
 
     path: Path
     example: Path | None
@@ -56,7 +58,7 @@ class CreateFile(Question):
 
 @dataclass(frozen=True)
 class EnterVariable(Question):
-    """A variable of the Compose files, or a value that a chart requires. It may be a secret."""
+    """Asks for a Compose variable or a required Helm value. The answer may be a secret."""
 
     name: str
     is_for_chart: bool = False
@@ -64,14 +66,14 @@ class EnterVariable(Question):
 
 @dataclass(frozen=True)
 class EnterSetting(Question):
-    """A chart's value that is no secret."""
+    """Asks for a Helm value that is not secret."""
 
     key: str
     default: str
 
 
 class UnansweredError(CtlError):
-    """The project cannot be loaded without these answers."""
+    """Raised when the project cannot be loaded until the user answers some questions."""
 
     def __init__(self, questions: Sequence[Question]) -> None:
         super().__init__(format_problems(questions, "the project needs more to run:"))
@@ -79,7 +81,7 @@ class UnansweredError(CtlError):
 
 
 def format_problems(questions: Iterable[Question], heading: str) -> str:
-    """One message for all questions. A single problem needs no heading."""
+    """Combine the questions' problem descriptions into one message, under ``heading`` if there are several."""
     problems = dict.fromkeys(question.problem for question in questions if question.problem)
     if len(problems) < 2:
         return "".join(problems)
@@ -88,7 +90,7 @@ def format_problems(questions: Iterable[Question], heading: str) -> str:
 
 
 def option_for(*flags: Flag, note: str = "") -> Option:
-    """The option that adds flags. Its label is the command."""
+    """Return a menu option that adds ``flags`` and is labeled with the equivalent command."""
     label = format_command(flags)
     if note:
         label += f"  # {note}"
@@ -96,7 +98,7 @@ def option_for(*flags: Flag, note: str = "") -> Option:
 
 
 def format_command(flags: Sequence[Flag], arguments: Sequence[str] = (), assignments: Sequence[str] = ()) -> str:
-    """The shell command with ``arguments`` and then ``flags``, after variable ``assignments``."""
+    """Format a ``ctl dev`` shell command, preceded by any environment variable assignments."""
     prefix = ""
     words = [*assignments, "ctl", "dev", *arguments]
     for flag, value in flags:

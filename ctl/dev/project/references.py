@@ -1,16 +1,14 @@
-"""Finds the images that an object names outside the containers of its pod template. Pure.
+"""Finds image references outside the ``image`` fields of an object's containers.
 
-An operator starts pods with an image from a custom resource, a variable, an argument or a
-ConfigMap. No schema says which strings are images: ``api`` may as well be a host, and ``api:app`` a
-Python object. So a string counts only in these cases:
+An operator may take an image name from a custom resource, a variable, an argument or a ConfigMap. No schema says which
+strings are images, and ``api`` could just as well be a hostname. A string is therefore treated as an image only in
+these cases:
 
-- Its name ends with "image", or is ``RELATED_IMAGE_*``, and its value is any image name. Examples
-  are ``WORKER_IMAGE=api`` and ``--image api``.
-- It has any other name, and its value has a tag, and a slash or a version. Examples are
-  ``WORKER=me/api:main`` and ``--worker=api:1.2``.
+- The field's name ends with "image" or matches ``RELATED_IMAGE_*``, as in ``WORKER_IMAGE=api``.
+- The value has a tag, and also a slash or a version number, as in ``me/api:main`` or ``api:1.2``.
 
-A name with a digest is left alone. The tag, the registry and the pull policy may be in fields
-beside the name.
+References with a digest are ignored. The tag, registry and pull policy may be in sibling fields. This module is pure
+(it does no I/O).
 """
 
 import re
@@ -31,7 +29,7 @@ _IMAGE = re.compile(
     r"(?::\w[\w.-]*)?"  # the tag
 )
 _IMAGE_NAME = re.compile(r"(?P<stem>.*(?:image|img))(?:s|name|ref|reference|repository|repo)?|relatedimage.+")
-"""For a name in lower case, without separators."""
+"""Matches field names that denote an image. The name must be lowercase and without separators."""
 _VERSION = re.compile(r"latest|v\d+|v?\d+\.\d+.*")
 _ASSIGNMENT = re.compile(
     r"(?<![\w./:-])(?P<name>[\w.-]+)"
@@ -50,16 +48,16 @@ _SKIPPED_KINDS = ("CustomResourceDefinition", "Service", "Ingress", "HTTPRoute",
 
 
 class Certainty(Enum):
-    """Why a string is taken for an image."""
+    """The kind of evidence that a string is an image reference."""
 
     NAMED = auto()
     TAGGED = auto()
     DOUBTFUL = auto()
-    """It is not replaced, but deserves a warning if an image of that name is built."""
+    """The string might be an image. It is never replaced, but causes a warning if it matches a built image."""
 
 
 class _Field(NamedTuple):
-    """A string in a mapping or a list."""
+    """A writable reference to a string inside a dict or a list."""
 
     holder: Any
     key: str | int
@@ -78,17 +76,20 @@ class _Field(NamedTuple):
 
 @dataclass(frozen=True)
 class Reference:
-    """One mention of an image. ``name`` is that of its field, variable or flag."""
+    """An image reference in a document. ``name`` is the field, variable or flag that holds the reference."""
 
     image: str
     name: str
     certainty: Certainty
     replace: Callable[[str], None]
-    """Writes another image into the document."""
+    """A function that replaces this reference in the document with another image name."""
 
 
 def find_references(document: Document) -> list[Reference]:
-    """The references of an object. Replace them in this order, as one string may have several."""
+    """Return an object's image references, excluding the ``image`` fields of its containers.
+
+    Replace them in the returned order, so that the offsets of references within the same string stay valid.
+    """
     if document["kind"] in _SKIPPED_KINDS:
         return []
     template = template_of(document)
@@ -102,7 +103,7 @@ def find_references(document: Document) -> list[Reference]:
 
 
 def named_images(documents: Sequence[Document]) -> list[str]:
-    """The references whose names say that they are images, in alphabetical order."""
+    """Return the sorted images found in fields with image-like names, such as ``WORKER_IMAGE``."""
     images = set()
     for document in documents:
         for reference in find_references(document):
@@ -112,7 +113,7 @@ def named_images(documents: Sequence[Document]) -> list[str]:
 
 
 def replace_references(document: Document, build_of: Callable[[str], str | None]) -> set[str]:
-    """Insert the build of each repository that has one, and return the inserted images."""
+    """Replace the image references in ``document`` with locally built images, and return the new image names."""
     inserted = set()
     for reference in find_references(document):
         if reference.certainty is Certainty.DOUBTFUL:
@@ -125,7 +126,7 @@ def replace_references(document: Document, build_of: Callable[[str], str | None]
 
 
 def _walk(value: object, parent: str, containers: set[int], visited: set[int]) -> Iterator[Reference]:
-    """The references in and below a value. ``containers`` and ``visited`` hold object ids."""
+    """Yield the image references in ``value`` recursively. ``containers`` and ``visited`` hold ``id()`` values."""
     if id(value) in visited:  # through a YAML alias
         return
     visited.add(id(value))
@@ -150,7 +151,7 @@ def _walk(value: object, parent: str, containers: set[int], visited: set[int]) -
 
 
 def _variables(items: Sequence[object]) -> dict[str, _Field]:
-    """The values of those items that look like environment variables, by name."""
+    """Return the value field of each list item that looks like an environment variable, keyed by name."""
     fields = {}
     for item in items:
         if isinstance(item, dict) and "name" in item and isinstance(item.get("value"), str):
@@ -159,7 +160,7 @@ def _variables(items: Sequence[object]) -> dict[str, _Field]:
 
 
 def _flag_before(arguments: Sequence[object], index: int) -> str:
-    """The flag whose value is at ``index``; empty if there is none."""
+    """Return the flag whose value is at ``index``, or an empty string."""
     previous = str(arguments[index - 1]) if index else ""
     expects_value = previous.startswith("-") and "=" not in previous
     return previous if expects_value else ""
@@ -194,9 +195,9 @@ def _in_string(name: str, field: _Field, siblings: Mapping[str, _Field], parent:
 
 
 def _in_text(field: _Field) -> Iterator[Reference]:
-    """The references in a flag with a value, a script, or a configuration file.
+    """Yield the image references embedded in a string, such as a script or a configuration file.
 
-    The last comes first, so that positions stay valid.
+    They are yielded from last to first, so that a replacement does not shift the remaining offsets.
     """
     assignments = list(_ASSIGNMENT.finditer(field.get()))
     for assignment in reversed(assignments):

@@ -1,4 +1,4 @@
-"""Reduces an application to the services that the command line names. Pure."""
+"""Restricts an application to the services given on the command line. This module is pure (it does no I/O)."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -12,9 +12,9 @@ from knarr.ctl.projects.names import object_name
 
 
 def select_services(application: Application, names: Collection[str]) -> Application:
-    """Only the named workloads, those on which they depend in Compose, and their images.
+    """Return the application with only the named workloads, their Compose dependencies and Helm hooks.
 
-    Objects without pods stay, except for the Services of the other workloads. Raises CtlError.
+    Objects other than workloads are kept, except for Services that select only removed workloads. Raises CtlError.
     """
     if not names:
         return application
@@ -23,6 +23,7 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     selected = _with_dependencies(application, names)
     kept = []
     for workload in workloads:
+        # Helm runs its hooks regardless of the selection, so their images must be built.
         if workload["metadata"].get("name") in selected or _is_helm_hook(workload):
             kept.append(workload)
     dropped = [workload for workload in workloads if workload not in kept]
@@ -38,7 +39,7 @@ def select_services(application: Application, names: Collection[str]) -> Applica
 
 
 def _with_dependencies(application: Application, names: Collection[str]) -> set[str]:
-    """The object names of these services, and of those on which they depend in Compose."""
+    """Return the Kubernetes names of the given services and their Compose dependencies."""
     selected = {object_name(name) for name in names}
     if not application.is_converted:
         return selected
@@ -55,13 +56,12 @@ def _deactivate(project: Project, names: Collection[str]) -> Project:
 
 
 def _is_helm_hook(document: Document) -> bool:
-    """Helm runs a hook whatever is selected, so its image must be built."""
     annotations = document["metadata"].get("annotations") or {}
     return "helm.sh/hook" in annotations
 
 
 def require_known(names: Collection[str], documents: Sequence[Document]) -> None:
-    """Raise CtlError unless each name is that of a workload."""
+    """Raise CtlError if any name does not match a workload in ``documents``."""
     workloads = [document for document in documents if template_of(document)]
     known = sorted(workload["metadata"].get("name", "") for workload in workloads)
     for name in names:
@@ -70,7 +70,7 @@ def require_known(names: Collection[str], documents: Sequence[Document]) -> None
 
 
 def providers(application: Application, documents: Sequence[Document]) -> set[str]:
-    """The services that provide the images of these objects, in their containers or elsewhere."""
+    """Return the names of the services that provide the images used by ``documents``."""
     services: set[str | None] = set()
     for document in documents:
         template = template_of(document)

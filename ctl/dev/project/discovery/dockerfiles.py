@@ -25,21 +25,21 @@ _PACKAGING = re.compile(
 """Directories that hold Dockerfiles rather than code."""
 _UNRELATED = re.compile(r"tests?|e2e|examples?|samples?|docs?|contrib|hack")
 _VARIANTS = ("", "dev", "development", "local", "prod", "production")
-"""The suffixes of Dockerfiles that do not name an image, in the order of preference."""
+"""Dockerfile suffixes that denote an environment, as in Dockerfile.dev, in order of preference."""
 _PUBLIC = re.compile(
     r"postgres(ql)?|mysql|mariadb|mongo(db)?|redis|valkey|memcached|rabbitmq|nats|kafka|zookeeper"
     "|elasticsearch|minio|nginx|traefik|haproxy|envoy|busybox|alpine|curl|kubectl|prometheus"
     "|grafana|adminer|mailhog|mailpit|phpmyadmin|pgadmin4|mongo-express|keycloak|caddy|flower"
     "|localstack"
 )
-"""Images that applications commonly run beside their own."""
+"""Matches the names of well-known third-party images, such as databases and proxies."""
 _STAND_INS = ("nginx", "caddy", "busybox", "alpine")
-"""Public images that a generated chart or manifest has in place of the project's own."""
+"""Public images that generated charts and manifests often use as a placeholder for the application's image."""
 _COMMON_WORDS = {"dockerfile", "containerfile", "docker", "src", "service", "svc", "app", "image"}
 
 
 class ImageSource(NamedTuple):
-    """How an image is built, and why in that way."""
+    """An image's build context and Dockerfile, and the reason why they were chosen."""
 
     context: Path
     dockerfile: Path
@@ -54,7 +54,7 @@ class _Match(NamedTuple):
 
 
 class _PartialMatch(NamedTuple):
-    """An image whose name contains that of a Dockerfile. ``rest`` is what else it has."""
+    """An image whose name contains a Dockerfile's name. ``rest`` is the remainder of the image name."""
 
     image: str
     dockerfile: Path
@@ -67,7 +67,7 @@ def repository(image: str) -> str:
 
 
 def base_name(image: str) -> str:
-    """The last part of an image's repository."""
+    """Return the last path component of an image's repository, such as ``api`` for ``me/api:1``."""
     return repository(image).rpartition("/")[2]
 
 
@@ -77,15 +77,15 @@ def is_public(image: str) -> bool:
 
 
 def buildable(images: Collection[str]) -> list[str]:
-    """Those of the images that may be the project's own. A database's is not."""
+    """Return the images that the project might build itself, excluding third-party images such as databases."""
     own = [image for image in images if not is_public(image)]
     return own or [image for image in images if base_name(image) in _STAND_INS]
 
 
 def rank_pairs(images: Sequence[str], dockerfiles: Sequence[Path], root: Path) -> tuple[list[tuple[str, Path]], bool]:
-    """Each pair of an image and a Dockerfile, by the words that their names share. Pure.
+    """Rank all (image, Dockerfile) pairs by the number of words that their names share.
 
-    The second result is whether the first pair shares more than any other.
+    Return the sorted pairs, and whether the first pair is a clear winner.
     """
 
     def count_shared(pair: tuple[str, Path]) -> int:
@@ -98,22 +98,22 @@ def rank_pairs(images: Sequence[str], dockerfiles: Sequence[Path], root: Path) -
 
 
 def image_flag(image: str, dockerfile: Path, root: Path) -> Flag:
-    """The flag that builds an image from a Dockerfile."""
+    """Return the ``--image`` flag that builds ``image`` from ``dockerfile``."""
     name = repository(image) if base_name(image) else image
     return "--image", f"{name}={relpath(dockerfile, root)}"
 
 
 def dev_name(image: str) -> str:
-    """The name for a build of an image.
+    """Return the name for a local build of an image, such as ``api:dev`` or ``api:1.0-dev``.
 
-    Manifests may name an image from a registry, which the build must not replace.
+    The separate tag keeps the build from overwriting an image that was pulled from a registry.
     """
     name = image.partition("@")[0]
     return f"{name}:dev" if name == repository(image) else f"{name}-dev"
 
 
 def sources_of_flags(flags: Sequence[str], images: Sequence[str], root: Path) -> dict[str, ImageSource]:
-    """The images that ``--image`` selects. Raises CtlError."""
+    """Return the Dockerfile and context for each image that matches an ``--image`` flag. Raises CtlError."""
     sources: dict[str, ImageSource] = {}
     for flag in flags:
         name, _, location = flag.partition("=")
@@ -132,9 +132,9 @@ def sources_of_flags(flags: Sequence[str], images: Sequence[str], root: Path) ->
 
 
 def guess_sources(images: Mapping[str, Collection[str]], root: Path) -> dict[str, ImageSource]:
-    """The Dockerfiles of ``images``, each of which has the names of its workloads.
+    """Guess the Dockerfile and build context for each image. Raises CtlError if the user has to choose.
 
-    Raises CtlError if in doubt.
+    ``images`` maps each image to the names of the workloads that run it.
     """
     found = _match_directories(images, root)
     main = find_dockerfile(root, None)
@@ -151,7 +151,7 @@ def guess_sources(images: Mapping[str, Collection[str]], root: Path) -> dict[str
 
 
 def match_by_name(images: Sequence[str], root: Path, known: Mapping[str, ImageSource]) -> dict[str, ImageSource]:
-    """Those of ``images`` that are named after a Dockerfile which no ``known`` image uses."""
+    """Match images to Dockerfiles by name, skipping the Dockerfiles that ``known`` already uses."""
     if not images:
         return {}
     dockerfiles = _unused(find_dockerfiles(root), known)
@@ -160,9 +160,9 @@ def match_by_name(images: Sequence[str], root: Path, known: Mapping[str, ImageSo
 
 
 def find_dockerfiles(root: Path, may_be_unrelated: bool = False) -> list[Path]:
-    """The project's Dockerfiles. Of Dockerfile and Dockerfile.dev side by side, only the first.
+    """Return the project's Dockerfiles, keeping one variant per directory (Dockerfile over Dockerfile.dev).
 
-    Those of examples and tests count only if they ``may_be_unrelated``, and there are no others.
+    Dockerfiles for examples and tests are returned only if ``may_be_unrelated`` is set and no others exist.
     """
     found = [path for path in project_files(root) if _DOCKERFILE.fullmatch(path.name)]
     paths = [path for path in found if not _UNRELATED.fullmatch(path.relative_to(root).parts[0])]
@@ -178,9 +178,10 @@ def find_dockerfiles(root: Path, may_be_unrelated: bool = False) -> list[Path]:
 
 
 def _select_images(images: Sequence[str], name: str) -> list[str]:
-    """Any name selects an image such as ``/:1.0``, which has none, if no other one can be meant."""
+    """Return the images that match the name in an ``--image`` flag."""
     matching = [image for image in images if _is_called(image, name)]
     own = [image for image in images if not is_public(image)]
+    # If the only application image has no name, as in "/:1.0", any name must refer to it.
     if not matching and len(own) == 1 and not base_name(own[0]):
         return own
     return matching
@@ -216,12 +217,12 @@ def _affix(dockerfile: Path) -> str:
 
 
 def _names_image(dockerfile: Path) -> bool:
-    """True for Dockerfile.api, but not for Dockerfile or Dockerfile.dev."""
+    """Return whether the file name contains an image name, as Dockerfile.api does and Dockerfile.dev does not."""
     return _affix(dockerfile) not in _VARIANTS
 
 
 def _name_of(dockerfile: Path) -> str:
-    """``api`` for api.dockerfile, Dockerfile.api, src/api/Dockerfile and api/docker/Dockerfile."""
+    """Return the image name that a path suggests, such as ``api`` for Dockerfile.api or src/api/Dockerfile."""
     if _names_image(dockerfile):
         return _affix(dockerfile)
     names = (parent.name for parent in dockerfile.parents)
@@ -233,7 +234,7 @@ def _letters(name: str) -> str:
 
 
 def _match_directories(images: Iterable[str], root: Path) -> dict[str, _Match]:
-    """The images that are named after the project's directory, or after one directly in it."""
+    """Match images to the Dockerfile in a directory of the same name, either ``root`` or a direct subdirectory."""
     found = {}
     for image in images:
         name = base_name(image)
@@ -247,7 +248,8 @@ def _match_directories(images: Iterable[str], root: Path) -> dict[str, _Match]:
 
 
 def _match_names(images: Mapping[str, Collection[str]], dockerfiles: Sequence[Path], root: Path) -> dict[str, _Match]:
-    """Equal names come first, so that shop/api does not lose its Dockerfile to shop/admin-api."""
+    """Match images to Dockerfiles by exact name first, and then by partial name."""
+    # This order keeps shop/admin-api from taking the Dockerfile of shop/api.
     found = _match_equal_names(images, dockerfiles, root)
     unmatched = {image: workloads for image, workloads in images.items() if image not in found}
     return found | _match_partial_names(unmatched, _unused(dockerfiles, found), root)
@@ -277,7 +279,10 @@ def _match_partial_names(
     repository_counts = Counter(rest for _, rest in distinct)
 
     def is_credible(match: _PartialMatch) -> bool:
-        """server/Dockerfile does not build metrics-server, so a part of a name needs evidence."""
+        """Return whether other evidence supports a partial name match.
+
+        For example, server/Dockerfile should not match the image metrics-server.
+        """
         # What images share, as me/shop-api and me/shop-web do, is likely the project's name.
         if repository_counts[match.rest] > 1:
             return True
@@ -299,9 +304,9 @@ def _match_partial_names(
 
 
 def _rest_of_name(image: str, name: str) -> str | None:
-    """What remains of a repository that ends or begins with the words of ``name``.
+    """Remove ``name`` from the start or end of an image name, or return None if it does not match.
 
-    For me/shop-api and the name api, that is me/shop.
+    For the image me/shop-api and the name api, the result is me/shop.
     """
     words = "[._-]?".join(words_of(name))
     at_end = rf"[._-]{words}$"
@@ -311,7 +316,7 @@ def _rest_of_name(image: str, name: str) -> str | None:
 
 
 def _single(image: str, paths: Sequence[Path], root: Path) -> Path | None:
-    """The one of ``paths`` that may build an image. Warns if there are several."""
+    """Return the only Dockerfile in ``paths`` that could build ``image``, or None. Warn if there are several."""
     builders = [path for path in paths if not _is_based_on(path, image)]
     if len(builders) > 1:
         commands = format_commands([_command(image, path, root) for path in builders])
@@ -320,7 +325,7 @@ def _single(image: str, paths: Sequence[Path], root: Path) -> Path | None:
 
 
 def _is_based_on(dockerfile: Path, image: str) -> bool:
-    """Such a Dockerfile customizes the image, but does not build it."""
+    """Return whether a Dockerfile uses ``image`` as a base image."""
     bases = read_inputs(dockerfile, {}).images
     return any(repository(base) == repository(image) for base in bases)
 
@@ -352,7 +357,7 @@ def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: P
 
 
 def _ask_for_image(dockerfile: Path, images: Sequence[str], root: Path) -> NoReturn:
-    """Raise UnansweredError."""
+    """Raise UnansweredError to ask which image the Dockerfile builds."""
     problem = f"which image does the Dockerfile build? Specify one with --image: {', '.join(images)}"
     pairs, has_default = rank_pairs(images, [dockerfile], root)
     flags = dict.fromkeys(image_flag(image, dockerfile, root) for image, _ in pairs)
@@ -365,7 +370,7 @@ def _command(image: str, dockerfile: Path, root: Path) -> str:
 
 
 def _context_of(dockerfile: Path, root: Path) -> Path:
-    """The nearest directory that has the most of what the Dockerfile copies."""
+    """Guess the build context by choosing the directory that contains the most files that the Dockerfile copies."""
 
     def is_for_packaging(directory: Path) -> bool:
         parts = Path(relpath(directory, root)).parts
@@ -387,7 +392,7 @@ def _context_of(dockerfile: Path, root: Path) -> Path:
 
 
 def _is_apart_from_code(dockerfile: Path) -> bool:
-    """True for docker/Dockerfile, and for docker/api/Dockerfile if it has no code beside it."""
+    """Return whether a Dockerfile is kept apart from the source code, as docker/Dockerfile is."""
     directory = dockerfile.parent
     has_no_code = all(_DOCKERFILE.fullmatch(path.name) for path in directory.iterdir())
     if _PACKAGING.fullmatch(directory.name):

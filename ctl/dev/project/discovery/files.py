@@ -16,7 +16,7 @@ from knarr.formats import yaml_reader
 
 DEPTH_MAX = 5
 DIRECTORIES_MAX = 5000
-"""A search that was started in the wrong place, such as a home directory, ends soon."""
+"""The maximum number of directories to search, in case the search starts in a huge tree such as a home directory."""
 _SKIPPED = re.compile(r"\.(?!docker$|k8s$|helm$|deploy$).*|node_modules|vendor|venv|third_party|testdata|__pycache__")
 _COMPOSE_NAME = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
 _TOOL_VERSION = re.compile(
@@ -28,14 +28,11 @@ _TOOL_VERSION = re.compile(
 _OBJECT_KEYS = {"apiVersion", "kind", "metadata", "spec"}
 COMPOSE_SECTIONS = {"services", "include", "volumes", "networks", "secrets", "configs"}
 _ANY_PROGRAM = yaml_reader.GO_YAML_3._replace(last_key_wins=True)
-"""Accepts what any program accepts, since it is not yet known which one the file is for."""
+"""Lenient YAML parser settings, for files whose purpose is not yet known."""
 
 
 def project_files(root: Path) -> Iterator[Path]:
-    """The files in and below a directory, the nearest first.
-
-    Hidden directories and those of dependencies are skipped.
-    """
+    """Yield the files under ``root`` in breadth-first order, skipping vendored and most hidden directories."""
     directories = [(root, 0)]
     for directory, depth in islice(directories, DIRECTORIES_MAX):  # the list grows during the loop
         with suppress(OSError), os.scandir(directory) as entries:
@@ -57,9 +54,10 @@ def words_of(name: object) -> list[str]:
 
 
 def peek_documents(path: Path, keyword: str = "") -> list[Any]:
-    """The YAML documents of a regular file.
+    """Parse a file's YAML documents without raising errors.
 
-    There are none if it is large, unreadable or invalid, or lacks the pattern ``keyword``.
+    Return an empty list if the file is too large, unreadable or invalid, or does not contain the regular expression
+    ``keyword``.
     """
     try:
         if not path.is_file():
@@ -73,7 +71,7 @@ def peek_documents(path: Path, keyword: str = "") -> list[Any]:
 
 
 def peek_mapping(path: Path, keyword: str = "") -> dict[str, Any]:
-    """The first of ``peek_documents``, if that is a mapping."""
+    """Return a file's first YAML document if it is a mapping, and an empty dict otherwise."""
     documents = peek_documents(path, keyword)
     if documents and isinstance(documents[0], dict):
         return documents[0]
@@ -86,7 +84,7 @@ def has_compose_name(path: Path) -> bool:
 
 
 def is_compose_file(path: Path) -> bool:
-    """Whether a file that the user has named is for Compose. An override may have no services."""
+    """Return whether a file passed by the user is a Compose file, judging by its name and top-level keys."""
     if has_compose_name(path):
         return True
     keys = set(peek_mapping(path))
@@ -98,7 +96,7 @@ def is_compose_file(path: Path) -> bool:
 
 
 def is_skaffold_file(path: Path) -> bool:
-    """Whether a file is a Skaffold configuration. Without a readable version, its name decides."""
+    """Return whether a file is a Skaffold configuration, judging by its apiVersion or else its name."""
     keyword = "" if path.stem == "skaffold" else "skaffold/"
     version = peek_mapping(path, keyword).get("apiVersion")
     if version:
@@ -107,9 +105,9 @@ def is_skaffold_file(path: Path) -> bool:
 
 
 def is_other_configuration(path: Path) -> bool:
-    """Whether a file certainly is not a manifest.
+    """Return whether a file is definitely not a Kubernetes manifest.
 
-    A broken manifest still counts as one, because skipping it would delete its objects.
+    The result is False for a malformed manifest, because skipping the file would delete its objects from the cluster.
     """
     documents = peek_documents(path)
     if not documents:

@@ -1,4 +1,4 @@
-"""Describes Skaffold's artifacts as the services that the edit loop builds and watches."""
+"""Converts Skaffold artifacts into Compose services, which ``ctl dev`` can build and watch."""
 
 from collections.abc import Sequence
 from os.path import expanduser
@@ -32,36 +32,33 @@ class Artifact(NamedTuple):
 
     @property
     def image(self) -> str:
-        """The name that its builds get."""
+        """The image name for local builds of this artifact."""
         return image_of_artifact(self.data["image"])
 
     @property
     def builder(self) -> str:
-        """Such as ``ko``; empty if it is built from a Dockerfile."""
+        """The name of the builder, such as ``ko``, or an empty string for a Dockerfile build."""
         return builder_of(self.data)
 
 
 class _Requirement(NamedTuple):
-    """The service of a required artifact, and the build argument that names its image."""
+    """A dependency on another artifact. ``alias`` is the build argument that receives that artifact's image name."""
 
     service: str
     alias: str
 
 
 def image_of_artifact(name: str) -> str:
-    """The name for the builds of an artifact.
-
-    The name of a ko artifact may be an import path, which is not a valid image.
-    """
+    """Return the image name for local builds of an artifact. A ``ko://`` import path is converted to a valid name."""
     if name.startswith(KO_PREFIX):
         name = name.removeprefix(KO_PREFIX).lower()
     return dev_name(name)
 
 
 def find_artifacts(config: Config, flags: Sequence[str], root: Path) -> dict[str, Artifact]:
-    """The artifacts of all modules, by a name for their service. Raises CtlError.
+    """Return the artifacts of all modules, keyed by service name. Raises CtlError.
 
-    ``flags`` are the values of ``--image``.
+    ``flags`` holds the values of ``--image``.
     """
     items = []
     for module in config.modules:
@@ -85,7 +82,7 @@ def find_artifacts(config: Config, flags: Sequence[str], root: Path) -> dict[str
 
 
 def builders_of(artifacts: dict[str, Artifact]) -> dict[str, str]:
-    """The service of each artifact, by the repository that manifests name."""
+    """Map each artifact's image repository to its service name."""
     builders = {}
     for name, artifact in artifacts.items():
         for image in (artifact.data["image"], artifact.image):
@@ -94,7 +91,7 @@ def builders_of(artifacts: dict[str, Artifact]) -> dict[str, str]:
 
 
 def model_of_artifacts(artifacts: dict[str, Artifact], config: Config) -> Model:
-    """A service for each artifact, and the secrets of their builds. Raises CtlError."""
+    """Return a Compose model with one service per artifact, plus the build secrets. Raises CtlError."""
     model = model_of({})
     for name, artifact in artifacts.items():
         if artifact.builder:
@@ -112,13 +109,13 @@ def model_of_artifacts(artifacts: dict[str, Artifact], config: Config) -> Model:
 
 
 def required_images(name: str, artifacts: dict[str, Artifact]) -> dict[str, str]:
-    """The images of the artifacts that one requires, by their aliases."""
+    """Return the images that the artifact ``name`` requires, keyed by alias."""
     required = _required_services(artifacts[name], artifacts, [name])
     return {item.alias: artifacts[item.service].image for item in required}
 
 
 def image_variables(artifact: Artifact) -> dict[str, str]:
-    """What the templates of an artifact see besides the environment."""
+    """Return the ``IMAGE_*`` variables that are available in an artifact's templated fields."""
     name, tag = artifact.image.rsplit(":", 1)
     return {"IMAGE_REPO": name.rpartition("/")[0], "IMAGE_NAME": base_name(name), "IMAGE_TAG": tag}
 
@@ -131,7 +128,7 @@ def _declared_source(item: Document, module: Module) -> ImageSource:
 
 
 def _add_secrets(model: Model, build: Build, service: str, artifact: Artifact) -> None:
-    """Define the secrets of an artifact in ``model``, and refer to them in its ``build``."""
+    """Add an artifact's build secrets to ``model``, and reference them from ``build``."""
     docker = _docker_settings(artifact.data)
     secrets = [docker.get("secret"), *docker.get("secrets", ())]
     for secret in filter(None, secrets):
@@ -146,10 +143,9 @@ def _add_secrets(model: Model, build: Build, service: str, artifact: Artifact) -
 
 
 def _program_service(artifact: Artifact, required: Sequence[_Requirement]) -> Service:
-    """The service of a Jib or ko artifact.
+    """Return the Compose service for a Jib or ko artifact.
 
-    Only the program knows which files it reads. So all are watched, unless the artifact lists its
-    dependencies.
+    The builder's inputs are unknown, so the whole context is watched unless the artifact lists its dependencies.
     """
     if "sync" in artifact.data:
         subject = f"{artifact.module.file}: {artifact.data['image']}"
@@ -208,7 +204,7 @@ def _build_arguments(artifact: Artifact, config: Config) -> dict[str, str]:
 
 
 def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain: list[str]) -> list[_Requirement]:
-    """The direct requirements of an artifact. ``chain`` are the services that lead to it."""
+    """Return an artifact's direct dependencies. ``chain`` lists the services visited so far, to detect cycles."""
     services = {repository(other.image): name for name, other in artifacts.items()}
     required = []
     for item in artifact.data.get("requires", ()):
