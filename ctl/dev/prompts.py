@@ -13,10 +13,7 @@ from knarr.ctl.projects.progress import report_progress
 
 
 def has_terminal() -> bool:
-    """Whether a user would see a question and could answer it.
-
-    A background job would be stopped by reading.
-    """
+    """Return whether the process runs in the foreground of a terminal and can prompt the user."""
     if not (os.isatty(0) and os.isatty(2)):
         return False
     try:
@@ -26,7 +23,7 @@ def has_terminal() -> bool:
 
 
 def choose(prompt: str, labels: Sequence[str], has_default: bool) -> int:
-    """The index of the label that the user chooses. The default is the first. Raises CtlError."""
+    """Show a numbered menu, and return the index of the chosen label. Raises CtlError."""
     lines = [f"  {number}) {label}" for number, label in enumerate(labels, 1)]
     report_progress("\n".join([prompt, *lines]))
     numbers = [str(number) for number in range(1, len(labels) + 1)]
@@ -39,7 +36,7 @@ def choose(prompt: str, labels: Sequence[str], has_default: bool) -> int:
 
 
 def confirm(prompt: str, default: bool) -> bool:
-    """Whether the user agrees. Raises CtlError."""
+    """Ask a yes/no question, and return the answer. Raises CtlError."""
     meanings = {"": default, "y": True, "yes": True, "n": False, "no": False}
     hint = "[Y/n]" if default else "[y/N]"
     while True:
@@ -50,7 +47,7 @@ def confirm(prompt: str, default: bool) -> bool:
 
 
 def enter(prompt: str, is_secret: bool = False) -> str:
-    """The line that the user types. Raises CtlError at the end of the input."""
+    """Prompt for a line of input, and return it. Raises CtlError at end of file."""
     with _without_echo() if is_secret else nullcontext():
         sys.stderr.write(f"{printable(prompt)} ")
         sys.stderr.flush()

@@ -33,9 +33,9 @@ MANIFEST_BYTES_MAX = 32 << 20
 
 
 def find_manifests(directory: Path, sources: set[Path]) -> list[str]:
-    """What is in the usual places, if anything.
+    """Return the manifests, kustomization or chart found in the default locations.
 
-    ``sources`` receives the places where files would change that.
+    Paths at which a new file would change the result are added to ``sources``.
     """
     subdirectories = [directory / name for name in MANIFEST_DIRECTORIES]
     for candidate in (directory, *subdirectories):
@@ -49,10 +49,9 @@ def find_manifests(directory: Path, sources: set[Path]) -> list[str]:
 
 
 def _files_with_objects(directory: Path) -> list[Path]:
-    """The manifests in a directory.
+    """Return the manifest files in a directory.
 
-    Raises CtlError or OSError for what cannot be read, because its objects would be deleted from
-    the cluster.
+    An unreadable file raises CtlError or OSError, because skipping it would delete its objects from the cluster.
     """
     if not directory.is_dir():
         return []
@@ -65,7 +64,7 @@ def _files_with_objects(directory: Path) -> list[Path]:
 
 
 def find_charts(directory: Path) -> list[str]:
-    """The chart in one of the usual places, if any. Raises CtlError if there are several."""
+    """Search the default locations for a Helm chart. Raises CtlError if several charts are found."""
     if is_chart(directory):
         return [str(directory)]
     charts = []
@@ -113,7 +112,7 @@ def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -
 
 
 def _require_values_file(releases: Sequence[Release], error: CtlError) -> None:
-    """Raise UnansweredError if a chart has values only for environments, and none is selected."""
+    """Raise UnansweredError if a chart has only files like values-dev.yaml and the user has selected none."""
     for release in releases:
         files = sorted(Path(release.chart).glob("values*.y*ml"))
         has_values = release.files() or any(file.name == "values.yaml" for file in files)
@@ -128,9 +127,9 @@ def _names_chart(name: str) -> bool:
 
 
 def _find_required_values(releases: Sequence[Release], error: CtlError) -> list[EnterVariable]:
-    """The questions for all values that the charts require and lack.
+    """Return a question for each required Helm value that is not set.
 
-    helm reports only the first one, so each gets a trial value until there is no other.
+    Helm reports only the first missing value, so the charts are rendered repeatedly with dummy values.
     """
     questions: dict[str, EnterVariable] = {}
     question = _ask_for_reported_value(releases, error)
@@ -155,7 +154,7 @@ def _ask_for_reported_value(releases: Sequence[Release], error: CtlError) -> Ent
 
 
 def _without_data(name: str, sources: set[Path]) -> list[str]:
-    """The files that ``ctl apply`` reads for a name, without data and other tools' files."""
+    """Expand a directory into its manifest files, skipping large data files and other tools' configuration."""
     if isinstance(name, Kustomization) or "://" in name or Path(name).is_file():
         return [name]
     sources.add(Path(name))

@@ -1,8 +1,7 @@
-"""Settles, once for each run, which files define the application, and reports what is not obvious.
+"""Decides at startup which files define the application, and explains a surprising choice to the user.
 
-Version 0.2 did not read skaffold.yaml, but deployed the manifests beside it. Those stay in use if
-the file needs a builder that we lack, or if following it would delete objects that were deployed
-without it.
+Version 0.2 ignored skaffold.yaml and deployed the manifests next to it. For compatibility, those manifests are still
+used if skaffold.yaml needs an unsupported feature, or if switching to it would delete deployed objects.
 """
 
 import io
@@ -33,9 +32,9 @@ def settle_files(
     release: Release,
     find_own: Callable[[Key, str], Document | None] | None = None,
 ) -> tuple[Selection, Choice]:
-    """The selection for all loads of this run, and the files that it chooses.
+    """Choose the application's files for this run. Return the selection to reload with, and the chosen files.
 
-    ``find_own`` is ``own_annotations``, if there is a cluster.
+    ``find_own`` returns the annotations of an object that the project has deployed. It is None if there is no cluster.
     """
     choice = choose_files(selection, directory, set())
     is_requested = bool(selection.files or selection.profiles or selection.modules)
@@ -127,7 +126,7 @@ def _api_versions(documents: Sequence[Document], default_namespace: str) -> dict
 
 
 def _try_load(selection: Selection, directory: Path, release: Release) -> Application | None:
-    """Load an application without its warnings, which are printed later if it is the one to run."""
+    """Load an application without printing warnings, and return None on failure."""
     try:
         with suppress(CtlError, OSError), redirect_stderr(io.StringIO()):
             return load_application(selection, directory, set(), release)

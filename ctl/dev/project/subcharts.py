@@ -1,10 +1,9 @@
-"""Keeps a chart's directory charts/ equal to what its dependencies are now.
+"""Keeps a Helm chart's charts/ directory in sync with its declared dependencies.
 
-helm deploys whatever is in that directory, and checks only the names. So an edited or newly
-versioned subchart would keep its old content. A dependency in a local directory is packaged again
-if it differs, which needs no network. Others are downloaded by helm if charts/ lacks the version
-that Chart.yaml or Chart.lock names. If that fails, or if the files must not be changed, a warning
-names the outdated subchart. Without a cluster, a missing one is fetched into a temporary copy.
+Helm deploys whatever is in charts/ and checks only the names, so it would not notice an outdated subchart. This module
+repackages local dependencies when they change, and has Helm download missing versions of remote dependencies. If an
+outdated subchart cannot be updated, a warning is printed. A dry run fetches missing dependencies into a temporary copy
+of the chart.
 """
 
 import json
@@ -39,7 +38,7 @@ _MOVED_REPOSITORIES = {
 
 
 def local_subcharts(chart: Path) -> list[Path]:
-    """The directories of local dependencies and linked subcharts, each after those it needs."""
+    """Return the directories of all local and symlinked subcharts, with dependencies first."""
     found: list[Path] = []
     visited = {chart.resolve()}
 
@@ -56,7 +55,7 @@ def local_subcharts(chart: Path) -> list[Path]:
 
 @contextmanager
 def completed_copy(chart: Path) -> Iterator[Path]:
-    """The chart if it has all its dependencies, or else a copy that does. Raises CtlError."""
+    """Yield the chart's path, or a temporary copy with its missing dependencies added. Raises CtlError."""
     directories = [*local_subcharts(chart), chart.resolve()]
     dependents = [path for path in directories if read_dependencies(path, DEPENDENCY_FILES)]
     if not any("missing" in _list_statuses(path).values() for path in dependents):
@@ -67,7 +66,7 @@ def completed_copy(chart: Path) -> Iterator[Path]:
         root = Path(scratch).resolve()
 
         def copy_of(path: Path) -> Path:
-            """The whole path is repeated, so that relative paths between charts stay valid."""
+            """Mirror an absolute path under the temporary directory, so that relative paths between charts stay valid."""
             return root / path.relative_to(path.anchor)
 
         ignore = shutil.ignore_patterns(".git", ".venv", "node_modules")
@@ -84,9 +83,9 @@ def completed_copy(chart: Path) -> Iterator[Path]:
 
 
 def refresh_subcharts(chart: Path, may_change: bool) -> None:
-    """Bring charts/ up to date, also in local dependencies; or else warn.
+    """Update charts/ in a chart and its local subcharts. If ``may_change`` is False, only print warnings.
 
-    Raises CtlError if a dependency stays missing.
+    Raises CtlError if a missing dependency cannot be fetched.
     """
     for directory in (*local_subcharts(chart), chart):
         dependencies = read_dependencies(directory, DEPENDENCY_FILES)
@@ -165,10 +164,9 @@ def _download(chart: Path, may_change: bool) -> None:
 
 
 def _explain_download(chart: Path, names: Collection[str], error: HelmError) -> str:
-    """Why a download has failed, and the next step.
+    """Return a message that explains why downloading dependencies failed, and how to fix it.
 
-    If helm cannot read a repository, its error names only the cache file that it then lacks. So the
-    repositories are read again.
+    The repositories are queried again, because Helm's own error mentions only a missing cache file.
     """
     files = [chart / name for name in DEPENDENCY_FILES if read_dependencies(chart, [name])]
     file = relpath(files[0])
@@ -186,7 +184,7 @@ def _explain_download(chart: Path, names: Collection[str], error: HelmError) -> 
 
 
 def _check_repository(url: str, name: str) -> str:
-    """Why the index of an HTTP repository cannot be read; empty if it can."""
+    """Return the reason why an HTTP chart repository cannot be read, or an empty string."""
     if not url.startswith("http"):
         return ""
     try:
@@ -197,9 +195,9 @@ def _check_repository(url: str, name: str) -> str:
 
 
 def _build(chart: Path) -> None:
-    """Download the locked versions.
+    """Download a chart's locked dependency versions.
 
-    ``update`` also rewrites the lock file, so it runs only if that no longer fits the dependencies.
+    If that fails because the lock file is outdated, run ``helm dependency update``, which rewrites the lock file.
     """
     report_progress(f"Running: {_command('build', chart)}")
     repositories = _read_repositories()
@@ -221,10 +219,9 @@ def _read_repositories() -> list[Document]:
 
 
 def _build_with_repositories(chart: Path, repositories: Sequence[Document]) -> None:
-    """Run ``helm dependency build``.
+    """Run ``helm dependency build``, adding any unknown repositories to a temporary Helm configuration.
 
-    With a lock file, helm needs 'helm repo add' for each repository. The missing ones are added to
-    a copy of the user's list.
+    Otherwise Helm would require ``helm repo add`` for each repository in the lock file.
     """
     locked = {item.repository.rstrip("/") for item in read_dependencies(chart, LOCK_FILES)}
     needed = [item for item in repositories if item.get("url", "").rstrip("/") in locked]
@@ -247,10 +244,7 @@ def _command(verb: str, chart: Path) -> str:
 
 
 def _list_statuses(chart: Path) -> dict[str, str]:
-    """helm's verdict on each dependency, such as "wrong version".
-
-    It is empty for an invalid chart, which is not rendered.
-    """
+    """Return each dependency's status from ``helm dependency list``, or an empty dict if Helm fails."""
     try:
         table = run_helm(["dependency", "list", "--", str(chart)], NO_CLUSTER)
     except HelmError:
@@ -264,7 +258,7 @@ def _list_statuses(chart: Path) -> dict[str, str]:
 
 
 def _differing_from_lock(chart: Path) -> Iterator[str]:
-    """The downloaded dependencies that have another version in the lock file, as after a pull."""
+    """Yield the names of downloaded dependencies whose version differs from the lock file."""
     listed = {(item.name, item.repository) for item in read_dependencies(chart, DEPENDENCY_FILES)}
     for locked in read_dependencies(chart, LOCK_FILES):
         archives = _archives_of(chart, locked.name)
@@ -276,7 +270,7 @@ def _differing_from_lock(chart: Path) -> Iterator[str]:
 
 
 def _unlisted_archives(chart: Path, dependencies: Sequence[Dependency]) -> list[Path]:
-    """The downloads for dependencies that were removed since. They may be kept on purpose."""
+    """Return the archives in charts/ for locked dependencies that the chart no longer declares."""
     names = {dependency.name for dependency in dependencies}
     removed = [item for item in read_dependencies(chart, LOCK_FILES) if item.name not in names]
     archives = [_archive_of(chart, locked) for locked in removed]
@@ -288,13 +282,13 @@ def _archive_of(chart: Path, locked: Dependency) -> Path:
 
 
 def _archives_of(chart: Path, name: str) -> list[Path]:
-    """The packaged versions of a subchart. The archive of common-extra is not one of common."""
+    """Return the archives in charts/ for all versions of the subchart ``name``."""
     pattern = re.compile(rf"{re.escape(name)}-v?\d+\.\d+\.\d+([-+].*)?\.tgz")
     return sorted(path for path in chart.glob("charts/*.tgz") if pattern.fullmatch(path.name))
 
 
 def _read_archive(path: Path) -> dict[str, bytes]:
-    """The files of an archive, without their times. Empty if it is missing or damaged."""
+    """Return the content of each file in a tar archive, or an empty dict if the archive cannot be read."""
     files = {}
     try:
         with tarfile.open(path) as archive:

@@ -41,17 +41,14 @@ NAMES = ("skaffold.yaml", "skaffold.yml")
 
 @dataclass(frozen=True)
 class Module:
-    """One document of a file, checked and with its profiles applied.
-
-    Its paths are relative to ``directory``.
-    """
+    """One validated document from skaffold.yaml, with its profiles applied. Paths are relative to ``directory``."""
 
     file: str
     directory: Path
     data: Document
 
     def section(self, *keys: str) -> Document:
-        """The mapping at a path of keys; empty if there is none."""
+        """Return the nested mapping at ``keys``, or an empty dict if it is missing."""
         data = self.data
         for key in keys:
             data = data.get(key, {})
@@ -60,7 +57,10 @@ class Module:
 
 @dataclass
 class Config:
-    """All modules, each after those that it requires. ``profiles`` is true for the active ones."""
+    """A loaded Skaffold configuration, with its modules in dependency order.
+
+    ``profiles`` maps each profile name to whether the profile is active.
+    """
 
     environment: dict[str, str]
     modules: list[Module] = field(default_factory=list)
@@ -68,7 +68,6 @@ class Config:
     findings: Findings = field(default_factory=Findings)
 
     def inactive_profiles(self) -> list[str]:
-        """The names of the profiles that are not active."""
         return [name for name, is_active in self.profiles.items() if not is_active]
 
     def expand(self, template: str, variables: Mapping[str, str] | None = None) -> str:
@@ -86,7 +85,7 @@ class Config:
 
 
 def _without_default(template: str) -> str:
-    """Express Sprig's ``default``, the one addition to Go's templates that is common, by ``or``."""
+    """Rewrite calls to Sprig's ``default`` function with the ``or`` function that is built into Go templates."""
     opening = r"(\{\{-?|\()"
     operand = r"""("(?:[^"\\]|\\.)*"|[.\w]+)"""
     call = rf"{opening}\s*default\s+{operand}\s+{operand}"
@@ -103,7 +102,7 @@ def load_config(
     images: Sequence[str],
     sources: set[Path],
 ) -> Config:
-    """Read a configuration for ``--profile``, ``--module`` and ``--image``. Raises CtlError."""
+    """Load skaffold.yaml, applying the values of ``--profile``, ``--module`` and ``--image``. Raises CtlError."""
     config = Config(_read_environment(root / "skaffold.env", sources))
     profile_list = ",".join(profiles) or config.environment.get("SKAFFOLD_PROFILE", "")
     requested = [name for name in profile_list.split(",") if name]
@@ -153,10 +152,10 @@ def _read_environment(file: Path, sources: set[Path]) -> dict[str, str]:
 
 
 def _base_directory(file: Path, root: Path) -> Path:
-    """The directory in which more of the file's paths exist: its own, or ``root``.
+    """Guess whether the paths in a Skaffold file are relative to the file's directory or to ``root``.
 
-    Skaffold resolves paths in its working directory, so a file in a subdirectory may be written
-    for either.
+    Either is possible, because Skaffold resolves paths against its working directory. The directory in which more of
+    the paths exist is returned.
     """
     if file.parent == root:
         return root
@@ -189,7 +188,7 @@ def _read_documents(file: Path) -> list[Document]:
 
 
 def _keep_text(node: yaml_reader.Node, data: object) -> object:
-    """Keep the text of numbers and booleans."""
+    """Convert a YAML number or boolean to a string that preserves its original spelling."""
     if not isinstance(data, int | float):
         return data
     scalar = Scalar(node.text)
@@ -202,7 +201,7 @@ def _has_skaffold_version(document: object) -> bool:
 
 
 def _without_anchors(document: Document) -> Document:
-    """Keys that start with a dot only hold YAML anchors."""
+    """Drop the top-level keys that start with a dot, which exist only to hold YAML anchors."""
     return {key: value for key, value in document.items() if not str(key).startswith(".")}
 
 
@@ -227,7 +226,7 @@ def _required_file(item: Document, file: Path) -> Path:
 
 
 def _required_profiles(item: Document, active: set[str]) -> list[str]:
-    """The profiles that an item of ``requires`` activates, if its own module has ``active``."""
+    """Return the profiles that a ``requires`` entry activates, given the requiring module's active profiles."""
     names = []
     for profile in item.get("activeProfiles", ()):
         activators = profile.get("activatedBy")
@@ -252,7 +251,7 @@ def _check_programs(module: Module) -> Iterator[str]:
 
 
 class _Visit(NamedTuple):
-    """One document of a file, as it is read either for use or only to find selected modules."""
+    """Identifies a visit to one YAML document. ``is_used`` is False if the module is only searched and not deployed."""
 
     file: Path
     position: int
@@ -261,7 +260,10 @@ class _Visit(NamedTuple):
 
 @dataclass
 class _Reader:
-    """Adds modules to ``config``. ``overridden`` are the images whose builders do not matter."""
+    """Reads Skaffold modules and their dependencies into ``config``.
+
+    ``overridden`` lists the images whose builder is replaced by an ``--image`` flag.
+    """
 
     config: Config
     profiles: Sequence[str]
@@ -270,7 +272,7 @@ class _Reader:
     sources: set[Path]
     names: set[str] = field(default_factory=set)
     _visited: dict[_Visit, set[str]] = field(default_factory=dict)
-    """The profiles that were active in each visit."""
+    """The active profiles of each module that has already been read."""
 
     def read_file(
         self,
@@ -280,9 +282,10 @@ class _Reader:
         profiles: Sequence[str],
         is_required: bool,
     ) -> None:
-        """Read the modules ``names``, or all.
+        """Read the modules listed in ``names`` from a file, or all modules if ``names`` is empty.
 
-        Unless they are required, they are only searched for selected ones.
+        Unless ``is_required`` is set, only the modules selected with ``--module`` and their dependencies are added to
+        the configuration.
         """
         self.sources.add(file)
         where = f"{relpath(file)}:"
@@ -308,7 +311,7 @@ class _Reader:
             fail(f"{where} there is no module {min(missing)}: {remedy}")
 
     def is_supported_with(self, profile: str, file: Path, directory: Path) -> bool:
-        """Whether the file would need nothing unsupported with one more profile."""
+        """Return whether also activating ``profile`` would avoid all unsupported features."""
         config = Config(self.config.environment)
         trial = _Reader(config, [*self.profiles, profile], self.selected, self.overridden, set())
         with suppress(CtlError):

@@ -28,15 +28,12 @@ DEFAULT_MANIFESTS = "k8s/*.yaml"
 
 
 def read_modules(config: Config, namespace: str | None, sources: set[Path]) -> list[list[Document]]:
-    """The objects of each module that are not of a chart. Raises CtlError.
-
-    ``namespace`` is that of ``-n``.
-    """
+    """Return each module's objects, excluding Helm charts. ``namespace`` is the value of ``-n``. Raises CtlError."""
     return [_read_objects(module, config, namespace, sources) for module in config.modules]
 
 
 def merge_modules(modules: Sequence[Sequence[Document]]) -> list[Document]:
-    """Each object once, because modules often share a base."""
+    """Merge the objects of all modules, removing duplicates that come from a shared base."""
     unique = {}
     for documents in modules:
         for document in documents:
@@ -51,9 +48,9 @@ def add_rendered_releases(
     releases: Sequence[Release],
     rendered: Sequence[Document],
 ) -> list[list[Document]]:
-    """Each module's objects, with those of its releases under ``manifests``.
+    """Return each module's objects together with the rendered objects of its ``manifests.helm`` releases.
 
-    Skaffold renders no other releases.
+    Releases under ``deploy.helm`` are excluded, because Skaffold does not render them.
     """
     result = []
     for module, objects in zip(config.modules, modules, strict=True):
@@ -108,7 +105,7 @@ def _listed_files(pattern: str, module: Module, sources: set[Path]) -> list[str]
 
 
 def _expand_pattern(pattern: str, directory: Path, sources: set[Path]) -> list[str]:
-    """A directory stands for all manifests below it."""
+    """Return the manifest files that match a glob pattern, searching matched directories recursively."""
     for parent in _glob(str(Path(pattern).parent), directory):
         sources.add(parent / Path(pattern).name)
     paths = []
@@ -143,9 +140,9 @@ def _kustomizations(module: Module, config: Config) -> Iterator[Kustomization]:
 
 
 def find_releases(config: Config, images: Sequence[str], base: Release, namespace: str | None) -> list[Release]:
-    """The releases in the order of installation. Raises CtlError.
+    """Return the Helm releases in installation order. Raises CtlError.
 
-    The flags of ``base`` override their values.
+    The Helm flags in ``base`` override the values from skaffold.yaml.
     """
     releases: dict[tuple[str, str], Release] = {}
     dependencies: dict[str, list[str]] = {}

@@ -1,4 +1,4 @@
-"""What a Skaffold configuration runs on the host: its hooks, programs and port forwards."""
+"""Extracts the hooks, builder commands and port forwards from a Skaffold configuration."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -24,20 +24,20 @@ FORWARDED_KINDS = (
 
 
 class Hook(NamedTuple):
-    """A command for a ``phase`` such as "before build".
+    """A Skaffold lifecycle hook, which runs a command in a phase such as "before build".
 
-    ``service`` is empty unless it belongs to an artifact.
+    ``service`` is set only for hooks that belong to an artifact.
     """
 
     phase: str
     service: str
     command: tuple[str, ...]
     directory: Path | None
-    """None if it runs in containers."""
+    """The working directory on the host, or None if the hook runs in containers."""
     pod_pattern: str = "*"
     container_pattern: str = "*"
     module: int = 0
-    """The position of its module in the configuration."""
+    """The index of the Skaffold module that defines the hook."""
 
 
 class Forward(NamedTuple):
@@ -52,7 +52,7 @@ class Forward(NamedTuple):
 
 @dataclass(frozen=True)
 class Pipeline:
-    """A configuration, with its artifacts by service."""
+    """A Skaffold configuration with its artifacts (keyed by service name), hooks and port forwards."""
 
     config: Config
     artifacts: dict[str, Artifact]
@@ -126,7 +126,7 @@ def _hooks(section: Document, step: str, service: str, module: Module, config: C
 
 
 def _hook_directory(hook: Document, module: Module) -> Path:
-    """Without dir, a hook runs where the command was started, also in a required module."""
+    """Return a host hook's working directory. The default is the current directory, even in a required module."""
     return module.directory / hook["dir"] if hook.get("dir") else Path()
 
 

@@ -11,9 +11,9 @@ from knarr.ctl.dev.project.skaffold.schema import PIPELINE
 from knarr.ctl.lib.errors import fail
 
 KUBE_CONTEXT = "knarr"
-"""The context that activations are compared with, whichever kubectl has selected."""
+"""The context name used to evaluate ``kubeContext`` conditions, regardless of kubectl's current context."""
 _MERGED = ("build", "manifests", "deploy", "hooks", "logs", "resourceSelector")
-"""The mappings in which a profile replaces single keys. It replaces all other values as a whole."""
+"""The sections that a profile merges key by key. All other values are replaced as a whole."""
 _BUILD_ENVIRONMENTS = {"local", "cluster", "googleCloudBuild"}
 _LOCAL_CONTEXT = re.compile(r"(?!!).*(minikube|kind|k3d|desktop|orbstack|colima)")
 
@@ -21,9 +21,9 @@ _LOCAL_CONTEXT = re.compile(r"(?!!).*(minikube|kind|k3d|desktop|orbstack|colima)
 def active_profiles(
     profiles: Sequence[Document], requested: Sequence[str], environment: Mapping[str, str]
 ) -> list[Document]:
-    """Those that activate themselves, and then the ``requested`` ones. Raises CtlError.
+    """Return the automatically activated profiles, followed by the requested profiles. Raises CtlError.
 
-    ``-NAME`` deactivates a profile.
+    Requesting ``-NAME`` deactivates a profile.
     """
     known = {profile["name"]: profile for profile in profiles}
     active = {}
@@ -45,7 +45,7 @@ def is_for_local_clusters(profile: Document) -> bool:
 
 
 def apply_profile(config: Document, profile: Document, where: str) -> Document:
-    """The configuration with the profile's sections, and then its patches. Raises CtlError."""
+    """Return the configuration after applying the profile's overrides and then its patches. Raises CtlError."""
     sections = {key: profile[key] for key in PIPELINE if key in profile}
     result: Any = _overlay(config, sections)
     for patch in profile.get("patches", ()):

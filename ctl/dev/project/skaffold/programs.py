@@ -27,7 +27,7 @@ GRADLE_FILES = (
 
 
 class Command(NamedTuple):
-    """A build. ``files`` must be written before it runs."""
+    """A command that builds an image. ``files`` maps paths to content that must be written first."""
 
     arguments: list[str]
     directory: Path
@@ -36,12 +36,12 @@ class Command(NamedTuple):
 
 
 def builder_of(artifact: Document) -> str:
-    """The one of ``PROGRAM_BUILDERS`` that an artifact has; empty if it has a Dockerfile."""
+    """Return the artifact's Jib or ko builder key, or an empty string for a Dockerfile build."""
     return next((key for key in PROGRAM_BUILDERS if key in artifact), "")
 
 
 def find_problem(artifact: Document, context: Path) -> str:
-    """Why this host cannot run an artifact's builder; empty if it can."""
+    """Return the reason why this host cannot run an artifact's builder, or an empty string."""
     if "ko" in artifact:
         missing = [name for name in ("ko", "go") if not shutil.which(name)]
     else:
@@ -55,10 +55,7 @@ def find_problem(artifact: Document, context: Path) -> str:
 
 
 def jib_outputs(context: Path) -> list[str]:
-    """The directories that Maven and Gradle write, which must not start another build.
-
-    They are relative to the context.
-    """
+    """Return the Maven and Gradle output directories, relative to ``context``. Changes there must not cause a build."""
     modules = {context}
     for path in project_files(context):
         if path.name == "pom.xml" or path.name in GRADLE_FILES:
@@ -72,9 +69,9 @@ def jib_outputs(context: Path) -> list[str]:
 
 
 def jib_command(artifact: Document, context: Path, image: str, archive: Path, bases: Mapping[str, str]) -> Command:
-    """Build ``image`` into ``archive``.
+    """Return the Jib command that builds ``image`` and saves it to ``archive``.
 
-    ``bases`` are the images of the required artifacts, by their aliases.
+    ``bases`` maps the aliases of required artifacts to their images.
     """
     settings = artifact[builder_of(artifact)]
     tool = _jib_tool(artifact, context)
@@ -93,9 +90,9 @@ def jib_command(artifact: Document, context: Path, image: str, archive: Path, ba
 
 
 def ko_command(name: str, settings: Document, context: Path, image: str, archive: Path) -> Command:
-    """Build ``image`` into ``archive``, for the artifact ``name``.
+    """Return the ko command that builds the artifact ``name`` as ``image`` and saves it to ``archive``.
 
-    The templates of ``settings`` are already expanded.
+    Templates in ``settings`` must already be expanded.
     """
     directory = context / settings.get("dir", "")
     main = settings.get("main") or "."
@@ -148,7 +145,7 @@ def _missing_for_jib(tool: str, context: Path) -> list[str]:
 
 
 def _jib_tool(artifact: Document, context: Path) -> str:
-    """gradle or mvn; empty if the context is for neither."""
+    """Return "gradle" or "mvn", or an empty string if the artifact uses neither build tool."""
     builder = builder_of(artifact)
     declared = {"jibGradle": "gradle", "jibMaven": "maven"}.get(builder)
     declared = declared or artifact[builder].get("type")
@@ -164,6 +161,6 @@ def _jib_tool(artifact: Document, context: Path) -> str:
 
 
 def _jib_program(tool: str, context: Path) -> str:
-    """The project's wrapper is preferred, because it selects the version."""
+    """Return the project's gradlew or mvnw wrapper, which pins the version, or else the plain tool name."""
     wrapper = context / f"{tool}w"
     return str(wrapper) if shutil.which(wrapper) else tool

@@ -1,7 +1,7 @@
-"""The keys of skaffold.yaml, from v1beta1 on, and what ``ctl dev`` does with each. Pure.
+"""The schema of skaffold.yaml (v1beta1 and later), including the keys that ``ctl dev`` does not support.
 
-A schema is a type, a list with the schema of its items, a mapping of the allowed keys, or a
-verdict. A key that is not listed is an error, so no setting is dropped silently.
+A schema is a Python type, a one-item list, a dict of allowed keys, or one of the markers ``NoEffect``, ``Ignored`` and
+``Unsupported``. An unlisted key is an error, so no setting is dropped silently. This module is pure (it does no I/O).
 """
 
 from dataclasses import dataclass, field
@@ -13,25 +13,25 @@ from knarr.formats.yaml_reader.scalars import WORD_BOOLEANS
 
 
 class UnsupportedError(CtlError):
-    """The configuration is valid, but needs something that only Skaffold does."""
+    """Raised when a valid Skaffold configuration uses a feature that ``ctl dev`` does not support."""
 
 
 class NoEffect(str):
-    """The reason why a key does not matter for a local cluster. Only a dry run mentions it."""
+    """Marks a key that is irrelevant on a local cluster. The string is the reason, which a dry run prints."""
 
 
 class Ignored(str):
-    """The remedy for a key that the application can run without. It is a warning."""
+    """Marks a key that is ignored with a warning. The string is advice for the user."""
 
 
 class Unsupported(str):
-    """The remedy for a key without which another application would be deployed. It is an error."""
+    """Marks a key that causes an error, because ignoring it would change the application. The string is advice."""
 
 
 class Scalar(str):
-    """A number or boolean as it was written, since the build argument 1.10 is not 1.1.
+    """A YAML number or boolean in its original spelling, so that a version such as 1.10 does not become 1.1.
 
-    ``value`` is its YAML value.
+    ``value`` holds the parsed value.
     """
 
     value: object
@@ -216,9 +216,9 @@ PIPELINE = {
     "verify": Ignored("run the tests with 'skaffold verify'"),
     "customActions": Ignored("run them with 'skaffold exec'"),
 }
-"""What profiles can change.
+"""The schema of the sections that profiles can override.
 
-It is checked after they are applied, so an inactive profile may contain anything.
+Validation happens after the profiles are applied, so inactive profiles may use unsupported keys.
 """
 
 CONFIG = {
@@ -247,7 +247,7 @@ PROFILE = {
 
 @dataclass
 class Findings:
-    """A sentence for each key that is not used, by its verdict."""
+    """Messages about unused or unsupported keys in skaffold.yaml, grouped by severity."""
 
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -255,9 +255,9 @@ class Findings:
 
 
 def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
-    """``value`` with only the keys that are used and not null.
+    """Validate ``value`` against ``schema``, and return it without null or unsupported keys.
 
-    Raises CtlError, whose message starts with ``where``.
+    Raises CtlError with a message that starts with ``where``.
     """
     if schema is bool:
         if isinstance(value, str) and value in WORD_BOOLEANS:  # in other fields, "yes" is a string

@@ -1,7 +1,7 @@
-"""Decides whether an image uses a file of its context, and where its sync rules copy it. Pure.
+"""Evaluates Skaffold's sync rules to find where a changed file belongs in a container.
 
-A file's ``name`` is relative to the context. Unlike in .dockerignore, a sync pattern that matches a
-directory does not match the files in it.
+File names are relative to the build context. Unlike in .dockerignore, a pattern that matches a directory does not match
+the files in it. This module is pure (it does no I/O).
 """
 
 import posixpath
@@ -13,7 +13,7 @@ from knarr.control.api.serialization.documents import Document
 from knarr.ctl.projects.build.inputs import Inputs
 
 _ARCHIVE = re.compile(r"\.(tar(\.\w+)?|tgz)$")
-"""ADD unpacks these, which a sync would not."""
+"""Matches tar archives, which are excluded from inferred sync because ADD would unpack them."""
 
 
 def is_used(name: str, inputs: Inputs) -> bool:
@@ -22,7 +22,7 @@ def is_used(name: str, inputs: Inputs) -> bool:
 
 
 def sync_targets(name: str, sync: Document, inputs: Inputs, workdir: str) -> list[str]:
-    """Where a file belongs in a container whose image has ``workdir``. Empty if no rule applies."""
+    """Return the container paths to sync a file to. ``workdir`` is the image's working directory."""
     targets = []
     for rule in sync.get("manual", ()):
         if matches(rule["src"], name):
@@ -40,7 +40,7 @@ def _absolute(target: str, workdir: str) -> str:
 
 
 def _copied_to(name: str, inputs: Inputs) -> Iterator[str]:
-    """A relative result starts at the image's working directory."""
+    """Yield the paths that the Dockerfile copies a file to, either absolute or relative to the image's WORKDIR."""
     parts = name.split("/")
     for source, target in inputs.copies:
         if not matches(f"{source}/**", name):

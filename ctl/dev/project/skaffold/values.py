@@ -13,7 +13,7 @@ from knarr.ctl.dev.project.skaffold.schema import Scalar
 
 
 class _ImageParts(NamedTuple):
-    """``repository`` consists of ``registry``, which may be empty, and ``path``."""
+    """The parts of an image name. ``repository`` is the optional ``registry`` followed by ``path``."""
 
     repository: str
     registry: str
@@ -22,7 +22,7 @@ class _ImageParts(NamedTuple):
 
 
 def value_flags(release: Document, module: Module, config: Config, images: Sequence[str]) -> Iterator[str]:
-    """The flags for an item of ``releases``. ``images`` are the artifacts. Raises CtlError."""
+    """Yield the Helm flags that set a release's values. ``images`` lists the artifact names. Raises CtlError."""
     variables = _image_variables(images)
     for template in release.get("valuesFiles", ()):
         name = config.expand(template, variables)
@@ -64,9 +64,9 @@ def _image_flags(release: Document) -> Iterator[str]:
 
 
 def _flatten(value: object, key: str = "", escapes: bool = False) -> Iterator[tuple[str, object]]:
-    """The leaves with their keys for ``--set``.
+    """Flatten nested values into (key, value) pairs, with keys in the syntax of ``helm --set``.
 
-    If it ``escapes``, keys are literal and lists are leaves.
+    If ``escapes`` is set, special characters in keys are escaped and lists are not flattened.
     """
     if isinstance(value, dict) and (value or not key):
         for name, item in value.items():
@@ -108,7 +108,7 @@ def _image_values(image: str, strategy: Document) -> dict[str, str]:
 
 
 def _image_variables(images: Sequence[str]) -> dict[str, str]:
-    """Each variable has the image's name as a suffix, and also its number unless that is 1."""
+    """Return Skaffold's template variables for each image, such as IMAGE_TAG, IMAGE_TAG2 and IMAGE_TAG_api."""
     variables: dict[str, str] = {}
     for number, name in enumerate(images, 1):
         image = image_of_artifact(name)
