@@ -1,4 +1,4 @@
-"""One run of ``ctl dev``: chooses the target, and connects it to the loop and the dashboard."""
+"""Sets up and runs a ``ctl dev`` session, connecting the deployment target, the edit loop and the dashboard."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -35,7 +35,7 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 class Display(NamedTuple):
-    """What is printed. ``logs`` are the services whose logs are shown at first; None for all."""
+    """Output options. ``logs`` lists the services whose logs are shown initially, or is None for all services."""
 
     logs: Sequence[str] | None
     is_verbose: bool
@@ -60,7 +60,7 @@ def develop(
 ) -> None:
     """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError.
 
-    ``on_deployed`` is called repeatedly, with whether all services that are built are ready.
+    ``on_deployed`` is called repeatedly. Its argument is True if all locally built services are ready.
     """
     client = objects.client
     origin = Origin(Path.cwd(), context.current_namespace())
@@ -114,7 +114,7 @@ def _describe_project(origin: Origin, placement: Placement) -> dict[str, str]:
 
 
 def _choose_name(resources: Resources, project: Project) -> str:
-    """The project's name on the engine. It is reported if Compose would use another."""
+    """Return the Compose project name to use, and print it if it differs from Compose's default."""
     name = resources.name_for(project)
     if name != project.name:
         report_progress(f"For 'ctl compose', the project is: -p {name}")
@@ -123,7 +123,7 @@ def _choose_name(resources: Resources, project: Project) -> str:
 
 @contextmanager
 def _leave_on_interrupt(context: Context, loop: Loop, target: Target) -> Iterator[None]:
-    """After Ctrl-C in the block, let the target finish the steps that are in progress."""
+    """On Ctrl-C, let the deployment target finish its work in progress before the interrupt propagates."""
     try:
         yield
     except KeyboardInterrupt:
@@ -141,7 +141,7 @@ def _poll_local(local: LocalService, target: Target, dashboard: Dashboard) -> No
 
 
 def _place(context: Context, client: Client, origin: Origin, project: Project | None, run_on: str) -> Placement:
-    """Choose where the application runs, and report that if the place or the reason is unusual."""
+    """Choose between pods and the Compose engine, and explain a surprising choice to the user."""
     if project is None:
         if run_on == ENGINE:
             fail("--run-on engine needs a Compose project: manifests and charts run on pods")

@@ -1,4 +1,4 @@
-"""Finds the service, shows what would be deleted, and asks before it does so."""
+"""Implements ``ctl dev --reset``, which deletes a service's data after asking for confirmation."""
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev import prompts
@@ -29,10 +29,7 @@ def reset_service(
 
 
 def reset(service: EngineService | PodService, name: str, is_confirmed: bool) -> None:
-    """Ask unless it ``is_confirmed``, and then delete the service's data.
-
-    Raises CtlError, ApiError.
-    """
+    """Delete a service's data, asking first unless ``is_confirmed`` is set. Raises CtlError, ApiError."""
     plan = plan_reset(service.find_volumes())
     for volume, reason in plan.kept.items():
         report_progress(f"Keeping {volume}: {reason}.")

@@ -8,25 +8,25 @@ from typing import NamedTuple
 
 
 class Volume(NamedTuple):
-    """A writable mount of the service, which ``name`` describes for the user."""
+    """A volume or host directory that the service mounts. ``name`` is shown to the user."""
 
     name: str
     is_own: bool
-    """Whether it has the project's mark."""
+    """Whether the project owns the volume."""
     other_users: Sequence[str] = ()
     is_retained: bool = False
-    """Whether its data would outlast its deletion."""
+    """Whether the reclaim policy would keep the data after the claim is deleted."""
 
 
 class ResetPlan(NamedTuple):
-    """``kept`` has the reason for each volume that is not deleted."""
+    """The volumes that a reset deletes, and the reason for keeping each other volume."""
 
     deleted: list[str]
     kept: dict[str, str]
 
 
 def plan_reset(volumes: Sequence[Volume]) -> ResetPlan:
-    """What to do with the volumes of a service."""
+    """Decide which of a service's volumes to delete and which to keep."""
     reasons = {volume.name: _reason_to_keep(volume) for volume in volumes}
     deleted = [name for name, reason in reasons.items() if not reason]
     kept = {name: reason for name, reason in reasons.items() if reason}

@@ -1,6 +1,6 @@
-"""Resets a service on the Compose engine.
+"""Deletes the data of a service that runs on the Compose engine.
 
-A volume cannot be removed while a container has it, so both are replaced.
+The containers are recreated along with the volumes, because a volume cannot be removed while a container uses it.
 """
 
 from collections.abc import Collection, Sequence
@@ -16,10 +16,7 @@ ENDPOINT_SETTINGS = ("Aliases", "IPAMConfig", "Links", "DriverOpts")
 
 
 class EngineService:
-    """The containers that the project has created for a service.
-
-    ``project`` has their ``pre_stop`` hooks.
-    """
+    """A Compose service whose data can be reset. ``project`` is needed only to run ``pre_stop`` hooks."""
 
     def __init__(self, resources: Resources, containers: Sequence[Container], project: Project | None) -> None:
         self._resources = resources
@@ -28,7 +25,7 @@ class EngineService:
         self._project = project
 
     def find_volumes(self) -> list[Volume]:
-        """Its volumes, and the directories of the host that it may write to."""
+        """Return the service's volumes and writable bind mounts."""
         own = {container.id for container in self._containers}
         summaries = self._client.list_containers(all=True)
         others = [Container(summary) for summary in summaries if summary["Id"] not in own]
@@ -48,7 +45,7 @@ class EngineService:
         return volumes
 
     def reset(self, names: Collection[str]) -> None:
-        """Replace these volumes of ``find_volumes``."""
+        """Recreate the service's containers, replacing the named volumes with empty volumes."""
         client = self._client
         volumes = [item for item in client.list_volumes() if _describe(item["Name"]) in names]
         bodies = {}
@@ -75,7 +72,7 @@ def _volume_names(container: Container) -> set[str]:
 
 
 def _copy_of(details: ContainerDetails) -> dict[str, Any]:
-    """The request that creates a container like this one."""
+    """Return the request body that recreates an inspected container."""
     networks: dict[str, Any] = {**(details["NetworkSettings"].get("Networks") or {})}
     endpoints = {}
     for name, network in networks.items():

@@ -1,4 +1,4 @@
-"""Resets a service on pods: it gets new claims, and its controller replaces its pods."""
+"""Deletes the data of a service that runs on pods, by recreating its PersistentVolumeClaims and pods."""
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -22,14 +22,14 @@ from knarr.protos.k8s.core_v1_pb2 import (
 from knarr.rpc.blocking_client import run_blocking
 
 RESETTABLE = (Deployment, StatefulSet, DaemonSet)
-"""The kinds that replace a deleted pod."""
+"""The workload kinds that can be reset, because their controller replaces deleted pods."""
 USERS = (*RESETTABLE, ReplicaSet, ReplicationController, Job, CronJob, Pod)
 BINDING = "pv.kubernetes.io/"
 """The prefix of the annotations that tie a claim to its volume."""
 
 
 class PodService:
-    """A workload of the project. ``own`` are the objects that have the project's mark."""
+    """A workload whose data can be reset. ``own`` lists the objects that the project owns."""
 
     def __init__(self, objects: Objects, workload: Any, own: Sequence[Any]) -> None:
         self._objects = objects
@@ -38,7 +38,7 @@ class PodService:
         self._claims: dict[str, PersistentVolumeClaim] = {}
 
     def find_volumes(self) -> list[Volume]:
-        """Its claims, and the directories of the host that it may write to."""
+        """Return the workload's PersistentVolumeClaims and hostPath volumes."""
         everything = []
         for kind in USERS:
             everything += self._list(kind)
@@ -61,13 +61,11 @@ class PodService:
         return volumes
 
     def reset(self, names: Collection[str]) -> None:
-        """Replace these volumes of ``find_volumes``.
-
-        A claim remains until its pods have stopped.
-        """
+        """Replace the named claims with empty claims, and delete the workload's pods."""
         claims = [self._claims[name] for name in names]
         for claim in claims:
             run_blocking(self._objects.delete(claim))
+        # A deleted claim remains until the pods that use it have stopped.
         pods = self._list(Pod)
         own = owned_by(self._workload, [*self._list(ReplicaSet), *pods])
         for pod in pods:
@@ -93,7 +91,7 @@ class PodService:
 
 
 def owned_by(workload: Any, objects: Sequence[Any]) -> set[str]:
-    """The UIDs of a workload, its ReplicaSets and its pods. Pure."""
+    """Return the UIDs of a workload, its ReplicaSets and its pods."""
     uids = {workload.metadata.uid}
     for _ in range(2):  # first the ReplicaSets, and then their pods
         uids |= {obj.metadata.uid for obj in objects if _is_controlled_by(obj, uids)}
@@ -106,7 +104,7 @@ def _is_controlled_by(obj: Any, uids: Collection[str]) -> bool:
 
 
 def uses(obj: Any, claim: PersistentVolumeClaim) -> bool:
-    """Whether a pod mounts a claim, or the pods of a workload would. Pure."""
+    """Return whether a pod or workload uses a PersistentVolumeClaim."""
     if isinstance(obj, StatefulSet) and is_named_by(claim, obj):
         return True
     pod = Pod(metadata=obj.metadata, spec=_pod_spec(obj))
@@ -114,7 +112,7 @@ def uses(obj: Any, claim: PersistentVolumeClaim) -> bool:
 
 
 def empty_copy(claim: PersistentVolumeClaim) -> PersistentVolumeClaim:
-    """A claim like this one, for which a new volume is provisioned. Pure."""
+    """Return an unbound copy of a claim, for which a new volume will be provisioned."""
     old = claim.metadata
     copy = PersistentVolumeClaim(spec=claim.spec)
     copy.spec.ClearField("volumeName")

@@ -1,1 +1,1 @@
-"""Step 3: deploys a plan to pods or to the Compose engine, and keeps the state of each service."""
+"""Deploys a plan to pods or to the Compose engine, and tracks the state of each service."""

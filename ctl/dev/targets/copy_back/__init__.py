@@ -1,1 +1,1 @@
-"""Copies to the host what a command of ``ctl dev --exec`` has generated below a synced path."""
+"""Copies the files that a ``ctl dev --exec`` command generates in synced directories back to the host."""

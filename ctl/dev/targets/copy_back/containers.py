@@ -1,4 +1,4 @@
-"""Runs the commands of a transfer in a pod, or in a container of the engine."""
+"""Adapters that run the commands for copying files out of a pod or a Compose container."""
 
 from typing import BinaryIO
 
@@ -18,7 +18,7 @@ STDOUT = 1
 
 
 def in_pod(context: Context, pod: Pod) -> Container:
-    """The main container of a pod."""
+    """Return an adapter that runs commands in a pod's main container."""
     name = main_container(pod)
 
     def run(command: list[str], sink: BinaryIO) -> Result:
@@ -39,7 +39,7 @@ def in_pod(context: Context, pod: Pod) -> Container:
 
 
 def on_engine(client: engine.Client, container: containers.Container) -> Container:
-    """A container of the Compose engine."""
+    """Return an adapter that runs commands in a Compose container."""
 
     def run(command: list[str], sink: BinaryIO) -> Result:
         config = {"Cmd": command, "AttachStdout": True, "AttachStderr": True}

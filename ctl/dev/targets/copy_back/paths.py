@@ -1,7 +1,4 @@
-"""Finds the paths of a service that are synced, each with its place in the container.
-
-It changes nothing.
-"""
+"""Finds a service's synced host paths and their locations in the container."""
 
 import posixpath
 import re
@@ -16,7 +13,7 @@ from knarr.ctl.projects.watch.rules import Rule, rules_of
 
 
 class Place(NamedTuple):
-    """A directory in the container, and the name in it that stands for a synced path."""
+    """A location in a container, given as a directory and a file name (``.`` for the whole directory)."""
 
     directory: str
     name: str
@@ -24,18 +21,18 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True)
 class SyncedPath:
-    """A path of the host, ``rule.path``, and its location in the container, ``rule.target``.
+    """A host path (``rule.path``) that is synced to a container path (``rule.target``).
 
-    A relative target starts at the container's working directory.
+    A relative target is resolved against the container's working directory.
     """
 
     rule: Rule
     rebuilt: frozenset[Path] = frozenset()
-    """The files that the sync ignores because a rule rebuilds for them, such as lock files."""
+    """The files that trigger a rebuild instead of being synced, such as lock files."""
 
     @property
     def place(self) -> Place:
-        """Where it is in the container. The name is ``.`` unless the path is a file."""
+        """The location of the synced path in the container."""
         if not self.rule.path.is_file():
             return Place(self.rule.target, ".")
         target = self.rule.target_of(self.rule.path, is_directory=False)
@@ -43,7 +40,7 @@ class SyncedPath:
         return Place(directory or ".", name)
 
     def host_path(self, name: str) -> Path | None:
-        """Where a file of ``place`` belongs on the host; None if the rule excludes it."""
+        """Map a file name under the synced container path to its host path, or return None if it is excluded."""
         own_name = self.place.name
         if own_name != ".":
             return self.rule.path if name == own_name else None
@@ -69,7 +66,7 @@ def find_synced_paths(application: Application, service: str) -> list[SyncedPath
 
 
 def _manual_rules(context: Rule, items: Iterable[Mapping[str, Any]]) -> Iterator[Rule]:
-    """The rules for Skaffold's ``sync.manual``. ``context`` is the rule of the build context."""
+    """Convert Skaffold's ``sync.manual`` entries to watch rules, based on the rule for the build context."""
     for item in items:
         name = _fixed_part(item["src"])
         prefix = item.get("strip", "").removeprefix("./")
@@ -79,7 +76,7 @@ def _manual_rules(context: Rule, items: Iterable[Mapping[str, Any]]) -> Iterator
 
 
 def _inferred_rules(application: Application, context: Rule, patterns: Iterable[str]) -> Iterator[Rule]:
-    """The rules for Skaffold's ``sync.infer``, whose targets are those of the Dockerfile."""
+    """Convert Skaffold's ``sync.infer`` patterns to watch rules, taking the destinations from the Dockerfile."""
     build = application.project.services[context.service]["build"]
     args = {key: value for key, value in build.get("args", {}).items() if value is not None}
     inputs = read_inputs(Path(build["dockerfile"]), args, build.get("target", ""))
@@ -97,7 +94,7 @@ def _inferred_rules(application: Application, context: Rule, patterns: Iterable[
 
 
 def _fixed_part(pattern: str) -> str:
-    """The path for which a pattern stands: the part that precedes its first wildcard."""
+    """Return the leading path components of a glob pattern that contain no wildcard."""
     parts = []
     for part in posixpath.normpath(pattern).split("/"):
         if re.search(r"[*?[{]", part):

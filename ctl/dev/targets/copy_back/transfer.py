@@ -33,7 +33,7 @@ SKIPPED_DIRECTORIES = (
     "__pycache__",
     ".git",
 )
-"""Installed packages and caches belong to the container."""
+"""Directories that are never copied to the host, such as installed packages and caches."""
 NOT_A_FILE = "not a file"
 CANNOT_RUN_CODES = (126, 127)
 """The exit codes for a program that is not executable, or is missing."""
@@ -51,21 +51,21 @@ Run = Callable[[list[str], BinaryIO], Result]
 
 
 class Container(NamedTuple):
-    """``mounts`` are the paths of its volumes, whose files are data or secrets."""
+    """A container to copy files from. ``mounts`` lists its volume paths, which may hold data or secrets."""
 
     run: Run
     mounts: Sequence[str] = ()
 
 
 class Version(NamedTuple):
-    """The digest of a file in the container, and whether the host had the file then."""
+    """A container file's digest before the command ran, and whether the file also existed on the host."""
 
     digest: str
     is_on_host: bool
 
 
 class Action(Enum):
-    """What happens to a file that the container has after the command."""
+    """The possible outcomes when a container file is compared with its copy on the host."""
 
     NOTHING = auto()
     COPY = auto()
@@ -73,9 +73,9 @@ class Action(Enum):
 
 
 def decide(before: Version | None, after: str, host: str | None) -> Action:
-    """Decide what happens to a file. Pure.
+    """Decide whether to copy a container file to the host, skip it or report a conflict.
 
-    ``after`` and ``host`` are the digests of the file in the container and on the host.
+    ``after`` and ``host`` are the file's current digests in the container and on the host.
     """
     if after == host:
         return Action.NOTHING
@@ -90,7 +90,7 @@ def decide(before: Version | None, after: str, host: str | None) -> Action:
 
 @contextmanager
 def copying_back(container: Container, paths: Sequence[SyncedPath]) -> Iterator[None]:
-    """Copy what the block generates. A problem of the copy is only a warning."""
+    """Copy the container files that change during the ``with`` block to the host. Failures only cause warnings."""
     before: dict[Path, Version] = {}
     try:
         for file in _read_files(container, paths):
@@ -124,9 +124,9 @@ class _Member(NamedTuple):
 
 
 def _read_files(container: Container, paths: Sequence[SyncedPath]) -> Iterator[_File]:
-    """The regular files of the synced paths.
+    """Yield the regular files under the container's synced paths. Raises CtlError.
 
-    Of nested paths, the inner one applies. Raises CtlError.
+    If synced paths are nested, the innermost path determines where a file belongs.
     """
     seen: set[Path] = set()
     innermost_first = sorted(paths, key=lambda synced: -len(synced.rule.path.parts))
@@ -157,7 +157,7 @@ def _read_archive(container: Container, place: Place) -> Iterator[_Member]:
 
 
 def _run_tar(container: Container, place: Place, output: BinaryIO) -> None:
-    """Write an archive of a place to ``output``, or nothing if it is missing. Raises CtlError."""
+    """Write a tar archive of a container path to ``output``, unless the path is missing. Raises CtlError."""
     tar = ["tar", "-cf", "-"]
     excluded = [f"--exclude={pattern}" for pattern in SKIPPED_DIRECTORIES]
     operands = ["-C", place.directory, place.name]
@@ -210,7 +210,7 @@ def _merge(file: _File, before: Version | None) -> None:
 
 
 def _read_host(file: _File) -> str | None:
-    """The digest of the file on the host; None if it is missing."""
+    """Return the host file's digest, None if it is missing, or ``NOT_A_FILE`` for a symlink or other file type."""
     resolved = Path(os.path.realpath(file.path))
     without_links = Path(os.path.realpath(file.root), file.path.relative_to(file.root))
     if resolved != without_links:

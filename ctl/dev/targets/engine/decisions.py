@@ -1,9 +1,9 @@
-"""Decides, by their labels, who owns the engine's resources and which volumes are deleted. Pure.
+"""Uses labels to decide which project owns a container or volume, and which volumes to delete.
 
-The labels of a container or volume cannot change. So a project takes them over by creating an empty
-volume, a transfer, whose label ``TRANSFER`` lists their keys. They then count as having the
-transfer's mark. A key includes the run that has created the resource, so that a transfer never
-covers what the previous owner creates later.
+Container and volume labels are immutable. To take over resources, a project therefore creates an empty "transfer"
+volume with a label that lists the resources' keys. The resources then belong to the owner of that volume. Each key
+includes the ID of the run that created the resource, so a transfer never covers resources that the previous owner
+creates later. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,23 +15,23 @@ from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.projects.compose.labels import IMAGE
 
 MOUNT = "knarr.dev/mount"
-"""A label of anonymous volumes: ``SERVICE:PATH``."""
+"""The label that records where an anonymous volume is mounted, as ``SERVICE:PATH``."""
 RUN = "knarr.dev/run"
-"""A random label, which differs for each run of ``ctl dev``."""
+"""The label that holds a random ID for each run of ``ctl dev``."""
 TRANSFER = "knarr.dev/transfer"
 
 Labels = Mapping[str, str]
 
 
 def transfer_key(labels: Labels) -> str:
-    """What a transfer lists for a resource."""
+    """Return a hash of a resource's ownership labels, which identifies the resource when ownership is transferred."""
     values = [labels.get(name) for name in (PROJECT, ORIGIN, RUN)]
     digest = sha256(repr(values).encode()).hexdigest()
     return digest[:16]
 
 
 def index_transfers(volumes: Iterable[Labels]) -> dict[str, Labels]:
-    """The transfers among volumes, by each key that they list."""
+    """Map the key of each transferred resource to the labels of the volume that records its new owner."""
     transfers = {}
     for labels in volumes:
         for key in labels.get(TRANSFER, "").split():
@@ -40,26 +40,23 @@ def index_transfers(volumes: Iterable[Labels]) -> dict[str, Labels]:
 
 
 def resolve(labels: Labels, transfers: Mapping[str, Labels]) -> Labels:
-    """The labels of the last transfer of a resource, or else its own."""
+    """Follow a resource's ownership transfers, and return the labels that identify its current owner."""
     for _ in transfers:  # no chain is longer
         labels = transfers.get(transfer_key(labels), labels)
     return labels
 
 
 def mark_of(labels: Labels, transfers: Mapping[str, Labels]) -> Mark:
-    """The mark of a resource. Its project is empty unless ``ctl dev`` has created it."""
+    """Return a resource's current owner. The project ID is empty if ``ctl dev`` did not create the resource."""
     current = resolve(labels, transfers)
     return Mark(current.get(PROJECT, ""), current.get(ORIGIN, ""))
 
 
 def is_deleted_by_down(labels: Labels, with_volumes: bool) -> bool:
-    """Whether ``--down`` deletes one of the project's volumes.
-
-    Anonymous ones have data like any other.
-    """
+    """Return whether ``--down`` deletes a project volume. Anonymous volumes are treated like named volumes."""
     return with_volumes and TRANSFER not in labels
 
 
 def has_only_packages(labels: Labels, service: str) -> bool:
-    """Whether a volume has no data, but a service's packages, which each image provides again."""
+    """Return whether a volume holds only a service's installed packages, which can be restored from its image."""
     return IMAGE in labels and labels.get(MOUNT, "").startswith(f"{service}:")

@@ -1,8 +1,7 @@
-"""Checks the containers of each service, and reports its readiness, its failures and its URLs.
+"""Checks each service's containers, and reports readiness, failures and URLs.
 
-A container is ready if it has kept running, has passed its health check, and listens on a published
-port if it has any. Ports are looked up in the kernel's tables, because a debugger would take a test
-connection for its client.
+A container is ready once it stays running, passes its health check, and listens on a published port if it has any.
+Listening ports are read from the kernel instead of probed, because a debugger would mistake a probe for its client.
 """
 
 import re
@@ -32,15 +31,15 @@ from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 
 FIRST_RUN_S = 1.0
-"""How long a container that offers no other evidence must run to count as ready."""
+"""How long a container must run to count as ready when no health check or port can be checked."""
 UNCHECKED = " (nothing was checked: it has no healthcheck or published port)"
 _WORST_FIRST = (State.FAILED, State.STARTING, State.READY, State.COMPLETED)
 
 
 def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0) -> State:
-    """The state of a container that has been started. Pure.
+    """Return whether a started container is starting, ready, completed or failed.
 
-    ``last_run_s`` is how long it ran before its last crash.
+    ``last_run_s`` is how long the container ran before its last crash.
     """
     health = container.health
     has_succeeded = container.state["Status"] == "exited" and not container.state["ExitCode"]
@@ -66,7 +65,10 @@ def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0)
 
 
 def _state_of_program(container: Inspected) -> State:
-    """A program of the host may take any time to listen, as when it waits for a debugger."""
+    """Return the state of an intercepted container, whose program runs on the host.
+
+    There is no startup timeout, because the program may be waiting for a debugger.
+    """
     if not container.published:
         return State.READY
     is_listening = any(_listens(container, port) for _, port in container.published)
@@ -94,21 +96,21 @@ def _first_address(container: Inspected) -> str:
 
 
 def report_failure(service: EngineService, problem: str, advice: str = "") -> None:
-    """Record why a service is not ready, and print that unless it has been printed."""
+    """Record why a service is not ready, and print the problem if it is new."""
     service.lacks_service = False
     if service.fail(problem):
         report_progress(f"service {service.name} is not ready: {problem}{advice}")
 
 
 class Reporter:
-    """Updates the records of services from their containers. The methods raise CtlError."""
+    """Updates and prints each service's status, based on its containers. The methods raise CtlError."""
 
     def __init__(self, context: Context, client: Client, cluster: ApiClient) -> None:
         self._client = client
         self._https = HttpsNames(context, cluster)
         self._plain_urls: dict[str, list[str]] = {}
         self._aliases: dict[str, Key] = {}
-        """Both by the name of the service."""
+        """Maps each service name to the ExternalName Service that provides its HTTPS hostnames."""
         self._labels: set[str] = set()
         self._report_dir = forwarder_report_dir(context.layout.state_dir)
 
@@ -124,10 +126,7 @@ class Reporter:
         replicas: int,
         is_outdated: bool,
     ) -> None:
-        """Update the state of a service, and print a change.
-
-        If it ``is_outdated``, it is not called ready.
-        """
+        """Update a service's state, and print any change. Readiness is not announced if ``is_outdated`` is set."""
         summary = [(container.id, container.summary["State"]) for container in containers]
         is_known = service.is_settled or service.has_failed
         if is_known and summary == service.summary and time.monotonic() < service.next_check:
@@ -162,7 +161,7 @@ class Reporter:
                     report_progress(f"service {service.name} {outcome}")
 
     def _explain(self, service: EngineService, container: Inspected) -> None:
-        """A failure that names a service that had not started counts as a wait."""
+        """Report why a container failed. If its logs mention a service that had not started yet, show it as waiting."""
         container_id = container.details["Id"]
         response = why.explain(self._client, container_id)
         words = re.findall(r"[\w.-]*\w", " ".join(response.log_lines))
@@ -205,7 +204,7 @@ class Reporter:
         return urls
 
     def _name_container(self, service: EngineService) -> None:
-        """The first running container gets the requests for the service's HTTPS names."""
+        """Point the service's HTTPS hostnames at its first running container."""
         container = next((item for item in service.inspected if item.is_running), None)
         if container is None:
             return

@@ -1,9 +1,8 @@
-"""Labels, finds and removes the containers, networks and volumes of ``ctl dev`` on the engine.
+"""Labels, finds and removes the containers, networks and volumes that ``ctl dev`` creates on the engine.
 
-They have Compose's names and labels, so ``ctl compose`` works with them. They also have the
-project's label, without which nothing is removed. Containers that ``compose up`` has created from
-the same directory are updated as by ``compose watch``, and their replacements do not get that
-label.
+These resources use Compose's names and labels, so ``ctl compose`` works with them. They also carry an ownership label,
+and nothing without that label is removed. Containers created by ``compose up`` from the same directory are updated as
+``compose watch`` would, but never get the ownership label.
 """
 
 import os
@@ -47,13 +46,10 @@ if TYPE_CHECKING:
 
 
 class Resources:
-    """What the engine has of the project of one directory and namespace.
-
-    The methods raise CtlError.
-    """
+    """Manages one project's containers, networks and volumes on the Compose engine. The methods raise CtlError."""
 
     def __init__(self, client: Client, origin: Origin, arguments: Sequence[str] = ()) -> None:
-        """``arguments`` are those of the command, for the remedies that repeat it."""
+        """``arguments`` holds the command-line arguments to repeat in suggested commands."""
         self.client = client
         self._origin = origin
         self._arguments = arguments
@@ -65,15 +61,15 @@ class Resources:
         self._transfers = self._read_transfers()
 
     def owns(self, found: Labels | None) -> bool:
-        """Whether these are the labels of something that this project has created or taken over."""
+        """Return whether a resource with these labels was created or taken over by this project."""
         return self._mark_of(found).project == self.labels[PROJECT]
 
     def find_marks(self) -> set[Mark]:
-        """The marks of all projects."""
+        """Return the owners of all resources that ``ctl dev`` has created on the engine."""
         return {self._mark_of(found) for found in self._all_labels()}
 
     def find_names(self, adopted: Collection[Mark]) -> set[str]:
-        """The names of its Compose projects, including those with the ``adopted`` marks."""
+        """Return the Compose project names on resources owned by this project or by an owner in ``adopted``."""
         names = set()
         for found in self._all_labels():
             is_own = self.owns(found) or self._mark_of(found) in adopted
@@ -82,7 +78,7 @@ class Resources:
         return names
 
     def take_over(self, adopted: Collection[Mark]) -> None:
-        """Make the resources with these marks the project's."""
+        """Transfer the resources of the owners in ``adopted`` to this project."""
         if not adopted:
             return
         keys = set()
@@ -99,7 +95,7 @@ class Resources:
         self._transfers = self._read_transfers()
 
     def containers(self) -> list[Container]:
-        """The containers that it has created."""
+        """Return the containers that this project owns."""
         containers = containers_of(self.client, "")
         return [container for container in containers if self.owns(container.labels)]
 
@@ -109,10 +105,7 @@ class Resources:
         return [item for item in containers if _is_composed(item, project) and not item.is_one_off]
 
     def name_for(self, project: Project) -> str:
-        """The Compose project's name.
-
-        The names of its volumes depend on it, so it does not change while any exist.
-        """
+        """Return the Compose project name to use. An existing name is kept, because volume names depend on it."""
         existing: list[Labels] = [container.labels for container in self.containers()]
         existing += [volume["Labels"] for volume in self._volumes()]
         if existing:
@@ -123,7 +116,7 @@ class Resources:
         return f"{project.name}-{self._origin.namespace}"
 
     def presence(self, project: Project) -> Presence:
-        """How much of the project exists."""
+        """Return how much of the project already exists on the engine."""
         if self.containers():
             return Presence.DEPLOYED
         composed = self.composed(project)
@@ -134,9 +127,9 @@ class Resources:
         return Presence.COMPOSE_STOPPED if composed else Presence.NOTHING
 
     def check(self, project: Project) -> list[str]:
-        """Refuse a project whose name another directory uses, or that lacks an external resource.
+        """Check for name conflicts with other projects and for missing external resources.
 
-        Returns a note on each thing that it shares.
+        Return messages about existing resources that the project will use without owning them.
         """
         require_external(self.client, project)
         notes = self._check_containers(project)
@@ -178,7 +171,7 @@ class Resources:
         return notes
 
     def _require_shareable(self, volume: str, mark: Mark, has_default_name: bool) -> None:
-        """Raise CtlError unless the project may use a volume that has another project's mark."""
+        """Raise CtlError unless this project may share a volume that another project owns."""
         problem = f"the volume {volume} belongs to 'ctl dev' in {mark.directory}"
         if has_default_name:
             fail(problem + self._format_remedy(mark))
@@ -191,9 +184,9 @@ class Resources:
         fail(f"{problem}. {remedy}")
 
     def remove_containers(self, project: Project | None, kept: Collection[str] = ()) -> None:
-        """Remove its containers, except those of the services ``kept``.
+        """Remove the project's containers, except for the services in ``kept``.
 
-        ``project`` has their ``pre_stop`` hooks.
+        ``project`` is needed only to run ``pre_stop`` hooks.
         """
 
         def take_down(container: Container) -> None:
@@ -204,7 +197,7 @@ class Resources:
         run_in_reverse_order(removed, take_down)
 
     def remove_all(self, project: Project | None, with_volumes: bool) -> bool:
-        """Remove what it has created, and return whether there was anything."""
+        """Remove the project's containers, networks and optionally volumes. Return whether any existed."""
         networks = [item for item in self.client.list_networks() if self.owns(item["Labels"])]
         volumes = self._volumes()
         containers = self.containers()
@@ -229,14 +222,14 @@ class Resources:
         return {container["Image"] for container in self.client.list_containers(all=True)}
 
     def anonymous_volume(self, use: Mapping[str, str]) -> str:
-        """The name of its volume with these labels, or else a new name for an anonymous volume."""
+        """Return the name of the project's volume with the labels in ``use``, or a new random name."""
         for volume in self._volumes():
             if use.items() <= volume["Labels"].items():
                 return str(volume["Name"])
         return os.urandom(32).hex()
 
     def remove_old_packages(self, service: str) -> None:
-        """Remove a service's volumes with the packages of earlier images."""
+        """Remove a service's unused package volumes (such as node_modules) left over from earlier images."""
         for volume in self._volumes():
             if decisions.has_only_packages(volume["Labels"], service):
                 with suppress(DaemonError):  # the current one is in use
@@ -247,7 +240,7 @@ class Resources:
         return [item for item in owned if TRANSFER not in item["Labels"]]
 
     def _all_labels(self) -> list[Labels]:
-        """The labels of all projects' containers, networks and volumes, without transfers."""
+        """Return the labels of each resource created by ``ctl dev``, except volumes that record an ownership transfer."""
         found = [container.labels for container in containers_of(self.client, "")]
         found += [item["Labels"] or {} for item in self.client.list_networks()]
         found += [item["Labels"] or {} for item in self.client.list_volumes()]
@@ -287,9 +280,9 @@ def _is_composed(container: Container, project: Project) -> bool:
 
 
 class LabeledUp(Up):
-    """Labels what it creates, and runs the ``pinned`` images.
+    """A variant of ``compose up`` that adds ownership labels and runs the exact image builds in ``pinned``.
 
-    Neither changes the hash of a service's settings.
+    These changes do not affect a service's configuration hash.
     """
 
     def __init__(self, resources: Resources, project: Project, pinned: Mapping[str, Image]) -> None:
@@ -299,13 +292,13 @@ class LabeledUp(Up):
         self.resource_labels = resources.labels
 
     def image_of(self, name: str) -> str:
-        """See ``Up``."""
+        """Return the pinned build of a service's image, or else its configured image."""
         image = self._project.image_of(name)
         pinned = self._pinned.get(full_name(image))
         return pinned.name if pinned else image
 
     def create_container(self, name: str, service: Service, body: Data) -> str:
-        """See ``Up``."""
+        """Create a container, and label it as owned by the project unless another replica is not."""
         replicas = self._containers(body["Labels"][labels.SERVICE])
         if all(self._resources.owns(replica.labels) for replica in replicas):
             body["Labels"] |= self.resource_labels
@@ -313,7 +306,7 @@ class LabeledUp(Up):
         return super().create_container(name, service, body)
 
     def _name_anonymous_volumes(self, body: Data) -> None:
-        """Label them with their use, so that they outlast ``--down``, as named volumes do."""
+        """Name and label a container's anonymous volumes, so that they can be reused after ``--down``."""
         host = body["HostConfig"]
         own = body["Labels"]
         for target in self._unmounted_image_volumes(body):
@@ -349,7 +342,7 @@ class LabeledUp(Up):
 
 
 def _is_anonymous(mount: Data) -> bool:
-    """Whether a mount is of a new anonymous volume, or of that of the previous container."""
+    """Return whether a mount uses an anonymous volume, either new or inherited from the previous container."""
     if mount["Type"] != "volume":
         return False
     return bool(re.fullmatch("([0-9a-f]{64})?", mount.get("Source", "")))
@@ -360,7 +353,7 @@ def _absolute(path: str) -> str:
 
 
 def require_external(client: Client, project: Project) -> None:
-    """Raise CtlError if an external network or volume is missing. No build would change that."""
+    """Raise CtlError if an external network or volume is missing."""
     sections: dict[str, ResourceKind] = {"network": "networks", "volume": "volumes"}
     commands = []
     for kind, section in sections.items():

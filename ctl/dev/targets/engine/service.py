@@ -1,15 +1,14 @@
-"""The record of a service on the engine: its status, and how far its deployment has come. Pure.
+"""Tracks the status and deployment phase of a service on the Compose engine.
 
-| phase | the service | until | and is then |
-| --- | --- | --- | --- |
-| ``NEW`` | waits for its first build | ``schedule`` | ``PENDING`` |
-| ``PENDING`` | pulls its image, and waits for its ``depends_on`` | ``begin_start`` | ``STARTING`` |
-| ``STARTING`` | has a thread that replaces outdated containers | ``finish_start`` | ``STARTED`` |
-| ``STARTED`` | is checked, and gets synced files | ``schedule`` | ``PENDING`` |
-| ``ABORTED`` | could not be pulled or started | ``schedule`` | ``PENDING`` |
+The phases are:
 
-``schedule`` applies in every phase, and ``abort`` while it is pending or starting. The old
-containers run until they are replaced.
+- ``NEW``: The service is waiting for its first build.
+- ``PENDING``: The service is waiting for an image pull or for its ``depends_on`` conditions.
+- ``STARTING``: A thread is replacing the outdated containers, which have kept running until now.
+- ``STARTED``: The containers are monitored and receive synced files.
+- ``ABORTED``: The pull or the start failed.
+
+``schedule`` moves a service from any phase to ``PENDING``. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -25,7 +24,7 @@ from knarr.ctl.projects.compose.model import Service
 
 
 class Phase(Enum):
-    """See the module's table."""
+    """The deployment phases of a service on the Compose engine."""
 
     NEW = auto()
     PENDING = auto()
@@ -36,47 +35,47 @@ class Phase(Enum):
 
 @dataclass
 class EngineService(ServiceStatus):
-    """All that the target knows of one service."""
+    """The status and deployment progress of one service on the Compose engine."""
 
     phase: Phase = Phase.NEW
     inputs: object = None
-    """What it was last deployed from."""
+    """The settings, resources and image ID of the last deployment, used to detect changes."""
     is_task: bool = False
-    """Whether it is meant to exit, so that it is never ready."""
+    """Whether the service is expected to run to completion instead of becoming ready."""
     needs_pull: bool = False
     awaits_dependency: bool = False
-    """Whether it is pending because of its ``depends_on``, and that has been reported."""
+    """Whether the service has been reported as waiting for its ``depends_on`` conditions."""
     needs_restart: bool = False
-    """Whether its next start restarts the containers even if they are up to date."""
+    """Whether the next start must restart the containers even if they are up to date."""
     has_started: bool = False
-    """Whether any start of this run has succeeded."""
+    """Whether the service has started successfully during this run of ``ctl dev``."""
     is_late: bool = False
-    """Whether it has had to wait for its first image, and has not started yet."""
+    """Whether the service's first start is delayed by an image build or pull."""
     started_without: frozenset[str] = frozenset()
-    """The services that were late when it started."""
+    """The other services that were still delayed by a build or pull when this service started."""
     lacks_service: bool = False
-    """Whether it has failed for lack of one of them, which is shown as a wait."""
+    """Whether the service failed because another service had not started yet. It is then shown as waiting."""
     inodes: Mapping[str, int] = field(default_factory=dict)
-    """Those of its mounted files when it started."""
+    """The inode number of each bind-mounted file at the time the service started."""
     inspected: Sequence[Container] = ()
     summary: object = None
-    """The IDs and states of its containers at the last check; None before the first."""
+    """The containers' IDs and states at the last check, or None if they have not been checked."""
     next_check: float = 0
     last_run_s: float = 0
-    """How long a container may have run before it crashed, if that was soon after its start."""
+    """The estimated uptime before the last crash, or 0 if no container crashed soon after starting."""
 
     @property
     def has_failed(self) -> bool:
-        """Whether it has failed, also for lack of another service."""
+        """Whether the service has failed, including failures caused by another service that had not started."""
         return self.state is State.FAILED or self.lacks_service
 
     @property
     def lacks_health_check(self) -> bool:
-        """Whether it runs, but can never become healthy."""
+        """Whether a running container has no health check, and so can never become healthy."""
         return any(container.is_running and not container.health for container in self.inspected)
 
     def meets(self, condition: str, definition: Service) -> bool:
-        """Whether it met a condition of ``depends_on`` at its last check."""
+        """Return whether the service satisfied a ``depends_on`` condition when it was last checked."""
         if self.summary is None:
             return False
         if condition in (COMPLETED, HEALTHY) and not self.inspected:
@@ -89,7 +88,7 @@ class EngineService(ServiceStatus):
         return True
 
     def reset(self) -> None:
-        """Also forget the last check."""
+        """Reset the status, and discard the results of the last container check."""
         super().reset()
         self.inspected = ()
         self.summary = None
@@ -97,7 +96,7 @@ class EngineService(ServiceStatus):
         self.last_run_s = 0
 
     def observe(self, containers: Sequence[Container]) -> None:
-        """Record its containers as they are now."""
+        """Record the current state of the service's containers."""
         restarts = {item.details["Id"]: item.details["RestartCount"] for item in containers}
         for old in self.inspected:
             has_restarted = restarts.get(old.details["Id"], 0) > old.details["RestartCount"]
@@ -106,7 +105,7 @@ class EngineService(ServiceStatus):
         self.inspected = containers
 
     def schedule(self, restarts: bool = False) -> None:
-        """Have its containers brought up to date, and restarted in any case if it ``restarts``."""
+        """Mark the service for deployment. If ``restarts`` is set, even up-to-date containers will be restarted."""
         reason = self.error if self.phase is Phase.PENDING else ""
         self.reset()
         self.wait(reason)
@@ -114,19 +113,19 @@ class EngineService(ServiceStatus):
         self.needs_restart |= restarts
 
     def wait_for_pull(self, image: str) -> None:
-        """Record that it is pending while a thread pulls its image."""
+        """Record that the service is waiting for an image pull."""
         self.wait(f"pulling {image}")
         self.awaits_dependency = False
 
     def wait_for_dependency(self, reason: str) -> bool:
-        """Record that it is pending because of its ``depends_on``. Returns whether that is new."""
+        """Record that the service is waiting for a dependency. Return False if it was already waiting."""
         is_new = not self.awaits_dependency
         self.wait(reason)
         self.awaits_dependency = True
         return is_new
 
     def begin_start(self, inodes: Mapping[str, int], late: Collection[str]) -> None:
-        """Record that a thread starts it, although the ``late`` services do not run yet."""
+        """Record that the service is being started. ``late`` lists the services still delayed by a build or pull."""
         self.phase = Phase.STARTING
         self.error = ""
         self.needs_restart = False
@@ -135,13 +134,13 @@ class EngineService(ServiceStatus):
         self.started_without = frozenset(late) - {self.name}
 
     def finish_start(self) -> None:
-        """Record that the thread has succeeded."""
+        """Record that the service's containers were started successfully."""
         self.phase = Phase.STARTED
         self.has_started = True
         self.is_late = False
 
     def abort(self) -> None:
-        """Give up until it is scheduled again."""
+        """Stop trying to start the service until it is scheduled again."""
         self.phase = Phase.ABORTED
         self.awaits_dependency = False
 

@@ -1,9 +1,7 @@
-"""The Compose engine as the target of ``ctl dev``.
+"""Deploys a ``ctl dev`` project to the Compose engine.
 
-It syncs and replaces containers as ``ctl compose watch`` does, but never makes the loop wait for a
-pull, a dependency or a container that is slow to stop. Each service goes through the phases of
-``service.py`` by itself, with at most one thread at a time. Only the loop's thread changes the
-records.
+Containers are synced and replaced as in ``ctl compose watch``. Pulls and starts run in background threads, at most one
+per service, so that a slow service does not block the edit loop. Only the loop's thread modifies the services' status.
 """
 
 import threading
@@ -41,7 +39,7 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 class _Inputs(NamedTuple):
-    """What a service is deployed from."""
+    """The inputs of a service's deployment, which are compared to detect changes."""
 
     settings: Service
     resources: Sequence[object]
@@ -49,7 +47,7 @@ class _Inputs(NamedTuple):
 
 
 class _Step(threading.Thread):
-    """Runs a function, keeps its result or error, and calls ``on_done``."""
+    """A thread that runs a function, stores the result or exception, and then calls ``on_done``."""
 
     def __init__(self, work: Callable[[], object], on_done: Callable[[], object], is_pull: bool = False) -> None:
         super().__init__(daemon=True)
@@ -72,7 +70,7 @@ class _Step(threading.Thread):
 
 
 class Engine(Containers):
-    """A ``Target``."""
+    """The deployment target that runs a project as containers on the Compose engine."""
 
     def __init__(self, context: Context, cluster: Client, resources: Resources, request: Request, loop: Loop) -> None:
         self.logs = ServiceLogs()
@@ -94,7 +92,7 @@ class Engine(Containers):
 
     @property
     def is_deployed(self) -> bool:
-        """See ``Target``."""
+        """Whether a plan has been deployed during this run."""
         return self._deployed is not None
 
     @property
@@ -116,7 +114,7 @@ class Engine(Containers):
         return plan.project
 
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
-        """See ``Target``. It only records what ``poll`` has to do."""
+        """Schedule the changed services for deployment. Later calls to ``poll`` start their containers."""
         project = self.project
         if rebuilt is None:
             self._finish_steps()
@@ -139,7 +137,7 @@ class Engine(Containers):
                 service.is_late = True
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
-        """See ``Target``."""
+        """Copy changed files into a service's containers, or defer the copy until the service starts."""
         service = self._services[name]
         step = self._steps.get(name)
         # A thread may be replacing the container that would get the files, unless it only pulls.
@@ -157,7 +155,7 @@ class Engine(Containers):
         super().sync(name, overlays, restart, hooks)
 
     def poll(self, overlays: Overlays) -> None:
-        """See ``Target``."""
+        """Check the started services, and start the pending services whose dependencies are met."""
         self._collect_steps()
         listed = self._list()
         delays = self._loop.delays()
@@ -175,11 +173,11 @@ class Engine(Containers):
         self._catch_up([container for container in listed if container.service in idle], overlays)
 
     def statuses(self) -> list[ServiceStatus]:
-        """See ``Target``."""
+        """Return the status of each selected service."""
         return [self._services[name] for name in self.project.services]
 
     def intercept_arguments(self, name: str) -> list[str]:
-        """See ``Target``."""
+        """Return the ``ctl intercept`` arguments for a service, or an empty list if it is not deployed yet."""
         service = self._services[name]
         if self._deployed is not self._plan:
             return []
@@ -189,20 +187,20 @@ class Engine(Containers):
         return [f"container/{container['name']}"]
 
     def restart(self, overlays: Overlays, names: Collection[str]) -> None:
-        """See ``Target``."""
+        """Schedule a restart of the named services."""
         for service in self._selected:
             if service.name in names:
                 report_progress(f"Restarting {service.name}")
                 self._schedule(service, restarts=True)
 
     def retry(self, names: Collection[str]) -> None:
-        """See ``Target``."""
+        """Schedule another start for each named service that has failed."""
         for service in self._selected:
             if service.name in names and service.has_failed:
                 self._schedule(service)
 
     def remove_unused_images(self) -> None:
-        """See ``Target``."""
+        """Remove old image builds that no workload or container uses."""
         # If the cluster or the engine is stopped, it is not known which images are in use.
         with suppress(errors.ApiError, CtlError):
             used = run_blocking(self._cluster.workload_images())
@@ -211,7 +209,7 @@ class Engine(Containers):
             self._loop.images.remove_pinned(used)
 
     def leave(self, overlays: Overlays) -> None:
-        """See ``Target``. No service is left between its old and its new container."""
+        """Wait for the container replacements in progress, so that no service is left half replaced."""
         self._finish_steps()
 
     def _finish_steps(self) -> None:
@@ -225,7 +223,10 @@ class Engine(Containers):
             step.is_superseded = True
 
     def _has_changed(self, service: EngineService) -> bool:
-        """Whether a deployment must visit a service, which runs a completed migration again."""
+        """Record a service's current settings and image, and return whether the service needs deploying.
+
+        Unchanged services are skipped so that a completed task, such as a migration, does not run again.
+        """
         project = self.project
         name = service.name
         resources = [project.model[kind][key] for kind, key in project.references(name)]
@@ -253,10 +254,10 @@ class Engine(Containers):
                 self._advance(service, overlays[service.name], late)
 
     def _restart_if_needed(self, service: EngineService, late: set[str]) -> None:
-        """Restart a service if a mounted file was replaced, or if it failed for lack of another.
+        """Restart a service if a bind-mounted file was replaced, or if it failed before another service had started.
 
-        An editor replaces a file, and a mount keeps the old one. nginx exits if a backend does not
-        exist yet.
+        A bind mount keeps showing the old file after an editor replaces it. Servers such as nginx exit if a backend
+        does not exist yet.
         """
         inodes = _mounted_inodes(self.project.services[service.name])
         arrived = service.started_without - late
@@ -300,9 +301,9 @@ class Engine(Containers):
         service.wait_for_pull(project.image_of(service.name))
 
     def _find_wait(self, service: Service) -> str:
-        """What a service waits for; empty if it can start.
+        """Describe a service's unmet dependencies, or return an empty string if the service can start.
 
-        Raises CtlError if it would wait forever.
+        Raises CtlError if a condition can never be met.
         """
         unmet = []
         for name, use in service.get("depends_on", {}).items():
