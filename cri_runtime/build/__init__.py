@@ -1,1 +1,1 @@
-"""Build an image from a Dockerfile and a context: parse, interpret and plan (all pure), then execute."""
+"""Build an image from a Dockerfile and a build context."""

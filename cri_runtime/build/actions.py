@@ -46,7 +46,7 @@ _LAST_LINES = 10
 _LAYER = "files"
 """Part of the cache keys. Change it whenever a new version would write another layer for the same items."""
 _SELECTION = "selection"
-"""Part of the keys of kept fingerprints. Change it whenever a new version would plan other items for the same COPY."""
+"""Part of the keys of cached COPY checksums. Change it if a new version selects different files for the same COPY."""
 _FILES_NOTED_MAX = 2000
 
 T = TypeVar("T")
@@ -57,11 +57,11 @@ class Step(Protocol):
 
     @property
     def text(self) -> str:
-        """The instruction."""
+        """The text of the Dockerfile instruction."""
 
     @property
     def place(self) -> str:
-        """Identifies the step's position in the Dockerfile. It is the same in the next build."""
+        """An identifier of the step's position in the Dockerfile, which stays the same between builds."""
 
     def report_status(self, status: str, text: str, **more: object) -> None:
         """Report a status of this step."""
@@ -120,15 +120,14 @@ class ActionExecutor:
             return await self._layer_of(step, items, diff_ids, action.linked, key)
 
     async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
-        """The files of a stage or image."""
         return self._open(opened, await self._source_chain(name, line))
 
     async def _layer_of(
         self, step: Step, items: Items, diff_ids: Sequence[Digest], linked: bool = False, context_key: str = ""
     ) -> Record:
-        """Write a layer with these items, or take it from the cache. A ``linked`` layer can be used on any stage.
+        """Write a layer that contains ``items``, or reuse a cached layer.
 
-        ``context_key``: see :meth:`_fingerprint`.
+        If ``linked`` is true (``COPY --link``), the cache key does not depend on the layers below.
         """
         if (epoch := self._epoch) is not None:
             items = items.changed(lambda i: replace(i, mtime_ns=min(i.mtime_ns, epoch * 10**9)))
@@ -143,9 +142,9 @@ class ActionExecutor:
         return record
 
     async def _fingerprint(self, context_key: str, compute: Callable[[], T]) -> T:
-        """Compute a fingerprint, or take it from a kept context that has not changed.
+        """Compute a checksum of files, or reuse the stored checksum if the build context has not changed.
 
-        ``context_key`` identifies all of its inputs but the context. It is empty if they cannot be identified.
+        ``context_key`` must identify all inputs other than the build context. An empty key disables the reuse.
         """
         if (kept := self._tools.cached_context) and context_key:
             # The context must stay locked until the thread has stored its result.
@@ -242,7 +241,10 @@ class ActionExecutor:
         return replace(bound, kept=directory), f"cache {mount.id} {mark}"
 
     async def _agent(self, used: AsyncExitStack, mount: RunMount, line: int) -> list[MountSource]:
-        """The mount of a socket to the user's ssh agent; empty if there is no agent and the mount permits that."""
+        """Forward the user's SSH agent, and return the mount for its socket.
+
+        Return [] if an optional agent is missing.
+        """
         agent = self._request.agents.get(mount.id)
         if agent is None:
             if mount.required:
@@ -348,7 +350,7 @@ class ActionExecutor:
         return Record(self._now, layer.descriptor, layer.diff_id, chain_ids([*diff_ids, layer.diff_id])[-1])
 
     def _lookup_cache(self, step: Step, key: str, parts: Mapping[str, str]) -> Record | None:
-        """The cache's record, if the cache may be used and the layer is in the store. Report a miss with its reason."""
+        """Return the cached result of a step. On a cache miss, report the reason and return None."""
         before = self._tools.cache.note(step.place, _hash_inputs(parts))
         record = self._tools.cache.get(key) if self._request.use_cache else None
         if record is None or (record.layer is not None and record.layer.digest not in self._store.blobs):

@@ -18,14 +18,14 @@ from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.linux.trees import remove_tree
 
 IMPLIED_NS = 1_234_567 * 10**9
-"""Marks directories for which the archive has no entry: a time in 1970 that no real file has."""
+"""A sentinel modification time (in 1970) for directories that have no entry of their own in the archive."""
 
 
 def unpack_archive(item: Item, scratch: Path, opened: ExitStack, stage: Stack, target: Rel) -> Tree | None:
-    """Unpack an archive into ``scratch``, with each file at its path in the image. None if the item is not an archive.
+    """Unpack an archive into ``scratch`` and return the tree, or return None if the item is not an archive.
 
-    ``target`` is the directory of the image to unpack to. The tree is removed when ``opened`` closes. Blocks. Raises
-    UnsafeLayer, OSError.
+    ``target`` is the destination directory in the image. The tree is removed when ``opened`` closes. Does blocking I/O.
+    Raises UnsafeLayer, OSError.
     """
     if not _is_archive(item):
         return None

@@ -46,9 +46,9 @@ class CopyFlags(NamedTuple):
     """The flags of an instruction, which apply to everything that it adds."""
 
     owner: tuple[int, int] | None
-    """``--chown``; for WORKDIR the image's user."""
+    """The UID and GID from ``--chown``. For WORKDIR, these are the IDs of the image's user."""
     mode: str | None
-    """``--chmod``."""
+    """The value of the ``--chmod`` flag, if given."""
     now_ns: int
 
 
@@ -101,9 +101,9 @@ _SCRATCH_MODE = 0o755
 def attributes(
     part: EntryRole, flags: CopyFlags, source: Attributes, existing: Attributes | None, is_dir: bool
 ) -> Attributes:
-    """The attributes of an entry. ``existing``: those of a directory already at its path, returned if unchanged.
+    """Return the owner, mode and modification time of a file or directory that is added to the image.
 
-    A symbolic ``--chmod`` such as ``u+x`` changes the mode of a source, so it does not affect directories without one.
+    If a directory already exists at the destination, ``existing`` holds that directory's attributes.
     """
     rule = TABLE[part]
     if existing is not None and rule.existing is not Existing.TAKES_ALL:
@@ -115,6 +115,7 @@ def attributes(
     if rule.chmod and flags.mode is not None:
         if not rule.from_scratch:
             mode = change_mode(flags.mode, mode, is_dir)
+        # A symbolic mode such as u+x modifies the source's mode, so it does not apply to a directory without a source.
         elif (octal := octal_mode(flags.mode)) is not None:
             mode = octal & _SCRATCH_MODE  # dockerd creates the directory with a umask of 022
     return Attributes(uid, gid, mode, flags.now_ns if rule.now else source.mtime_ns)

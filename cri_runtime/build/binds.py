@@ -20,11 +20,10 @@ MOUNTS = "mounts"
 
 
 def make_binds(mounts: Sequence[MountSource], home: Path, state: Path) -> list[Mount]:
-    """Create the sources of the mounts, and return the rows for ``mounts`` in the shim's document. Blocks.
+    """Create the sources of a RUN command's mounts, and return the bind mounts for the container.
 
-    Files that the command writes are below ``home``. Secrets are below ``state``, whose file system is usually in
-    memory. That may be mounted noexec, so an executable file, which may be a secret too, gets a tmpfs of its own.
-    Raises OSError.
+    Writable files are stored under ``home``. Secrets are stored under ``state``, which is usually in memory. Does
+    blocking I/O. Raises OSError.
     """
     rows: list[Mount] = []
     for number, bound in enumerate(mounts):
@@ -48,6 +47,7 @@ def _source(bound: MountSource, on_disk: Path, directory: Path) -> Path:
     (_private_directory(directory) / "merged").mkdir()
     merged = str(directory / "merged")
     if bound.content is not None:
+        # The state directory may be mounted noexec, so an executable file gets its own tmpfs.
         mount("tmpfs", merged, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700")
         return _file(bound, directory / "merged" / "file")
     if bound.tmpfs_bytes is None:

@@ -30,7 +30,7 @@ from knarr.storage.files import make_directory, replace_file, sync_directory
 
 @dataclass(frozen=True)
 class Record:
-    """The result of a step: its creation time (RFC 3339), and its layer on top of a chain, if it created one."""
+    """The cached result of a build step: its creation time (RFC 3339) and the layer that it created, if any."""
 
     created: str
     layer: Descriptor | None = None
@@ -39,14 +39,14 @@ class Record:
 
 
 class BuildCache:
-    """The records below one directory. They are durable, except for the notes that explain a cache miss."""
+    """Stores the results of build steps durably, as files in one directory."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._notes = root / "notes"
         make_directory(self._notes, 0o700)
         self._parsed: dict[tuple[str, int, int], Record] = {}
-        """What :meth:`records` has read last, by the name, inode and modification time of each file."""
+        """A cache of the parsed record files, keyed by file name, inode and modification time."""
         self.additions = 0
         """How many records this process has stored."""
 
@@ -56,7 +56,7 @@ class BuildCache:
         return Digest.of(dump(parts)).hex
 
     def get(self, key: str) -> Record | None:
-        """The record of a key; None if there is none or it cannot be read."""
+        """Return the record for a key, or None if the record is missing or unreadable."""
         try:
             body = json.loads((self._root / key).read_bytes())
             if "layer" not in body:
@@ -75,7 +75,7 @@ class BuildCache:
         self.additions += 1
 
     def note(self, step_id: str, parts: Mapping[str, str]) -> dict[str, str]:
-        """Store the inputs of a step, and return its inputs in the previous build; empty if unknown."""
+        """Store a step's inputs, and return its inputs from the previous build (an empty dict if they are unknown)."""
         path = self._notes / Digest.of(step_id.encode()).hex
         try:
             before = json.loads(path.read_bytes())
@@ -91,7 +91,7 @@ class BuildCache:
             os.utime(self._root / key)
 
     def records(self) -> Iterator[tuple[str, Record, float]]:
-        """Each key, its record, and when a build used it last, in seconds since the epoch."""
+        """Iterate over the cache as (key, record, Unix time of last use)."""
         parsed = {}
         with suppress(FileNotFoundError), os.scandir(self._root) as files:
             for file in (file for file in files if file.name[0] in "0123456789abcdef"):
@@ -105,7 +105,7 @@ class BuildCache:
         return ((key, record, used_ns / 1e9) for (key, _, used_ns), record in parsed.items())
 
     def digests(self) -> Iterator[Digest]:
-        """Blobs and chain ids that records refer to."""
+        """Yield the blob digests and chain IDs of all cached layers."""
         for _, record, _ in self.records():
             if record.layer is not None and record.chain_id is not None:
                 yield from (record.layer.digest, record.chain_id)
@@ -138,9 +138,10 @@ class CacheMounts:
 
     @asynccontextmanager
     async def use(self, mount: RunMount) -> AsyncIterator[Path]:
-        """Provide the directory of a mount during the block.
+        """Yield the host directory for a cache mount.
 
-        ``locked``: wait until no other build uses it. ``private``: use a separate directory if another build uses it.
+        If another build is using the directory, ``sharing=locked`` waits, and ``sharing=private`` uses a separate
+        directory.
         """
         async with AsyncExitStack() as stack:
             name = mount.cache_id
@@ -173,7 +174,7 @@ class CacheMounts:
         return path
 
     def sizes(self) -> list[tuple[str, int, float]]:
-        """The name of each directory, its bytes, and when a build used it last, in seconds since the epoch. Blocks."""
+        """Return (name, size in bytes, Unix time of last use) for each cache directory. Does blocking I/O."""
         rows = []
         for path in self._root.iterdir():
             with suppress(FileNotFoundError):  # it has just been removed
@@ -184,7 +185,10 @@ class CacheMounts:
         return rows
 
     def clear(self, among: Collection[str] = ()) -> int:
-        """Remove the directories that no build uses, or those of them in ``among``. Return the bytes freed. Blocks."""
+        """Remove unused cache directories, and return the number of bytes freed.
+
+        If ``among`` is not empty, only directories with those names are removed. Does blocking I/O.
+        """
         freed = 0
         for path in [*self._root.iterdir()]:
             if not self._used[path.name] and (not among or path.name in among):

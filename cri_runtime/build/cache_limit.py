@@ -18,13 +18,13 @@ log = logging.getLogger(__name__)
 
 DEFAULT_BYTES = 10 << 30
 ENTRIES_MAX = 2000
-"""Each build and each removal of an image visits all entries, and a million small ones would fit into the size."""
+"""The maximum number of cache entries. The count is limited because builds and image removals scan all entries."""
 _RECORD_BYTES = 4096
 """The disk space of a record's file."""
 
 
 class Entry(NamedTuple):
-    """A record, cache mount or context. Entries sort by their last use, in seconds since the epoch."""
+    """An item in the build cache that can be evicted. Entries sort by the time of their last use."""
 
     used_s: float
     name: str
@@ -32,9 +32,9 @@ class Entry(NamedTuple):
 
 
 def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
-    """The names of the least recently used entries to evict so that the rest fits into the limits. Pure.
+    """Return the names of the least recently used entries to evict, so that the cache fits within its limits.
 
-    An entry that alone exceeds the limit is removed without displacing the older ones.
+    An entry that is larger than ``bytes_max`` is always evicted, and does not cause older entries to be evicted.
     """
     total = 0
     names = set[str]()
@@ -47,7 +47,7 @@ def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
 
 
 class CacheLimit:
-    """Applies ``bytes_max``, which is 0 for no limit, to the build cache of one store."""
+    """Limits the size of the build cache to ``bytes_max``. A value of 0 means no limit."""
 
     def __init__(
         self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, contexts: ContextCache, bytes_max: int
@@ -61,7 +61,7 @@ class CacheLimit:
         self._checked: tuple[int, int, int] | None = None
 
     async def after_build(self) -> None:
-        """As :meth:`enforce`, unless the cache has not grown since the last call."""
+        """Enforce the size limit if the cache may have grown since the last call."""
         if (growth := (self._cache.additions, self._mounts.uses, self._contexts.updated_ns)) != self._checked:
             self._checked = growth
             await self.enforce()

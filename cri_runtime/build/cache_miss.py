@@ -9,11 +9,11 @@ _NAMED_MAX = 3
 
 
 def explain_miss(before: Mapping[str, str], now: Mapping[str, str], use_cache: bool = True) -> str:
-    """The reason, as a text for users.
+    """Return a message that explains why a build step missed the cache.
 
-    ``before`` and ``now`` are the step's inputs in the last build and in this one. Their keys are ``below`` (the layers
-    below the step), ``instruction``, ``file PATH``, and for a command also ``command``, ``variable NAME``, ``user``,
-    ``directory``, ``network`` and ``mount PATH``.
+    ``before`` and ``now`` are the step's inputs in the previous build and the current build. Their keys are ``below``
+    (the parent layers), ``instruction`` and ``file PATH``. RUN steps also have ``command``, ``variable NAME``,
+    ``user``, ``directory``, ``network`` and ``mount PATH``.
     """
     if not use_cache:
         return "the cache was disabled"

@@ -51,7 +51,7 @@ class NewImage:
 
     @property
     def names(self) -> list[str]:
-        """The full name, if there is a tag. Raises InvalidReference."""
+        """A list with the normalized image name, or an empty list if there is no tag. Raises InvalidReference."""
         return [str(normalize(self.tag))] if self.tag else []
 
 
@@ -88,7 +88,7 @@ async def import_archive(store: ImageStore, archive: Path, platform: Platform, n
 
 
 def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
-    """Pure: the config after ``changes``. One change may have several lines. Raises ImageInputError."""
+    """Apply the Dockerfile instructions in ``changes`` to an image config. Raises ImageInputError."""
     state = StageState(config, {}, {}, variables={"PATH": DEFAULT_PATH, **config.environment})
     for line in (line for change in changes for line in change.replace("\\\n", "").splitlines() if line.strip()):
         if (word := line.split()[0].upper()) not in CHANGES:

@@ -33,13 +33,13 @@ from knarr.storage.files import make_directory, replace_file
 
 FORMAT = 1
 CONTEXT_LIMITS = Limits(free_bytes=1 << 42)
-"""The limits for unpacking a context. It has the user's own files, so only the disk limits its size."""
+"""The limits for unpacking a build context. They are very high, because the files are the user's own."""
 
 T = TypeVar("T")
 
 
 class CachedContext:
-    """A locked context. :meth:`close` releases the lock. The methods block, and raise OSError."""
+    """A cached build context, locked until :meth:`close` is called. Methods do blocking I/O and may raise OSError."""
 
     def __init__(self, path: Path, operation: int) -> None:
         """Lock ``path``. Raises BlockingIOError if it is in use, and FileNotFoundError if it has been removed."""
@@ -62,7 +62,7 @@ class CachedContext:
             self._fd = -1
 
     def listing(self) -> bytes | None:
-        """The listing of the last update; None if the context is new or incomplete."""
+        """Return the file list that the last update stored, or None if the context is new or incomplete."""
         state = _read_json(self._path / "state.json") or {}
         if (state.get("format"), state.get("boot_id")) != (FORMAT, boot_id()):
             return None
@@ -70,7 +70,10 @@ class CachedContext:
 
     @contextmanager
     def updating(self, listing: bytes, size_bytes: int, from_scratch: bool) -> Iterator[None]:
-        """The block changes ``files`` to match ``listing``. ``from_scratch``: it begins with an empty directory."""
+        """Mark the context as incomplete while the caller updates its files, and then store the new file list.
+
+        If ``from_scratch`` is true, the existing files are removed first.
+        """
         (self._path / "state.json").unlink(missing_ok=True)
         for directory in (self._path / "fingerprints", *([self.files] if from_scratch else [])):
             remove_tree(directory)
@@ -84,12 +87,12 @@ class CachedContext:
             os.utime(self._path.parent)
 
     def share(self) -> None:
-        """Let builds read the context, and mark it as used. It still cannot be updated or removed."""
+        """Downgrade to a shared lock so that builds can read the context, and update its last-used time."""
         fcntl.flock(self._fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
         os.utime(self._fd)
 
     def remember(self, key: str, compute: Callable[[], T]) -> T:
-        """Return ``compute()``, or its JSON from an earlier call with this key if no file has changed since."""
+        """Return ``compute()``, caching the result as JSON under ``key`` until the context's files change."""
         path = self._path / "fingerprints" / key
         result: T | None = _read_json(path)
         if result is None:
@@ -99,7 +102,7 @@ class CachedContext:
 
 
 class ContextCache:
-    """The contexts below ``root``. The methods block, and raise OSError."""
+    """The build contexts that are cached under ``root``. Methods do blocking I/O and may raise OSError."""
 
     def __init__(self, root: Path) -> None:
         make_directory(root, 0o700)
@@ -129,7 +132,7 @@ class ContextCache:
         raise BuildError(0, f"the build context {name} is not available: start the build again")
 
     def sizes(self) -> list[tuple[str, int, float]]:
-        """The name of each context, its bytes, and when a build used it last, in seconds since the epoch."""
+        """Return (name, size in bytes, Unix time of last use) for each cached context."""
         rows = []
         for path in self.root.iterdir():
             with suppress(FileNotFoundError):  # it has just been removed
@@ -137,7 +140,10 @@ class ContextCache:
         return rows
 
     def clear(self, among: Collection[str] = ()) -> int:
-        """Remove the contexts that no build uses, or those of them in ``among``. Return the bytes freed."""
+        """Remove unused contexts, and return the number of bytes freed.
+
+        If ``among`` is not empty, only contexts with those names are removed.
+        """
         freed = 0
         for path in [*self.root.iterdir()]:
             if not among or path.name in among:

@@ -37,11 +37,11 @@ class Source:
     keeps_owner: bool
     """Whether files keep their owner. Otherwise they are owned by root."""
     mode: int | None = None
-    """The mode of all files; None: their own."""
+    """The mode to give all copied files, or None to keep their modes."""
     mtime_ns: int | None = None
-    """The modification time of everything; None: its own."""
+    """The modification time to give all copied entries, or None to keep their times."""
     is_repository: bool = False
-    """Whether this is a git repository, whose directory is copied like any other if it becomes the target."""
+    """Whether the source is a git repository."""
 
     def attributes(self, entry: StackEntry) -> Attributes:
         """The attributes of a file in this source, before flags such as ``--chown`` apply."""
@@ -52,7 +52,7 @@ class Source:
 
 
 Unpack = Callable[[Item, Rel], Stack | None]
-"""Unpacks a file to a directory of the image, and returns the new files. It returns None if the file is no archive."""
+"""A callback that unpacks a file into an image directory. It returns the new files, or None for a non-archive."""
 _NO_ATTRIBUTES = Attributes(0, 0, 0, 0)
 _OWN = Source(Stack(()), "", keeps_owner=True)
 
@@ -167,12 +167,12 @@ class _Match:
 
     name: str
     named: Rel
-    """Its path as written or found by the glob, without following links."""
+    """The path as written in the Dockerfile or found by the glob, with symlinks unresolved."""
     place: Rel
-    """Its canonical path."""
+    """The path with symlinks resolved."""
     entry: StackEntry
     pivot: int
-    """How many components of ``named`` are before ``/./``."""
+    """The number of leading path components that ``COPY --parents`` drops because they precede ``/./``."""
 
 
 def _pivot(text: str) -> int:
@@ -181,7 +181,7 @@ def _pivot(text: str) -> int:
 
 
 class _SourceReader:
-    """Finds the files of one source, and creates their items."""
+    """Finds the files to copy from one COPY source, and creates their layer entries."""
 
     def __init__(self, plan: CopyPlan, source: Source) -> None:
         self._action = plan.action
@@ -201,11 +201,12 @@ class _SourceReader:
         return self._item(EntryRole.COPIED, self._base, match.place, match.entry)
 
     def stream(self, group: int, match: _Match, file_target: Rel) -> Iterator[Item]:
-        """Yield the items of a match. Each match has its own ``group``, so its files are not linked to another's."""
+        """Yield the layer entries for a matched source path. Hard links are preserved only within one ``group``."""
         if self._action.parents:
             items = self._with_parents(match)
         elif match.entry.is_dir:
             is_created = not self._action.target.endswith("/") and self._stage.lookup(self._base) is None
+            # If the copy creates the target, a repository's root directory is copied like any other directory.
             role = EntryRole.COPIED if self._source.is_repository and is_created else EntryRole.TARGET
             items = self._directory(match, self._base, role)
         else:
@@ -233,7 +234,7 @@ class _SourceReader:
                 raise StepFailed(self._action.line, f'"{text}" is not in {self._source.title}{self._hint(text)}')
 
     def _check_links_in_root(self) -> None:
-        """With --exclude, BuildKit follows the links in the root directory when it computes its cache key."""
+        """Warn about broken symlinks in the source's root directory, which BuildKit follows if --exclude is used."""
         stack = self._source.stack
         for name in stack.listdir(()):
             if not self._is_excluded((name,)) and stack.lookup(stack.resolve((name,), follow_last=True)) is None:
@@ -247,9 +248,9 @@ class _SourceReader:
         return bool(path) and self._excluded.excludes("/".join(path))
 
     def _excludable(self, match: _Match) -> Rel:
-        """The path of a match as --exclude sees it.
+        """Return the path prefix to use when matching ``--exclude`` patterns.
 
-        Patterns are relative to the copied directory, but with --parents they include the path that it keeps.
+        Patterns are normally relative to the copied directory. With ``--parents``, they include the parent directories.
         """
         return match.named[match.pivot :] if self._action.parents else ()
 
@@ -352,7 +353,7 @@ class _SourceReader:
             yield Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
 
     def _item(self, part: EntryRole, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Item:
-        """The item for a new file or directory, or for a file that replaces another."""
+        """Create the layer entry for a new file or directory, or for a file that replaces another file."""
         attrs = self._source.attributes(entry)
         if part is EntryRole.TARGET:
             return _new_directory(self._stage, self._flags, target, part, attrs)
@@ -362,7 +363,7 @@ class _SourceReader:
 
 
 def plan_directory(target: str, stage: Stack, flags: CopyFlags) -> list[Item]:
-    """The directories that WORKDIR must create, with the owner in ``flags``; empty if all exist. Raises UnsafeLayer."""
+    """Return layer entries for the missing directories in the path ``target``. Raises UnsafeLayer."""
     place = stage.resolve(split(target), follow_last=True)
     items = []
     for depth in range(1, len(place) + 1):

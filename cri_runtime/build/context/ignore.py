@@ -1,8 +1,10 @@
-"""``.dockerignore``: decides which files of a directory are not in the build context. Pure.
+"""Decide which files a ``.dockerignore`` file excludes from the build context.
 
-Source: the Dockerfile reference, ".dockerignore file". Patterns are those of Go's ``filepath.Match`` with ``**``. The
-last match wins, ``!`` re-includes files, and a directory stands for all files below it. As in Docker, that applies
-only to a pattern that changed the directory's own verdict: after ``**/*.md``, ``!docs`` includes nothing.
+Patterns use the syntax of Go's ``filepath.Match``, plus ``**``. The last match wins, and ``!`` re-includes files. As in
+Docker, a pattern that matches a directory applies to the files inside only if the pattern changed whether the directory
+itself is excluded. For example, ``!docs`` after ``**/*.md`` re-includes nothing.
+
+Source: the Dockerfile reference, ".dockerignore file". This module is pure (it does no I/O).
 """
 
 import posixpath
@@ -16,11 +18,11 @@ from knarr.formats.text import decode_text
 DOCKERIGNORE = ".dockerignore"
 _CHAR = r"(?:\\.|[^\\\]-])"
 _PART = re.compile(rf"\*\*/?|\[\^?+(?:{_CHAR}(?:-{_CHAR})?)++\]|\\.|.", re.DOTALL)
-"""One part of a pattern: ``**``, a class of characters, an escaped character, or any other."""
+"""Matches one token of a pattern: ``**``, a character class, an escaped character or a plain character."""
 
 
 class IgnoreError(ValueError):
-    """A line is not a valid pattern; the message has its number."""
+    """A line of ``.dockerignore`` is not a valid pattern. The message includes the line number."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +33,7 @@ class _Rule:
 
 
 class Ignore:
-    """The rules of one file."""
+    """The parsed rules of a ``.dockerignore`` file."""
 
     def __init__(self, lines: Iterable[str] = ()) -> None:
         """Read the file's lines. Raises IgnoreError."""
@@ -39,7 +41,7 @@ class Ignore:
 
     @classmethod
     def read(cls, content: bytes, name: object = DOCKERIGNORE) -> "Ignore":
-        """Read the file's content. Raises BuildError, which begins with ``name``."""
+        """Parse a ``.dockerignore`` file. Raises BuildError, with ``name`` as the file name in the message."""
         try:
             return cls(decode_text(content).split("\n"))
         except (UnicodeDecodeError, IgnoreError) as err:
@@ -109,7 +111,7 @@ def _may_be_below(pattern: Sequence[str], names: Sequence[str]) -> bool:
 
 
 def _compile(pattern: str) -> re.Pattern[str]:
-    """Raises re.error."""
+    """Compile an ignore pattern to a regular expression. Raises re.error."""
     if re.fullmatch(r"\*\*[^/*?\[\]\\][^*?\[\]\\]*", pattern):  # such as **.md: every path with this suffix
         return re.compile(".*" + re.escape(pattern[2:]), re.DOTALL)
     return re.compile(_PART.sub(_translate, pattern), re.DOTALL)

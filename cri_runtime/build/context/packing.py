@@ -20,13 +20,15 @@ HEAD_BYTES = _TAR_MAGIC_AT + 5
 
 
 def is_archive(head: bytes) -> bool:
-    """Whether a file that begins with these ``HEAD_BYTES`` is a tar archive, plain or compressed."""
+    """Return whether ``head``, the first bytes of a file, looks like a plain or compressed tar archive."""
     return head[_TAR_MAGIC_AT:HEAD_BYTES] == b"ustar" or head.startswith(_COMPRESSED)
 
 
 def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
-    """The directory as a tar stream in chunks: sorted, owned by root, of any depth. Raises BuildError, which names
-    an unreadable file."""
+    """Yield a tar archive of the directory in chunks. Entries are sorted and owned by root.
+
+    Raises BuildError if a file cannot be read.
+    """
     pending = [""]
     links: dict[tuple[int, int], str] = {}
     try:
@@ -61,8 +63,10 @@ def coalesce(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
-    """The tar entry of a file, directory or symbolic link. ``links`` maps each file with several hard links to the name
-    under which it was sent first."""
+    """Yield the tar entry of a file, directory or symbolic link.
+
+    ``links`` detects hard links, by mapping (device, inode) to the first name under which a file was sent.
+    """
     st = dir_entry.stat(follow_symlinks=False)
     entry = tarfile.TarInfo(name)
     entry.mode = stat.S_IMODE(st.st_mode)
@@ -87,7 +91,7 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
 
 
 def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
-    """A file, with exactly the size in its header even if it changes meanwhile. A small file is one piece."""
+    """Yield a regular file's tar header and content. Data that is appended during the read is left out."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         left = entry.size = os.fstat(fd).st_size

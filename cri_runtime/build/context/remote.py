@@ -27,8 +27,10 @@ def is_url(context: str) -> bool:
 
 
 def clone(context: str, opened: ExitStack) -> Path:
-    """Clone a repository; returns the directory that the context names, valid until ``opened`` closes. Raises
-    BuildError."""
+    """Clone a git URL, and return the directory to use as the build context.
+
+    The clone is deleted when ``opened`` closes. Raises BuildError.
+    """
     import asyncio
 
     from knarr.cri_runtime.build.git import clone as fetch
