@@ -34,12 +34,12 @@ _REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
 MOUNT_POINTS: frozenset[Rel] = frozenset(
     {("dev",), ("proc",), ("sys",), ("etc", "hostname"), ("etc", "hosts"), ("etc", "resolv.conf")}
 )
-"""Mount points that the runtime creates. They are not changes of the process."""
+"""Mount points that the runtime creates in every container, and that are left out of the layer."""
 
 
 @dataclass(frozen=True)
 class Change:
-    """One entry of the layer. ``source`` is the file in the upper directory with its content."""
+    """A tar entry of the new layer. ``source`` is the path of its content in the overlay's upper directory."""
 
     entry: tarfile.TarInfo
     source: Rel | None = None
@@ -53,7 +53,10 @@ def layer_of(
     mtime_max: int | None = None,
     swap: IdSwap = NO_SWAP,
 ) -> WrittenLayer | None:
-    """:func:`write_changes` for directories, ``lower`` topmost first, into a new blob."""
+    """Store the changes in an overlay's upper directory as a layer blob. Return None if nothing changed.
+
+    ``lower`` lists the overlay's lower directories, topmost first.
+    """
     with ExitStack() as opened, LayerWriter(blobs) as writer:
         stack = Stack([opened.enter_context(Tree(path)) for path in lower])
         mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
@@ -68,14 +71,14 @@ def write_changes(
     mounted: Iterable[Rel] = (),
     swap: IdSwap = NO_SWAP,
 ) -> WrittenLayer | None:
-    """Write the layer of an upper directory; None if nothing changed. Blocks.
+    """Write an overlay's upper directory as a layer, or return None if nothing changed. Does blocking I/O.
 
     Args:
-        mtime_max: the latest modification time, in seconds, so that the same command gives the same layer.
-        mounted: paths of additional mounts. Empty mount points that were created for them are not changes.
-        swap: translates the owners in ``upper`` to the image's.
+        mtime_max: A Unix time to which later modification times are clamped, for reproducible builds.
+        mounted: The paths of additional mounts, whose empty mount points are left out of the layer.
+        swap: Maps the file owners in ``upper`` to the owners in the image.
 
-    Raises UnsafeLayer for a directory that overlayfs has renamed without copying, which a layer cannot express.
+    Raises UnsafeLayer if overlayfs renamed a directory without copying it, because a layer cannot represent that.
     """
     count = 0
     for change in _Differ(upper, lower, mounted, swap).changes():

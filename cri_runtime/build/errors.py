@@ -14,7 +14,7 @@ from knarr.cri_runtime.images.errors import ImageInputError
 
 
 class BuildError(ImageInputError):
-    """A build failed at ``line`` of the Dockerfile (1-based; 0: no particular line)."""
+    """A build failed. ``line`` is the 1-based Dockerfile line, or 0 if no particular line is at fault."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(f"Dockerfile:{line}: {message}" if line else message)

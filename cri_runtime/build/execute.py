@@ -37,19 +37,19 @@ from knarr.linux.trees import remove_tree
 _MTIME_MAX = 10**11  # the year 5138; Python's dates end in 9999
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]
-"""Pulls an image from a registry, with the given login or the runtime's own."""
+"""A function that pulls an image, using the given credentials or else the runtime's configured credentials."""
 
 
 class Builder:
     """Builds images into a store."""
 
     def __init__(self, store: ImageStore, fetch: Fetch, session: Session | None = None) -> None:
-        """``session`` downloads URLs for ADD; without it they are refused."""
+        """Create a builder. Without an HTTP ``session``, ADD cannot download URLs."""
         self._store = store
         self._fetch = fetch
         self._session = session
         self.runner: Runner | None = None
-        """Runs the commands of RUN; None: RUN is not supported."""
+        """The runner for RUN instructions, or None if RUN is not supported."""
         self.cache = BuildCache(store.root / "build-cache")
         self.cache_mounts = CacheMounts(store.root / "build-mounts")
         self.contexts = ContextCache(store.root / "build-contexts")
@@ -121,10 +121,7 @@ class Builder:
 
     @asynccontextmanager
     async def _open_context(self, request: BuildRequest) -> AsyncIterator[tuple[Tree, CachedContext | None]]:
-        """Open a kept context. Otherwise unpack the context for the duration of the build, and remove it at the end.
-
-        After a success the removal continues in the background.
-        """
+        """Open the request's cached build context, or unpack its tar file into a temporary directory."""
         if request.cached_context:
             with closing(self.contexts.open(request.cached_context)) as kept, Tree(kept.files) as tree:
                 yield tree, kept
@@ -142,10 +139,10 @@ class Builder:
     async def _base(
         self, logins: Mapping[str, Auth], is_strict: bool, reference: str, platform: Platform, pull: bool
     ) -> Image:
-        """The image of a FROM: from the store if it fits the platform, else from its registry.
+        """Return the base image for a FROM instruction, pulling it if necessary.
 
-        If the registry fails, use the store's image even if it is for another platform, unless ``is_strict``: an index
-        must not list one platform's binaries under another platform.
+        If the pull fails, a local image for a different platform is used, unless ``pull`` or ``is_strict`` is set.
+        Multi-platform builds set ``is_strict``, so that their index never lists an image under the wrong platform.
         """
         local = self._find_local(reference)
         fits = local is not None and (not local.config.architecture or local.config.platform.fits(platform))
@@ -180,7 +177,10 @@ class Builder:
             return None
 
     async def download(self, url: str, checksum: str = "") -> Download:
-        """Download a URL into a blob, which the caller holds. Raises BuildError, ContentMismatch, OSError."""
+        """Download a URL into a blob, which the caller must protect from garbage collection.
+
+        Raises BuildError, ContentMismatch, OSError.
+        """
         if self._session is None:
             raise BuildError(0, f"{url}: this runtime does not support downloads")
         downloaded = await download(self._session, self._store, url, checksum)
@@ -195,7 +195,7 @@ class Builder:
 
 
 def login_for(image: Reference, logins: Mapping[str, Auth]) -> Auth | None:
-    """The login for the longest prefix of an image's name: that of ``quay.io/team`` before that of ``quay.io``."""
+    """Return the most specific credentials for an image. For example, ``quay.io/team`` wins over ``quay.io``."""
     prefixes = [place for place in logins if f"{image.name}/".startswith(f"{place}/")]
     return logins[max(prefixes, key=len)] if prefixes else None
 

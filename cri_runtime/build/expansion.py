@@ -46,12 +46,13 @@ def split_words(text: str, escape: str = "\\") -> list[str]:
 
 
 def has_open_quote(text: str, escape: str = "\\") -> bool:
-    """Whether the text ends inside quotes. A word that is appended to such a text is no word of its own."""
+    """Return whether the text ends inside an unclosed quote."""
+    # A word that is appended inside quotes does not become a separate word.
     return split_words(f"{text}  end", escape)[-1] != "end"
 
 
 class _Expander:
-    """One pass over a word. ``_at`` is the next character."""
+    """Expands the variables, quotes and escapes in a word, in a single pass."""
 
     def __init__(self, text: str, variables: Mapping[str, str], escape: str, quotes: bool = True) -> None:
         self._text = text
@@ -68,7 +69,10 @@ class _Expander:
             raise WordError("variables are nested too deeply") from None
 
     def _read_operand(self, stop: str, keeps_escapes: bool) -> str:
-        """Read the word after a modifier. A pattern keeps its escapes, because they also apply to wildcards."""
+        """Read the operand in an expression such as ``${name:-operand}`` or ``${name#operand}``.
+
+        Patterns need ``keeps_escapes``, so that escaped wildcards stay literal.
+        """
         outer = self._keeps_escapes
         self._keeps_escapes = keeps_escapes
         word = self._until(stop)
@@ -76,7 +80,7 @@ class _Expander:
         return word
 
     def _until(self, stop: str, in_double: bool = False) -> str:
-        """Expand up to an unquoted ``stop`` character, which is consumed; ``""``: up to the end."""
+        """Expand the text up to the next unquoted ``stop`` character, or to the end if ``stop`` is empty."""
         out = ""
         while self._at < len(self._text):
             char = self._text[self._at]

@@ -48,13 +48,13 @@ class Files:
         self._source_of = source
 
     def directory(self, action: MakeDirectory, stage: Stack, warn: Warn) -> Items | None:
-        """The directories that a WORKDIR must create; None if they exist. Raises StepFailed, UnsafeLayer."""
+        """Return the directories that WORKDIR must create, or None if all exist. Raises StepFailed, UnsafeLayer."""
         owner = resolve_owner(action.owner, stage, action.line, warn)
         items = copy.plan_directory(action.path, stage, CopyFlags(owner, None, self._now_ns))
         return items_from_list(items, stage) if items else None
 
     async def plan_copy(self, opened: ExitStack, action: CopyFiles, stage: Stack, warn: Warn) -> Items:
-        """The items of a COPY or ADD. They can be read until ``opened`` closes.
+        """Return the layer entries for a COPY or ADD. Their source files stay readable until ``opened`` closes.
 
         Raises BuildError, other ImageErrors, OSError.
         """
@@ -116,7 +116,6 @@ class Files:
         return replace(source, mtime_ns=time_s * 10**9, is_repository=True)
 
     def _downloaded_source(self, opened: ExitStack, directory: Path, title: str) -> copy.Source:
-        """The files that were downloaded into ``directory``, as a source."""
         return copy.Source(Stack([opened.enter_context(Tree(directory))]), title, keeps_owner=False)
 
     def _scratch(self, opened: ExitStack) -> Path:
@@ -151,7 +150,10 @@ def resolve_owner(text: str, stage: Stack, line: int, warn: Warn) -> tuple[int, 
 
 
 def _lookup_ids(name: str, file: str, stage: Stack) -> tuple[int, int] | None:
-    """Find the IDs of a user and of its group. For a group, only the first ID is meaningful."""
+    """Resolve a user name to (UID, GID), or a group name to a pair that starts with the GID.
+
+    Return None if the name is not in ``file``.
+    """
     if name in ("", "root"):
         return 0, 0
     if re.fullmatch("[0-9]{1,10}", name) and int(name) <= _ID_MAX:

@@ -17,9 +17,9 @@ from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 
 
 def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:
-    """Hash everything that a layer stores about the items, except their times. Reads every file. Blocks.
+    """Hash the content and metadata of the files, ignoring modification times. Does blocking I/O.
 
-    Returns the digest of all items, and the digests of the first ``notes`` items by path, as valid UTF-8.
+    Return the combined digest, and a dict from path to digest for up to ``notes`` files.
     """
     hasher = Hasher()
     noted: dict[str, Digest] = {}
@@ -36,7 +36,7 @@ def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str
 
 
 def _digest_of(data: bytes) -> str:
-    """The text of a digest. Faster than ``Digest``, which validates each one."""
+    """Return ``sha256:<hex>`` as a plain string, which avoids the cost of validating a ``Digest``."""
     return "sha256:" + sha256(data).hexdigest()
 
 

@@ -45,7 +45,7 @@ class Repository:
 
 
 def parse_repository(source: str) -> Repository | None:
-    """Parse a source of ADD; None if it is not a repository. Raises BuildError for a bad ref, directory or option."""
+    """Parse a git URL given to ADD, or return None for other sources. Raises BuildError if the URL is invalid."""
     match = _REPOSITORY.match(source)
     if match is None:
         return None
@@ -93,7 +93,7 @@ async def clone(repository: Repository, target: Path) -> int:
 
 
 def _split_login(url: str) -> tuple[str, UrlLogin | None]:
-    """Take the login out of an HTTP URL. A kept ``.git`` contains the URL, so that must not have the password."""
+    """Split the credentials from an HTTP URL, so that git does not store the password in ``.git``."""
     return split_login(url) if url.startswith(("http://", "https://")) else (url, None)
 
 
@@ -123,7 +123,7 @@ def _clean_git_metadata(target: Path, keep_git: bool) -> None:
 
 
 def _proxy_variables() -> dict[str, str]:
-    """The environment's proxies in a form that git understands. As for downloads, they do not apply to loopback."""
+    """Return the proxy environment variables for git, with loopback addresses added to ``no_proxy``."""
     variables = {name: value for name, value in os.environ.items() if name.lower().endswith("_proxy") and value}
     exempt = variables.get("no_proxy", variables.get("NO_PROXY", ""))
     proxies = {name: normalize_proxy(value) for name, value in variables.items() if name.lower() != "no_proxy"}

@@ -22,7 +22,7 @@ _ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t
 def describe(
     instruction: instructions.Instruction, before: StageState, after: ImageConfig, action: Action | None
 ) -> str:
-    """Describe an instruction that was applied to ``before``. ONBUILD has no entry, so its text is empty."""
+    """Return the text of an instruction's entry in the image history, or an empty string for ONBUILD."""
     if isinstance(action, RunCommand):
         arguments = [_argument(before, name, before.variables.get(name, "")) for name in before.arg_names]
         count = [f"|{len(arguments)}"] if arguments else []

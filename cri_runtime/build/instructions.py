@@ -40,7 +40,7 @@ class Instruction:
     text: str
     """The instruction on one line, for users, without passwords in URLs."""
     has_quoted_blank: bool = field(default=False, kw_only=True)
-    """Whether an argument has a blank at which BuildKit would split it, although the blank is quoted or escaped."""
+    """Whether an argument contains a quoted or escaped space that BuildKit would still treat as a separator."""
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ class From(Instruction):
 
 @dataclass(frozen=True)
 class Arg(Instruction):
-    """ARG: build arguments with their defaults; None if there is no default."""
+    """An ARG instruction. ``pairs`` holds each argument's name and its default value, which may be None."""
 
     pairs: tuple[tuple[str, str | None], ...]
 
@@ -75,20 +75,20 @@ class Label(Instruction):
 
 @dataclass(frozen=True)
 class Copy(Instruction):
-    """COPY; or ADD, if ``extract`` is True."""
+    """A COPY instruction, or an ADD instruction if ``extract`` is true."""
 
     sources: tuple[str, ...]
     target: str
     from_: str = ""
-    """A stage's name or number, or an image; empty: the context."""
+    """The stage or image given with ``--from``, or an empty string to copy from the build context."""
     chown: str = ""
     chmod: str = ""
     exclude: tuple[str, ...] = ()
     documents: tuple[Heredoc, ...] = ()
     extract: bool = False
-    """ADD: unpack local archives and download URLs."""
+    """True for ADD, which unlike COPY unpacks local archives and downloads URLs."""
     unpack: bool | None = None
-    """Whether to unpack archives, also downloaded ones. None: unpack only local ones."""
+    """The value of ``--unpack``. If None, local archives are unpacked and downloaded archives are not."""
     checksum: str = ""
     """The digest of a URL's content, or the commit of a git repository."""
     keep_git_dir: bool = False
@@ -106,7 +106,7 @@ class Run(Instruction):
     """The words of the exec form, or the text of the shell form."""
     documents: tuple[Heredoc, ...] = ()
     mounts: tuple[str, ...] = ()
-    """``type=cache,target=/root/.cache``. All values but ``from`` may contain variables."""
+    """The unparsed values of the ``--mount`` flags, such as ``type=cache,target=/root/.cache``."""
     sources: tuple[str, ...] = ()
     """The stages or images that are mounted."""
     network: str = "default"
@@ -165,7 +165,7 @@ class StopSignal(Instruction):
 
 @dataclass(frozen=True)
 class Healthcheck(Instruction):
-    """HEALTHCHECK, as a dict for the image config; ``{"Test": ["NONE"]}`` for none."""
+    """A HEALTHCHECK instruction. ``check`` holds the settings in the format of the image config."""
 
     check: Mapping[str, Any]
 
@@ -208,7 +208,7 @@ def read_triggers(texts: Sequence[str], line: int, escape: str) -> list[Instruct
 
 
 class _Reader:
-    """Converts one node."""
+    """Converts one parsed Dockerfile line to a typed instruction."""
 
     def __init__(self, node: Node, escape: str) -> None:
         self._node = node
@@ -249,7 +249,7 @@ class _Reader:
         return values[0]
 
     def _switch(self, name: str) -> bool:
-        """``--name``, ``--name=true`` or ``--name=false``."""
+        """Read a boolean flag, written as ``--name``, ``--name=true`` or ``--name=false``."""
         is_present = name in self._flags
         value = self._flag(name).lower() or "true"
         if value not in ("true", "false"):
@@ -271,7 +271,7 @@ class _Reader:
         return tuple(fields)
 
     def _json(self, text: str | None = None) -> tuple[str, ...] | None:
-        """The words of the exec form; None if the text is not a JSON list, and so has the shell form."""
+        """Parse exec-form arguments (a JSON list). Return None if the arguments are in shell form."""
         words = json_list(self._node.text if text is None else text)
         if words is None:
             return None
@@ -307,7 +307,7 @@ class _Reader:
         return Arg(*self._common(), tuple(pairs))
 
     def _pairs(self) -> tuple[tuple[str, str], ...]:
-        """``A=b C=d``, or the old form ``A b c`` with one name."""
+        """Parse ``KEY=value`` pairs, or the legacy form ``KEY value``."""
         words = self._words()
         if "=" not in words[0]:
             name, *rest = split_fields(self._node.text, 1)

@@ -33,23 +33,23 @@ class Item:
     """One file, directory or link to add to the image."""
 
     target: Rel
-    """Canonical path in the stage."""
+    """The destination path in the image, with symlinks resolved."""
     uid: int
     gid: int
     mode: int
     mtime_ns: int
     source: tuple[Stack, Rel, StackEntry] | None = None
-    """The file to copy; None: the item has no source file."""
+    """The file to copy, or None if the item is not copied from an existing file."""
     content: bytes | None = None
-    """The content of a file without a source. If both are None, the item is a directory."""
+    """The content of a generated file. If ``content`` and ``source`` are both None, the item is a directory."""
     directory_fd: int = -1
-    """An open descriptor of the source's directory; -1 if there is none. Valid until the stream's next item."""
+    """A file descriptor for the source file's directory, or -1. It is valid only until the next item is generated."""
     group: int = 0
-    """Hard links between files are kept only within a group."""
+    """Identifies the COPY source of this item. Hard links are preserved only between items of the same source."""
 
     @property
     def kind(self) -> str:
-        """``dir``, ``file``, ``link``, or ``special``: a device or fifo."""
+        """The file type: ``dir``, ``file``, ``link`` or ``special`` (a device or FIFO)."""
         if self.source is None:
             return "dir" if self.content is None else "file"
         return _KINDS.get(stat.S_IFMT(self.source[2].st.st_mode), "special")
@@ -73,9 +73,10 @@ Stream = Callable[[], Iterator[Item]]
 
 
 class Items:
-    """The merged items of several streams, parents first. If two have the same target, the later stream wins. Blocks.
+    """An iterable that merges several sorted streams of layer entries, and adds missing parent directories.
 
-    Raises StepFailed naming line and file, UnsafeLayer, OSError.
+    If two entries have the same path, the later stream wins. Iteration does blocking I/O, and raises StepFailed,
+    UnsafeLayer or OSError.
     """
 
     def __init__(self, streams: Sequence[Stream], stage: Stack, new_directory: Callable[[Rel], Item]) -> None:
@@ -123,7 +124,7 @@ class Items:
             yield last
 
     def changed(self, change: Callable[[Item], Item]) -> "Items":
-        """These items, each changed by ``change``, except parent directories that are created automatically."""
+        """Return a copy that applies ``change`` to each item, except to automatically created parent directories."""
 
         def wrapped(stream: Stream) -> Stream:
             return lambda: map(change, stream())
@@ -132,12 +133,12 @@ class Items:
 
 
 def items_from_list(items: Sequence[Item], stage: Stack) -> Items:
-    """A list of sorted items, completed by missing parent directories."""
+    """Wrap a sorted list of items in an iterable that adds any missing parent directories."""
     return Items([lambda: iter(items)], stage, lambda target: Item(target, 0, 0, 0o755, 0))
 
 
 def hard_links(items: Iterable[Item]) -> Iterator[tuple[Item, str]]:
-    """Yield each item with the path of the earlier item that it is a hard link to; empty if there is none."""
+    """Yield (item, link target) pairs. The target is empty unless the item is a hard link to an earlier item."""
     first: dict[tuple[int, int, int], str] = {}
     for item in items:
         inode = item.inode
@@ -171,7 +172,7 @@ def write_layer(items: Iterable[Item], writer: LayerWriter) -> WrittenLayer:
 
 
 def _seconds(mtime_ns: int) -> float:
-    """Whole seconds: tar stores them without an extended header, and all tools treat them alike."""
+    """Round a time down to whole seconds, which tar can store without an extended header."""
     return mtime_ns // 1_000_000_000
 
 

@@ -18,7 +18,7 @@ def has_glob(text: str) -> bool:
 
 
 def is_malformed(pattern: str) -> bool:
-    """Whether a pattern has an incomplete class or escape. :func:`matches_name` takes such a character literally."""
+    """Return whether a glob pattern contains an incomplete character class or escape."""
     return any(token in ("[", "\\") for token in _TOKEN.findall(pattern))
 
 
@@ -28,10 +28,10 @@ def matches_name(pattern: str, name: str) -> bool:
 
 
 def join_with_stars(parts: Sequence[str]) -> str:
-    """Create the regular expression for a pattern, from the expressions for the parts between its stars.
+    """Join regular expressions with the equivalent of the glob wildcard ``*``.
 
-    A part between two stars matches at its first occurrence, without backtracking. A later occurrence could not match
-    more, and trying all combinations could take years.
+    Atomic groups prevent exponential backtracking. This is safe because matching each middle part as early as possible
+    never loses a match.
     """
     if len(parts) == 1:
         return parts[0]

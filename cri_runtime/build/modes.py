@@ -15,7 +15,7 @@ _SHIFTS = {"u": 6, "g": 3, "o": 0}
 
 
 def octal_mode(text: str) -> int | None:
-    """Parse an octal mode; None if the mode is symbolic."""
+    """Parse an octal file mode, or return None if the text is not octal."""
     return int(text, 8) if _OCTAL.match(text) else None
 
 
@@ -37,7 +37,7 @@ def change_mode(text: str, mode: int, is_dir: bool) -> int:
 
 
 def _apply_change(mode: int, who: str, operator: str, letters: str, is_executable: bool) -> int:
-    """Apply one change. ``is_executable``: the file has an execute bit or is a directory, so ``X`` applies."""
+    """Apply one symbolic mode change, such as ``u+x``. ``X`` sets execute bits only if ``is_executable`` is true."""
     mask = 0
     bits = 0
     for one in who:
