@@ -41,7 +41,7 @@ class RunMount:
     target: str = ""
     source: str = "/"
     from_: str = ""
-    """A stage or image; empty: the context."""
+    """The stage or image to mount from, or an empty string for the build context."""
     id: str = ""
     readonly: bool = False
     sharing: str = "shared"
@@ -50,9 +50,9 @@ class RunMount:
     uid: int = 0
     gid: int = 0
     size_bytes: int = 0
-    """0: the kernel's default."""
+    """The size of a tmpfs mount, or 0 for the kernel's default."""
     env: str = ""
-    """The variable for a secret, which may replace its file or be set in addition."""
+    """The name of the environment variable that receives the secret, if any."""
 
     @property
     def cache_id(self) -> str:
@@ -63,31 +63,31 @@ class RunMount:
 
 @dataclass(frozen=True)
 class MountSource:
-    """The source that the runner mounts for one :class:`RunMount`."""
+    """Describes the files to mount into the container for one ``RUN --mount`` flag."""
 
     target: str
-    """Absolute."""
+    """The absolute mount path in the container."""
     host: Path | None = None
     """A file or directory of the host for a bind mount."""
     layers: tuple[Path, ...] = ()
-    """Directories, topmost first, to merge by an overlay. Writes to it are discarded, unless ``kept`` is set."""
+    """The lower directories of an overlay mount, topmost first."""
     kept: Path | None = None
-    """A directory for what is written to the overlay."""
+    """The directory that stores writes to the overlay. If None, writes are discarded after the command."""
     inside: str = ""
-    """The path within ``layers``, without links."""
+    """The subpath of the overlay to mount, with symlinks resolved."""
     readonly: bool = False
     content: bytes | None = None
     """The content of a file to create and mount."""
     mode: int = 0o400
     owner: tuple[int, int] = (0, 0)
     tmpfs_bytes: int | None = None
-    """The size of a tmpfs; 0: the kernel's default."""
+    """The size of a tmpfs mount (0 for the kernel's default), or None for other mount types."""
 
 
 def parse_mounts(texts: Sequence[str], expand: Callable[[str], str] = str) -> tuple[RunMount, ...]:
-    """Parse the mounts of one RUN; ``expand`` replaces variables in a value. ssh mounts without a target get one each.
+    """Parse the ``--mount`` flags of a RUN instruction, and give SSH mounts their default targets.
 
-    Raises MountError, and what ``expand`` raises.
+    ``expand`` substitutes variables in option values. Raises MountError, or any error from ``expand``.
     """
     mounts = [parse_mount(text, expand) for text in texts]
     agents = [mount for mount in mounts if mount.kind == "ssh"]
@@ -96,7 +96,7 @@ def parse_mounts(texts: Sequence[str], expand: Callable[[str], str] = str) -> tu
 
 
 def source_of(text: str) -> str:
-    """The stage or image in ``from`` of a mount; empty if there is none. Raises MountError."""
+    """Return the ``from`` option of a ``--mount`` flag, or an empty string if it is absent. Raises MountError."""
     name = _fields(text).get("from") or ""
     if "$" in name:
         raise MountError(

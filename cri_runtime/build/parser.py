@@ -19,9 +19,9 @@ from knarr.formats.text import decode_text
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")
 _KNOWN_DIRECTIVES = ("syntax", "escape", "check")
 _HEREDOC = re.compile(r"\d*<<(-?+)\s*([^<]+)")
-"""A word that begins a here-document. BuildKit takes all the rest of the word for its name."""
+"""Matches a word that starts a here-document. As in BuildKit, everything after ``<<`` is the delimiter."""
 _SHELL_HEREDOC = re.compile(r"""\d*<<-?\s*(['"]?)[A-Za-z_.][\w.-]*+\1(?=[>|&;]|\Z)""")
-"""The part of such a word that a shell reads. In ``<<EOF>file``, the name ends before the redirection."""
+"""Matches the start of a here-document as a shell would. For example, the delimiter in ``<<EOF>file`` is ``EOF``."""
 _HEREDOC_INSTRUCTIONS = ("RUN", "COPY", "ADD")
 _BLANKS = re.compile(r"[ \t\v\f]+")
 _DOCKER_LINE_BYTES_MAX = 65535
@@ -37,7 +37,7 @@ class Heredoc:
     name: str
     content: str
     expand: bool
-    """Whether variables are replaced: not if the name was quoted."""
+    """Whether variables in the content are expanded. This is false if the delimiter was quoted."""
     original: str = field(default="", compare=False)
     """The content with the leading tabs that ``<<-`` removes."""
 
@@ -47,9 +47,9 @@ class Node:
     """One instruction, not yet interpreted."""
 
     keyword: str
-    """In upper case."""
+    """The instruction's name in upper case, such as ``RUN``."""
     flags: tuple[tuple[str, str | None], ...]
-    """``--name=value`` before the arguments, in order. The value is None if the flag has no ``=``."""
+    """The instruction's ``--name=value`` flags as ordered pairs. The value is None for a flag without ``=``."""
     text: str
     """The arguments, joined to one line."""
     line: int
@@ -118,7 +118,7 @@ def _text(data: bytes) -> str:
 
 
 def _check_syntax(line: int, image: str) -> None:
-    """Refuse a file for another builder. The image names of all Dockerfile frontends begin with ``dockerfile``."""
+    """Raise DockerfileError if the ``syntax`` directive selects a BuildKit frontend that is not for Dockerfiles."""
     if not base_name(image.split()[0]).startswith("dockerfile"):
         raise DockerfileError(line, f'the frontend "{image}" is not supported: only Dockerfiles can be built')
 

@@ -39,11 +39,11 @@ class Stage:
 
 @dataclass(frozen=True)
 class Plan:
-    """The stages to build. Each comes after those it needs, and the target is the last."""
+    """The stages to build, in dependency order. The target stage comes last."""
 
     stages: tuple[Stage, ...]
     global_args: Mapping[str, str]
-    """Predefined arguments, and those of the ARGs before the first FROM. A stage can use them after an ARG."""
+    """The predefined build arguments, and the arguments that are declared before the first FROM."""
     unused_args: tuple[str, ...]
     """Build arguments that no ARG in the file declares."""
     warnings: tuple[str, ...] = ()
@@ -89,9 +89,10 @@ def plan_build(
     escape: str = "\\",
     contexts: Collection[str] = (),
 ) -> Plan:
-    """Plan the stages for ``target``: a name or number; empty means the last stage. Raises PlanError.
+    """Decide which stages are needed to build ``target``. Raises PlanError.
 
-    ``contexts`` are names that refer to images, even if a stage has the same name.
+    ``target`` is a stage name or number, and defaults to the last stage. ``contexts`` lists the named build contexts,
+    which override stages of the same name.
     """
     names = [instruction.name for instruction in instructions if isinstance(instruction, From)]
     automatic = platform_args(platform or Platform.host())
@@ -204,10 +205,7 @@ def _base(begin: From, earlier: Sequence[Stage], args: Mapping[str, str], escape
 
 
 def find_stage(reference: str, stage: Stage, stages: Mapping[int, Stage]) -> int | None:
-    """The number of the earlier stage that ``--from=reference`` in ``stage`` refers to; None if it is an image.
-
-    ``stages`` has the stages by number. Those that the build does not need may be missing.
-    """
+    """Return the index of the earlier stage that ``--from=reference`` refers to, or None if there is no such stage."""
     source = _last_named(reference, list(stages.values()))
     return source.number if source and source.number < stage.number else None
 

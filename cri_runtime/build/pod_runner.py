@@ -50,13 +50,13 @@ _READ_BYTES = 64 << 10
 
 
 class PodRunner:
-    """Implements :class:`knarr.cri_runtime.build.runner.Runner`."""
+    """Runs each RUN instruction in its own temporary pod."""
 
     def __init__(self, runtime: RuntimeState) -> None:
         self._runtime = runtime
         digest = hashlib.sha256(os.fsencode(runtime.root)).hexdigest()
         self.cgroup = f"/knarr-build-{digest[:8]}"
-        """The parent cgroup of all commands of this runtime directory. It exists only while a command runs."""
+        """The parent cgroup of this runtime's RUN commands. It exists only while a command is running."""
 
     @classmethod
     def after_recovery(cls, runtime: RuntimeState) -> "PodRunner":
@@ -100,7 +100,7 @@ async def _clean_up_shielded(run: "_Run") -> None:
 
 
 class _Run:
-    """The pod of one command."""
+    """The temporary pod in which one RUN instruction executes."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ class _Run:
         self._binds: list[Mount] = []
         self._network_files: dict[str, bytes] = {}
         self._exits: dict[str, asyncio.Future[int]] = {}
-        """Futures for exit codes, by container: the command, and a shell after it."""
+        """A future for the exit code of each container (the RUN command or the debug shell), by container ID."""
 
     async def execute(self, output: Output) -> int:
         """Create the pod, run the command, and return its exit code. Raises PodError, NetworkError, OSError."""
@@ -136,10 +136,9 @@ class _Run:
             return await (await self._start(self.id, config, attach=["stdout", "stderr"], fds=ends))
 
     async def _set_up(self) -> None:
-        """Create everything that :meth:`clean_up` removes.
+        """Create the pod's directories, supervisor process, network and mounts.
 
-        It must run to completion even if the build is canceled: :meth:`clean_up` would not know what a process or
-        thread is still about to create.
+        This method must not be canceled, because the cleanup would miss resources that are still being created.
         """
         for name in ("upper", "work"):
             (self.home / name).mkdir(parents=True)
@@ -187,7 +186,7 @@ class _Run:
             self._write_files(network.ips)
 
     async def _detach(self) -> None:
-        """Undo :meth:`_attach`. If a plugin fails, the network's records allow the next start to try again."""
+        """Release the pod's network. A failure is logged, and the runtime tries again when it next starts."""
         netns = self._state / NETNS
         try:
             await self._runtime.network.detach(self.id, netns if netns.exists() else None)
@@ -325,7 +324,7 @@ class _Run:
 
 
 class _Shell(Session):
-    """A session on a container's terminal. Its output is read from ``output``, beginning with the first byte."""
+    """An interactive session with the debug shell that is opened after a RUN instruction fails."""
 
     def __init__(self, output: int, terminal: int, exited: "asyncio.Future[int]") -> None:
         super().__init__((terminal, output, None), terminal)
@@ -387,7 +386,7 @@ class _LineReader:
     def __init__(self, fd: int, output: Output, is_stderr: bool) -> None:
         self.fd = fd
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done at EOF."""
+        """A future that completes when the pipe reaches EOF."""
         self._output = output
         self._is_stderr = is_stderr
         self._rest = b""

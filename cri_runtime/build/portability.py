@@ -20,7 +20,7 @@ _DURATION_NS_MIN = 10**6
 
 
 def check_file(dockerfile: Dockerfile) -> Iterator[str]:
-    """Yield the warnings that apply whichever stages are built."""
+    """Yield warnings about syntax that Docker would reject, even in stages that are not built."""
     for node in dockerfile.nodes:
         for reason in _node_errors(node, has_frontend=bool(dockerfile.syntax)):
             yield docker_warning(node.line, reason)

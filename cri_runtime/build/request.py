@@ -14,12 +14,18 @@ from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
 
 OnError = Callable[[OpenShell], Awaitable[None]]
-"""Called with a function that opens a shell in the container of a failed command, which is removed on return."""
+"""A callback for failed RUN commands. Its argument is a function that opens a shell in the failed container.
+
+The container is removed when the callback returns.
+"""
 
 Report = Callable[..., None]
-"""Called with a step ("2/3"), a status and a text for users. The status is running (the text is the instruction),
-cached, missed (the reason), output, exited, failed, ended (the seconds it took), or warning. Keywords are
-the further fields of Progress in images.proto."""
+"""A progress callback, called as ``report(step, status, text, **fields)`` with a step such as "2/3".
+
+The status is running, cached, missed, output, exited, failed, ended or warning. The text is the instruction for
+"running", the reason for "missed", and the duration in seconds for "ended". Keyword arguments set other fields of the
+Progress message in images.proto.
+"""
 
 
 @dataclass(frozen=True)
@@ -27,9 +33,9 @@ class BuildRequest:
     """The options of one build."""
 
     dockerfile: bytes | None
-    """The Dockerfile's text; None: read it from the context at ``dockerfile_path``."""
+    """The content of the Dockerfile. If None, the file is read from ``dockerfile_path`` in the build context."""
     context: Path | None
-    """A tar file; None: an empty context."""
+    """The path of a tar file with the build context, or None for an empty context."""
     dockerfile_path: str = "Dockerfile"
     tags: Sequence[str] = ()
     build_args: Mapping[str, str] = field(default_factory=dict)
@@ -40,27 +46,29 @@ class BuildRequest:
     pull: bool = False
     """Check the registry for newer base images even if the store has them."""
     secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
-    """For ``RUN --mount=type=secret``, by id."""
+    """The secrets that are available to ``RUN --mount=type=secret``, by ID."""
     agents: Mapping[str, Path] = field(default_factory=dict)
     """Sockets of ssh agents for ``RUN --mount=type=ssh``, by id."""
     network: str = "default"
-    """Network of each RUN without ``--network``: ``default``, ``none`` or ``host``. Only ``host`` permits
-    ``RUN --network=host``."""
+    """The default network mode for RUN: ``default``, ``none`` or ``host``.
+
+    ``RUN --network=host`` is allowed only if this field is ``host``.
+    """
     on_error: OnError | None = None
     logins: Mapping[str, Auth] = field(default_factory=dict, repr=False)
-    """For base images, by registry (``quay.io``) or a part of its repositories (``quay.io/team``)."""
+    """Credentials for pulling base images, by registry (``quay.io``) or repository prefix (``quay.io/team``)."""
     contexts: Mapping[str, str] = field(default_factory=dict)
-    """Named contexts: images by lower-case name. In the Dockerfile these names override stages and images."""
+    """Maps the lower-case names of additional build contexts to images. These names override stage and image names."""
     hosts: Sequence[tuple[str, str]] = ()
     """Extra names and addresses for /etc/hosts of RUN."""
     shm_bytes: int = 0
-    """The size of /dev/shm of RUN; 0: that of a pod."""
+    """The size of /dev/shm for RUN commands, or 0 for the default size."""
     no_cache_stages: Sequence[str] = ()
-    """The stages, by lower-case name, for which ``use_cache`` is false."""
+    """The lower-case names of the stages to build without the cache."""
     hide_ignored: bool = False
     """Remove the Dockerfile and .dockerignore from the context if .dockerignore excludes them."""
     cached_context: str = ""
-    """The name of a kept context, which replaces ``context``."""
+    """The name of a cached build context to use instead of ``context``."""
 
 
 @dataclass(frozen=True)
@@ -80,9 +88,9 @@ class BuildServices:
     store: ImageStore
     cache: BuildCache
     runner: Runner | None
-    """Runs the commands of RUN; None: RUN is not supported."""
+    """The runner for RUN instructions, or None if RUN is not supported."""
     base: Callable[[str, Platform, bool], Awaitable[Image]]
-    """Returns the image of a name, from the store or else from its registry. True: try the registry first."""
+    """A function ``(reference, platform, always_pull)`` that returns a base image, pulling it if necessary."""
     download: Callable[[str, str], Awaitable[Download]]
     """Downloads a URL, and checks the digest of its content unless the given digest is empty."""
     cache_mounts: CacheMounts

@@ -15,7 +15,7 @@ Output = Callable[[str, bool], None]
 
 
 class Shell(Session, Protocol):
-    """A shell on a terminal, in the container of a failed command. It exits with that container at the latest."""
+    """An interactive shell for debugging a failed RUN command."""
 
     async def closed(self) -> None:
         """Wait until the shell is closed."""
@@ -31,11 +31,11 @@ class RunResult:
 
     exit_code: int
     upper: Path
-    """The upper directory of the overlay, with the command's changes. It is removed at the end of the block."""
+    """The overlay's upper directory, which holds the command's changes until the ``Runner.run`` context exits."""
     shell: OpenShell | None = None
-    """Usable during the block. None: the runner does not support shells."""
+    """A function that opens a debug shell while the ``Runner.run`` context is active, or None if unsupported."""
     changed_network_files: Sequence[str] = ()
-    """Those of /etc/hosts and /etc/resolv.conf that the command has changed. BuildKit mounts them read-only."""
+    """The network files (/etc/hosts, /etc/resolv.conf) that the command modified. BuildKit makes them read-only."""
 
 
 class RunError(Exception):

@@ -35,7 +35,7 @@ class _Step:
     text: str
     place: str
     number: str
-    """``2/7``, numbered in the order in which steps begin."""
+    """The progress label, such as ``2/7``. Steps are numbered in the order in which they start."""
     report: Report
 
     def report_status(self, status: str, text: str, **more: object) -> None:
@@ -49,9 +49,9 @@ class _StageResult:
 
     state: StageState
     layers: list[Descriptor]
-    """Lowest first, one per diff id of the config."""
+    """The stage's layers, from bottom to top."""
     has_substitute_base: bool = False
-    """Whether its base is for another platform because none was found for the requested one. The image admits that."""
+    """Whether the base image is for a different platform, because no image was found for the requested platform."""
 
     @property
     def chain(self) -> list[Digest]:
@@ -105,7 +105,7 @@ class Stages:
         return self._set_created_time(config), last.layers
 
     def _label_platform(self, config: ImageConfig) -> ImageConfig:
-        """Give the image the requested platform, as BuildKit does, even if its last stage has another base."""
+        """Set the requested platform in the image config, regardless of the base image's platform, as BuildKit does."""
         requested = self._platform
         is_same = (config.os, config.architecture) == (requested.os, requested.architecture)
         variant = requested.variant or (config.variant if is_same else "")

@@ -53,12 +53,12 @@ class CopyFiles:
     line: int
     sources: tuple[str, ...]
     target: str
-    """Absolute; a final ``/`` means a directory."""
+    """The absolute destination path. A trailing ``/`` marks a directory."""
     from_: str
     owner: str
-    """``user[:group]`` by name or number. Empty: keep the owner, or root for files of the context."""
+    """The ``--chown`` value. If empty, files from the build context belong to root, and others keep their owner."""
     mode: str | None
-    """A mode as for chmod; None: keep the mode."""
+    """The ``--chmod`` value, or None to keep each file's mode."""
     exclude: tuple[str, ...]
     documents: tuple[Heredoc, ...]
     """Here-documents, with variables replaced."""
@@ -66,15 +66,15 @@ class CopyFiles:
     checksum: str = ""
     keep_git_dir: bool = False
     parents: bool = False
-    """Create the directories in the source's path too; if the path has ``/./``, only those after it."""
+    """Whether to preserve the source's parent directories (``--parents``). Components before ``/./`` are dropped."""
     unpack: bool | None = None
-    """Whether to unpack archives, also downloaded ones. None: unpack only local ones."""
+    """The value of ``--unpack``. If None, local archives are unpacked and downloaded archives are not."""
     link: bool = False
     """``--link``: create the layer independently of the layers below it."""
 
     @property
     def linked(self) -> bool:
-        """Whether ``link`` applies: ``--chmod`` disables it."""
+        """Whether ``--link`` takes effect. The flag is ignored when combined with ``--chmod``."""
         return self.link and self.mode is None
 
 
@@ -98,9 +98,9 @@ class RunCommand:
     working_dir: str
     user: str
     shell: bool
-    """Whether ``argv`` ends with a text for a shell."""
+    """Whether the command is in shell form, in which case the last element of ``argv`` is the shell command."""
     script: str = ""
-    """The content of a program to mount at the path that is the last word of ``argv``."""
+    """The content of a here-document script, if any. The script is mounted at the path ``argv[-1]``."""
     mounts: tuple[RunMount, ...] = ()
     network: str = "default"
     proxies: Mapping[str, str] = field(default_factory=dict)
@@ -108,7 +108,7 @@ class RunCommand:
     architecture: str = ""
     """The architecture of the image's programs; empty if unknown."""
     hosts: tuple[tuple[str, str], ...] = ()
-    """Extra names and addresses for /etc/hosts. The cache ignores them, and ``shm_bytes``."""
+    """Extra (name, address) entries for /etc/hosts. They are not part of the cache key."""
     shm_bytes: int = 0
 
 
@@ -125,9 +125,9 @@ class StageState:
     global_args: Mapping[str, str]
     escape: str = "\\"
     variables: Mapping[str, str] = field(default_factory=dict)
-    """Variables for ``$name`` and for commands. They come from ARG and ENV, of which the later one wins."""
+    """The variables that ARG and ENV have defined so far. A later definition overrides an earlier one."""
     has_own_cmd: bool = False
-    """Whether this stage has set CMD. If not, ENTRYPOINT resets it."""
+    """Whether this stage has a CMD instruction so far. ENTRYPOINT clears a CMD that was only inherited."""
     arg_names: tuple[str, ...] = ()
     """The names that ARG has declared so far, also in the stages that this one is based on."""
 
@@ -136,7 +136,7 @@ class StageState:
         return expand(text, self.variables, self.escape)
 
     def change(self, **fields: object) -> "StageState":
-        """A copy of the state with other values for fields of the config."""
+        """Return a copy of the state with the given fields of the image config replaced."""
         return replace(self, config=replace(self.config, **fields))  # type: ignore[arg-type]
 
 
@@ -144,9 +144,9 @@ Step = tuple[StageState, Action | None]
 
 
 def begin(state: StageState) -> StageState:
-    """Prepare the state of a new stage: add a PATH if the base has none, and drop the base's ONBUILD triggers.
+    """Prepare the state for a new stage, by adding a default PATH and clearing inherited ONBUILD triggers.
 
-    If the base is a stage, its build arguments are inherited too. Its environment overrides them again.
+    Inherited environment variables take precedence over inherited build arguments.
     """
     env = state.config.env
     if "PATH" not in state.config.environment:
@@ -221,7 +221,7 @@ def _document(state: StageState, document: Heredoc) -> str:
 
 
 def _target(state: StageState, path: str) -> str:
-    """The absolute path of a target. It ends in ``/`` if the text marks a directory."""
+    """Return the absolute destination of a COPY. The result ends in ``/`` if ``path`` ends in ``/`` or ``/.``."""
     absolute = _absolute(state, path)
     is_directory = path.rpartition("/")[2] in ("", ".")
     return absolute + "/" if is_directory and absolute != "/" else absolute
@@ -297,14 +297,14 @@ def _is_document(text: str, documents: tuple[Heredoc, ...]) -> bool:
 
 
 def _program(i: Run) -> str:
-    """The here-document of ``RUN <<EOF`` if it begins with ``#!``; else empty."""
+    """Return the here-document of ``RUN <<EOF`` if it starts with a shebang, and otherwise an empty string."""
     if isinstance(i.command, tuple) or not _is_document(i.command, i.documents):
         return ""
     return i.documents[0].content if i.documents[0].original.startswith("#!") else ""
 
 
 def _script(text: str, documents: tuple[Heredoc, ...]) -> str:
-    """The text for the shell: for ``RUN <<EOF`` the here-document, else the command followed by its here-documents."""
+    """Return the shell script for a RUN instruction, including any here-documents."""
     if _is_document(text, documents):
         return documents[0].content
     return "".join([text, *(f"\n{d.original}{d.name}" for d in documents)])
