@@ -11,10 +11,9 @@ _OPEN_MAX = 32
 
 
 def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
-    """Yield everything below the directory ``top``, sorted, parents first.
+    """Yield (relative path, entry, directory fd) for everything under ``top``, sorted with parents first.
 
-    Each row has the path relative to ``top``, the file, and a descriptor of its directory, or -1 if none is open. The
-    descriptor is valid until the next row.
+    The fd refers to the entry's parent directory, or is -1. It is valid only until the next entry is yielded.
     """
     if len(stack.trees) > 1:
         yield from ((rel, entry, -1) for rel, entry in _walk_merged(stack, top, ()))
@@ -37,10 +36,7 @@ def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, Stac
 
 
 def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
-    """Walk a single tree, with an open descriptor for each directory on the current path.
-
-    Beyond ``_OPEN_MAX``, the upper directories are closed, and opened again on the way back.
-    """
+    """Walk a single directory tree, keeping a limited number of parent directories open for fast lookups."""
     directories = [_OpenDirectory(tree, top, ())]
     try:
         while directories:

@@ -5,19 +5,20 @@ import zlib
 from pathlib import Path
 
 SOCKET = "docker.sock"
-"""The name of the engine's socket, beside the runtime's."""
+"""The file name of the Docker API socket, which is in the same directory as the runtime's socket."""
 
 
 def arguments(runtime: str, state_dir: Path) -> tuple[str, ...]:
-    """Python's arguments for an engine, which ``aliases.python_command`` completes.
+    """Return the Python command-line arguments that start the container engine.
 
-    The runtime stores them with each pod and recognizes an engine by them, so they have one spelling in all versions.
+    The arguments must not change between versions, because the runtime stores them with each pod to identify the engine
+    that owns the pod.
     """
     return "-m", "cri_runtime.engine", f"--runtime={_resolve_endpoint(runtime)}", f"--state-dir={state_dir.resolve()}"
 
 
 def own_socket(runtime: str, state_dir: Path) -> Path:
-    """Where an engine listens if its runtime holds no socket for it. Its lock is beside that in any case."""
+    """Return the path on which the engine listens if it does not inherit a socket from the runtime."""
     return state_dir.resolve() / f"{zlib.crc32(os.fsencode(_resolve_endpoint(runtime))) >> 8:06x}.sock"
 
 

@@ -118,7 +118,7 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 def _route_of(request: web.Request) -> str:
-    """The method and the path's pattern without the version: ``GET /containers/{name}/json``."""
+    """Return the request's route without the version prefix, such as ``GET /containers/{name}/json``."""
     resource = request.match_info.route.resource
     path = resource.canonical.removeprefix("/v{version}") if resource else ""
     return f"{'GET' if request.method == 'HEAD' else request.method} {path}"

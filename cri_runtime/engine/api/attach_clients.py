@@ -17,17 +17,17 @@ CHUNK_BYTES = 32 << 10
 
 
 def frame(stream: int, data: bytes, tty: bool) -> bytes:
-    """Pure: encode output as Docker does. Without a TTY, a header holds the stream number and the length."""
+    """Encode output in Docker's stream format. Without a TTY, a header with the stream number and length is added."""
     return data if tty else struct.pack(">BxxxI", stream, len(data)) + data
 
 
 def content_type(request: web.Request, tty: bool) -> str:
-    """The media type of output in :func:`frame`."""
+    """Return the Content-Type for a container's output stream, which is either raw or multiplexed."""
     return RAW if tty or version_of(request) < (1, 42) else MULTIPLEXED
 
 
 class HijackedClient:
-    """A hijacked connection. EOF on its input does not close it, because clients half-close early."""
+    """A client that is attached over a hijacked HTTP connection. Output continues after the client half-closes."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tty: bool) -> None:
         self._reader = reader
@@ -37,11 +37,11 @@ class HijackedClient:
         self._is_head_read = False
 
     async def read(self) -> bytes:
-        """See :class:`Client`."""
+        """Read the next chunk of input, or return empty bytes at EOF."""
         return await self._reader.read(CHUNK_BYTES)
 
     async def write(self, stream: int, data: bytes) -> None:
-        """See :class:`Client`."""
+        """Send stdout or stderr data to the client."""
         if not self._is_head_read:
             await self._wait_until_headers_read()
         if self._writer.is_closing():
@@ -50,19 +50,18 @@ class HijackedClient:
         await self._writer.drain()
 
     async def _wait_until_headers_read(self) -> None:
-        """Wait until the client has read the response headers. docker-py loses output that arrives in the same read.
-
-        The kernel counts the bytes of a Unix socket until the peer has read them, and briefly reports one extra byte.
-        """
+        """Wait until the client has read the response headers, because docker-py drops output that arrives with them."""
         with select.epoll() as poll:
             poll.register(self._fd(), select.EPOLLOUT | select.EPOLLET)
+            # TIOCOUTQ counts the bytes of a Unix socket that the peer has not read. It briefly reports one byte too
+            # many.
             while struct.unpack("i", fcntl.ioctl(self._fd(), termios.TIOCOUTQ, bytes(4)))[0] > 1:
                 await wait_readable(poll.fileno())
                 poll.poll(0)
         self._is_head_read = True
 
     async def wait_closed(self) -> None:
-        """See :class:`Client`."""
+        """Wait until the client disconnects."""
         with select.epoll() as poll, suppress(ConnectionError):
             poll.register(self._fd(), 0)  # a hang-up is always reported
             await wait_readable(poll.fileno())
@@ -88,17 +87,17 @@ class WebSocketClient:
         self._socket = socket
 
     async def read(self) -> bytes:
-        """See :class:`Client`."""
+        """Read the next chunk of input, or return empty bytes at EOF."""
         async for message in self._socket:
             if message.data and isinstance(message.data, str | bytes):
                 return message.data.encode() if isinstance(message.data, str) else message.data
         return b""
 
     async def write(self, stream: int, data: bytes) -> None:
-        """See :class:`Client`."""
+        """Send output to the client as a binary message."""
         await self._socket.send_bytes(data)
 
     async def wait_closed(self) -> None:
-        """See :class:`Client`."""
+        """Discard input until the client disconnects."""
         while await self.read():
             pass

@@ -36,12 +36,12 @@ routes = web.RouteTableDef()
 
 _CHUNK_BYTES = 1 << 18
 _running: dict["asyncio.Task[None]", str] = {}
-"""The ``buildid`` of each build, until it finishes or is canceled."""
+"""Maps each running build task to the build ID that the client chose."""
 
 
 @routes.post("/build")
 async def build(request: web.Request) -> web.StreamResponse:
-    """Build an image, with the classic builder's output, or with ``version=2`` BuildKit's."""
+    """Build an image. Progress is sent in BuildKit's format for ``version=2``, and otherwise in the classic format."""
     lines = JsonLinesResponse(request)
     task = asyncio.create_task(_build(request, lines))
     _running[task] = request.query.get("buildid", "")

@@ -1,4 +1,4 @@
-"""``/containers``: create, list, inspect, the lifecycle, and ``/events``."""
+"""The routes that create, list, inspect and control containers, and the ``/events`` route."""
 
 import json
 import signal
@@ -122,7 +122,7 @@ async def inspect(request: web.Request) -> web.Response:
     engine = engine_of(request)
     container = container_of(request)
     layout = ContainerLayout()
-    with suppress(CallFailed):  # its attempt is being replaced
+    with suppress(CallFailed):  # the CRI container is being replaced
         layout = await engine.runtime.layout(container.cri_id)
     document = views.to_inspect_response(
         container, layout, engine.networks.settings(container), engine.streams.execs.ids_in(container)
@@ -239,7 +239,7 @@ async def shut_down(request: web.Request) -> web.Response:
 
 @routes.get("/knarr/containers/{name}/diagnosis")
 async def diagnose(request: web.Request) -> web.Response:
-    """A knarr extension for ``ctl why``: the facts of ``cri_runtime/pod/diagnosis.py``."""
+    """Return diagnostic data about a container for ``ctl why``. This route is not part of Docker's API."""
     query = InspectContainerRequest(container_id=container_of(request).cri_id, with_diagnosis=True)
     layout = await engine_of(request).runtime.pods.InspectContainer(query)
     return json_response(json.loads(layout.diagnosis or "{}"))

@@ -38,12 +38,12 @@ def container_of(request: web.Request) -> Container:
 
 
 def version_of(request: web.Request) -> tuple[int, ...]:
-    """The version in the request's path, as ``(1, 44)``; without one, the newest."""
+    """Return the API version in the request's path, such as ``(1, 44)``. The default is the newest version."""
     return parse_version(request.match_info.get("version", NEWEST))
 
 
 def parse_version(text: str) -> tuple[int, ...]:
-    """Pure: ``1.44`` as ``(1, 44)``."""
+    """Parse a version such as ``1.44`` into ``(1, 44)``."""
     return tuple(int(part or 0) for part in text.split("."))
 
 
@@ -69,23 +69,23 @@ def filters_of(request: web.Request, allowed: Collection[str]) -> Filters:
 
 
 def discarded_input(request: web.Request) -> list[str]:
-    """The request's parameters and fields that have no effect. A handler may add to the list.
+    """Return the mutable list of request parameters and fields that the engine ignores.
 
-    The response names them in ``Warning`` headers, and also in its body where Docker's API has a place for warnings.
+    The client receives a warning for each name in the list.
     """
     names: list[str] = request.setdefault(DISCARDED, [])
     return names
 
 
 def warnings_of(request: web.Request) -> list[str]:
-    """Return a warning for each of :func:`discarded_input`."""
+    """Return a warning message for each ignored parameter or field of the request."""
     return [discard_warning(name) for name in dict.fromkeys(discarded_input(request))]
 
 
 async def body_of(request: web.Request, kind: type[T]) -> T:
-    """Decode the JSON body as a type (see ``go_json.py``). An empty body is null. Raises BadRequest.
+    """Decode the JSON request body as the type ``kind``. Raises BadRequest.
 
-    Fields that are not in the type are added to :func:`discarded_input`.
+    An empty body counts as null. Unknown fields are recorded so that the client gets a warning.
     """
     try:
         document = json.loads((await request.read()).strip() or b"null")
@@ -99,12 +99,10 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
 
 
 def json_response(document: object, status: int = 200) -> web.Response:
-    """A response with one JSON document."""
     return web.Response(body=_line(document), status=status, content_type="application/json")
 
 
 def no_content() -> web.Response:
-    """A response without content."""
     return web.Response(status=204)
 
 
@@ -130,7 +128,7 @@ class JsonLinesResponse(web.StreamResponse):
 
 
 class HijackedResponse(web.StreamResponse):
-    """What a handler returns after :func:`hijack`: there is nothing more to send."""
+    """A response that sends nothing, for handlers that have taken over the raw connection."""
 
     async def prepare(self, request: web.BaseRequest) -> None:
         """Send nothing."""

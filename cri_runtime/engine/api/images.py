@@ -1,4 +1,4 @@
-"""``/images``, ``/commit``, ``/auth`` and ``/distribution``."""
+"""The routes for images and registries: ``/images``, ``/commit``, ``/auth`` and ``/distribution``."""
 
 from collections.abc import AsyncIterator
 
@@ -178,9 +178,10 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
 async def _stream_progress(
     request: web.Request, work: AsyncIterator[JsonMessage], is_streamed: bool = False
 ) -> JsonLinesResponse:
-    """Stream the JSON lines of ``work``, preceded by the request's warnings.
+    """Stream the request's warnings and then the messages from ``work`` as JSON lines.
 
-    An error is sent as the last line. Before the first line it sets the HTTP status instead, unless ``is_streamed``.
+    An error is sent as the last line. If nothing has been sent yet and ``is_streamed`` is false, the error becomes an
+    HTTP error response instead.
     """
     lines = JsonLinesResponse(request)
     try:

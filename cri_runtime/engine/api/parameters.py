@@ -65,14 +65,14 @@ NO_ACTION = {
     "POST /build": "rm forcerm",  # no intermediate containers remain
     "GET /networks/{name}": "verbose",  # it lists the services of a swarm
 }
-"""The parameters that request the engine's default behavior."""
+"""Query parameters that are accepted without a warning, because the engine already behaves as they request."""
 _UNSET = ("", "0", "false", "null", "[]", "{}", "default")
 
 
 def unsupported(route: str, query: Iterable[tuple[str, str]]) -> list[str]:
-    """The names of the parameters that are set and have no effect on ``route``, such as ``GET /images/json``.
+    """Return the names of the query parameters that are set but that ``route`` does not support.
 
-    Raises BadRequest for a prune request, because such a parameter may be meant to protect something.
+    For prune routes this raises BadRequest instead, because ignoring a parameter could delete more than intended.
     """
     known = f"{SUPPORTED.get(route, '')} {NO_ACTION.get(route, '')}".split()
     names = list(dict.fromkeys(name for name, value in query if name not in known and value.lower() not in _UNSET))

@@ -1,4 +1,4 @@
-"""``/version``, ``/info`` and ``/system/df``."""
+"""The routes for system information: ``/version``, ``/info`` and ``/system/df``."""
 
 import os
 import platform
@@ -42,7 +42,10 @@ LIMITS = {
 """The cgroup controller that each kind of limit needs."""
 
 DOCKER_VERSION = "28.3.0+knarr"
-"""The Docker release that introduced API version NEWEST. Clients compare this number to enable features."""
+"""The Docker version that the engine reports. It matches the newest supported API version.
+
+Clients check this version to decide which features to use.
+"""
 _KINDS = ("image", "container", "volume", "build-cache")
 
 

@@ -37,7 +37,7 @@ def build(engine: Engine, start: pb.BuildStart, context: AsyncIterable[bytes]) -
 
 
 async def chunks_of(file: IO[bytes] | None) -> AsyncIterator[bytes]:
-    """Yield the content of a file from its beginning, or nothing for None."""
+    """Yield a file's content in chunks, from the start. Yield nothing if ``file`` is None."""
     if file is not None:
         file.seek(0)
         while chunk := file.read(CHUNK_BYTES):
@@ -78,7 +78,7 @@ async def fetch(engine: Engine, stack: ExitStack, url: str) -> IO[bytes]:
 
 
 def maybe_dockerfile(file: IO[bytes]) -> bytes | None:
-    """Return the content of a fetched file, or None for an archive. Any other file is a Dockerfile without context."""
+    """Return a downloaded file's content for use as a Dockerfile, or None if the file is an archive."""
     head = file.read(HEAD_BYTES)
     return None if is_archive(head) else head + file.read(BYTES_MAX)
 

@@ -1,6 +1,6 @@
-"""Updates a kept build context from the listing that a client sends.
+"""Update a cached build context from the file list that a BuildKit client sends.
 
-As in BuildKit, a file is unchanged if its entry in the listing is: path, mode, owner, size and modification time.
+As in BuildKit, a file counts as unchanged if its path, mode, owner, size and modification time are the same.
 """
 
 import os
@@ -22,9 +22,10 @@ _BLOCK_BYTES = 4096
 
 
 class ContextUpdate:
-    """One update: call :meth:`select`, receive the selected entries as a tar archive, and pass it to :meth:`apply`.
+    """An incremental update of a cached build context.
 
-    Without ``trusts_listing`` all files are received again. The methods block, and raise OSError and UnsafeLayer.
+    Call :meth:`select`, fetch the selected files as a tar archive, and pass the archive to :meth:`apply`. If
+    ``trusts_listing`` is false, all files are fetched again. Methods do blocking I/O, and raise OSError or UnsafeLayer.
     """
 
     def __init__(self, context: CachedContext, trusts_listing: bool) -> None:
@@ -35,11 +36,7 @@ class ContextUpdate:
         self._obsolete: list[bk.File] = []
 
     def select(self, entries: Sequence[bytes]) -> list[int]:
-        """Return the indexes of the entries to receive.
-
-        After any change these include all directories, whose times the change resets, and all links, whose targets it
-        may replace. Neither has content to transfer.
-        """
+        """Compare the client's file list with the cached list, and return the indexes of the entries to fetch."""
         self._listing = b"".join([_LENGTH.pack(len(entry)) + entry for entry in entries])
         if self._listing == self._previous:
             return []
@@ -51,6 +48,8 @@ class ContextUpdate:
             self._size_bytes += _BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES
             if is_directory(file):
                 directories.add(file.path)
+            # Directories and links are always selected, because the update may reset a directory's time or replace a
+            # link's target. They have no content to transfer.
             if entry in previous and not (file.link or is_directory(file)):
                 del previous[entry]
             else:
@@ -63,7 +62,7 @@ class ContextUpdate:
         return selected
 
     def apply(self, archive: IO[bytes]) -> None:
-        """Remove what has changed or is gone, and unpack the archive."""
+        """Delete the outdated files from the cached context, and unpack the archive of new files."""
         if self._listing == self._previous:
             return
         with self._context.updating(self._listing, self._size_bytes, from_scratch=self._previous is None):
