@@ -13,7 +13,10 @@ from knarr.protos.knarr import images_pb2 as pb
 
 FIELDS = ("id", "parent", "type", "description", "inuse", "shared", "private")
 PRUNE_FILTERS = (*FIELDS, "until", "unused-for", "label", "label!")
-"""Entries have no labels. dockerd ignores these two filters, which ``docker system prune`` sends to every route."""
+"""The filters that ``POST /build/prune`` accepts.
+
+As in dockerd, the label filters are ignored. They are accepted because ``docker system prune`` sends them.
+"""
 ID_LENGTH = 25
 """The length of IDs in BuildKit's API."""
 
@@ -27,7 +30,8 @@ class Condition:
     value: str = ""
 
     def holds(self, entry: pb.CacheEntry) -> bool:
-        """Pure: whether an entry meets it. Entries have no description or parents, and are never reported as in use."""
+        """Return whether a cache entry satisfies this condition."""
+        # Entries have no description or parents, and are never reported as in use.
         is_mutable = entry.is_mount or entry.is_context
         flags = {"shared": entry.is_shared, "private": not entry.is_shared, "inuse": False}
         flags |= {"mutable": is_mutable, "immutable": not is_mutable}
@@ -42,7 +46,7 @@ class Condition:
 
 
 def parse_buildkit_filters(texts: Iterable[str]) -> list[list[Condition]]:
-    """Pure: read filters whose conditions are separated by commas. Raises BadRequest."""
+    """Parse BuildKit filters, each a comma-separated list of conditions. Raises BadRequest."""
 
     def parse(text: str) -> Condition:
         if not (match := re.fullmatch(r"([\w.-]+)(?:([=!~]=)(.*))?", text.strip())):
@@ -53,7 +57,7 @@ def parse_buildkit_filters(texts: Iterable[str]) -> list[list[Condition]]:
 
 
 def convert_filters(filters: Filters) -> list[tuple[Condition, ...]]:
-    """Pure: the filters of ``POST /build/prune`` as conditions."""
+    """Convert Docker's prune filters to groups of conditions. An entry must match every condition of some group."""
     alternatives = (
         [Condition(name, "~=" if name == "id" else "==", value) for value in filters.get(name)] for name in FIELDS
     )
@@ -67,9 +71,9 @@ class PruneOptions:
     everything: bool = False
     """Include shared entries, whose removal frees no space."""
     before_s: float = float("inf")
-    """Only those that no build has used since then."""
+    """Remove only entries that have not been used since this Unix time."""
     filters: Sequence[Sequence[Condition]] = ()
-    """Only those that meet all conditions of one of these."""
+    """Groups of conditions. If any are given, an entry must match every condition of at least one group."""
     reserved_bytes: int = 0
     """Stop when the cache has shrunk to this size."""
     used_bytes_max: int = 0
@@ -78,7 +82,7 @@ class PruneOptions:
     """Remove entries until the disk has this much free space."""
 
     def choose(self, entries: Sequence[pb.CacheEntry], free_bytes: int) -> list[pb.CacheEntry]:
-        """Pure: the entries to remove, least recently used first."""
+        """Return the cache entries to remove, least recently used first."""
         used = sum(entry.size_bytes for entry in entries if not entry.is_shared)
         limits = [self.used_bytes_max] if self.used_bytes_max else []
         limits += [used + free_bytes - self.free_bytes_min] if self.free_bytes_min else []
@@ -91,7 +95,7 @@ class PruneOptions:
         return selected
 
     def selects(self, entry: pb.CacheEntry) -> bool:
-        """Pure: whether an entry matches the filters, regardless of the limits."""
+        """Return whether a cache entry matches the filters, ignoring the size limits."""
         return (
             (self.everything or not entry.is_shared)
             and entry.used_s <= self.before_s
@@ -107,13 +111,13 @@ def type_of(entry: pb.CacheEntry) -> str:
 
 
 async def entries(engine: Engine) -> Sequence[pb.CacheEntry]:
-    """All entries. Raises CallFailed."""
+    """List all entries of the build cache. Raises CallFailed."""
     response: pb.ListBuildCacheResponse = await engine.images.ListBuildCache(pb.ListBuildCacheRequest())
     return response.entries
 
 
 async def prune(engine: Engine, pruning: PruneOptions) -> tuple[list[pb.CacheEntry], int]:
-    """Remove entries; return them and the bytes freed. Raises CallFailed."""
+    """Prune the build cache, and return the removed entries and the number of bytes freed. Raises CallFailed."""
     selected = pruning.choose(await entries(engine), shutil.disk_usage(engine.state_dir).free)
     request = pb.PruneRequest(cache_entries=[entry.id for entry in selected])
     freed = (await engine.images.Prune(request)).freed_bytes if selected else 0  # an empty request prunes images

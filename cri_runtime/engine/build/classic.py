@@ -73,7 +73,8 @@ async def build(
 
 
 def _texts(progress: pb.Progress, latest: str) -> Iterator[str]:
-    """Pure: format a message. Stages run in parallel, so steps other than ``latest`` are prefixed with their number."""
+    """Format a progress message as the classic Docker builder would print it."""
+    # Stages run in parallel, so output from an earlier step is labeled with its step number.
     mark = "" if progress.id == latest else f"[{progress.id}] "
     match progress.status:
         case "running":

@@ -60,7 +60,7 @@ async def serve(engine: Engine, transport: Any, chunks: AsyncIterator[bytes]) ->
 
 
 class _Job:
-    """The state that the calls of one build share."""
+    """The state shared by the concurrent gRPC calls that make up one build."""
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
@@ -187,7 +187,10 @@ class _Services:
         return self._jobs[dict(call.invocation_metadata()).get("buildkit-controlapi-buildid", "")]
 
     async def _session(self, requests: AsyncIterator[bk.Bytes], call: Call) -> None:
-        """Serve a session inside a call. ``buildx bake`` opens one for a directory that several targets share."""
+        """Serve a BuildKit session that is tunneled through a gRPC stream.
+
+        ``buildx bake`` uses such a session for a directory that several targets share.
+        """
         tunnel = _Tunnel()
         headers = {name: str(value) for name, value in call.invocation_metadata()}
 
@@ -237,7 +240,7 @@ class _Services:
 
 
 class _Tunnel(asyncio.Queue[bytes]):
-    """The subset of a transport that an HTTP/2 caller uses. An empty item marks the end of the stream."""
+    """A queue that acts as the asyncio transport of a tunneled HTTP/2 connection. Empty bytes mark the end."""
 
     write = asyncio.Queue.put_nowait
 

@@ -22,7 +22,7 @@ _SEND = "/moby.filesync.v1.FileSend/DiffCopy"
 
 
 class Exporters:
-    """The outputs of one build."""
+    """Writes the result of a build to the destinations given with ``--output``."""
 
     def __init__(self, engine: Engine, feed: Feed, exporters: Sequence[bk.Exporter]) -> None:
         self._engine = engine
@@ -31,7 +31,7 @@ class Exporters:
 
     @property
     def tags(self) -> list[str]:
-        """The tags of the image. Archive names count too, because an archive gets its tags from the store."""
+        """The tags to give the image, including the image names for exported archives."""
         return list(dict.fromkeys(name for exporter in self._exporters for name in _names(exporter)))
 
     @property
@@ -40,7 +40,10 @@ class Exporters:
         return bool(self.tags) or any(exporter.type in _IMAGES for exporter in self._exporters)
 
     async def prepare(self, start: pb.BuildStart, cleanup: AsyncExitStack) -> None:
-        """Set the tags of a build. An image that is not an output is removed with ``cleanup``. Raises Unsupported."""
+        """Set the image's tags in the build request. Raises Unsupported.
+
+        If the user does not want to keep the image, it gets a temporary tag and is removed when ``cleanup`` closes.
+        """
         self._check(start.platform)
         start.tags[:] = (
             self.tags if self.keeps_image else [await cleanup.enter_async_context(temporary_tag(self._engine))]

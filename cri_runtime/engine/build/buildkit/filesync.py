@@ -23,7 +23,7 @@ from knarr.rpc.http2.channel import Stream
 _DIRECTORY = 1 << 31
 _SYMLINK = 1 << 27
 _SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
-"""Devices, pipes, sockets and irregular files. They are omitted from a build context."""
+"""The Go file mode bits for devices, pipes, sockets and irregular files, which build contexts omit."""
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
 _TYPE_TAG = bk.Packet.TYPE_FIELD_NUMBER << 3
 _REPORT_BYTES = 4 << 20
@@ -31,11 +31,11 @@ _REQUESTS_MAX = 256
 """How many files are requested at a time."""
 
 Select = Callable[[Sequence[bytes]], Iterable[int]]
-"""Gets the encoded entries of a directory's listing, and returns the indexes of those to receive. It may block."""
+"""A callback that takes an encoded file list and returns the indexes of the files to fetch. It may block."""
 
 
 class _Encoded:
-    """A Packet that is received without decoding it: most entries of a listing are only compared."""
+    """A gRPC message type that leaves received packets as bytes, because most need only be compared, not decoded."""
 
     SerializeToString = bk.Packet.SerializeToString
     FromString = bytes
@@ -59,13 +59,14 @@ async def receive(
     without: Iterable[str] = (),
     select: Select | None = None,
 ) -> None:
-    """Write a client directory to ``spool`` as a tar archive. ``report`` is called like ``Step.transfer``.
+    """Fetch a directory from the client, and write it to ``spool`` as a tar archive.
 
-    The client applies the patterns ``only`` and ``without``. It sends several files concurrently, so each is written to
-    a range reserved for its size. Raises BuildError, AioRpcError, OSError.
+    ``only`` and ``without`` are include and exclude patterns for the client. ``report`` is called with the number of
+    bytes received so far. Raises BuildError, AioRpcError, OSError.
     """
     fd = spool.fileno()
     received = 0
+    # The client sends several files concurrently, so each file gets a reserved range of the archive.
     gaps: dict[int, _Gap] = {}
     options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
     with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
@@ -88,9 +89,10 @@ async def receive(
 
 
 async def _read_listing(stream: Stream) -> list[bytes]:
-    """Return the STAT packets. An empty packet ends them, and only those of other types begin with the type's tag."""
+    """Read the client's file list as encoded STAT packets, up to the empty packet that ends the list."""
     listing = []
     while (encoded := await stream.read()) != b"":
+        # Only packets other than STAT start with the type field. Decoding them raises the right error.
         if encoded is grpc.aio.EOF or encoded[0] == _TYPE_TAG:
             _decode(encoded, bk.Packet.STAT)
         listing.append(encoded)
@@ -214,7 +216,7 @@ def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
 
 
 def read(spool: IO[bytes], *paths: str) -> list[bytes | None]:
-    """The content of each file in a tar archive; None for a missing one. Blocks. Raises BuildError."""
+    """Read files from a tar archive, returning None for each missing file. Does blocking I/O. Raises BuildError."""
     spool.seek(0)
     try:
         with tarfile.open(fileobj=spool, mode="r:") as archive:

@@ -52,7 +52,10 @@ class DockerfileError(EngineError):
 
 
 class Frontend:
-    """One build. It completes ``start``, whose ``contexts`` are in BuildKit's format. ``options`` locate the files."""
+    """Runs one BuildKit build, by fetching its inputs from the client and passing them to the runtime's builder.
+
+    The request ``start`` is modified in place. ``options`` are BuildKit's frontend options.
+    """
 
     def __init__(
         self, engine: Engine, client: session.Session, feed: Feed, start: pb.BuildStart, options: Mapping[str, str]
@@ -142,7 +145,10 @@ class Frontend:
             )
 
     async def _read_dockerfile(self, context: IO[bytes] | None) -> Ignore | None:
-        """Add the Dockerfile to the request. Return the rules of its own .dockerignore, if it has one."""
+        """Add the Dockerfile to the build request.
+
+        Return the rules in ``<Dockerfile>.dockerignore``, if that exists.
+        """
         if self._start.dockerfile:
             return None
         path = self._start.dockerfile_path
@@ -175,7 +181,7 @@ class Frontend:
     async def _update_context(
         self, contexts: ContextCache, name: str, step: Step, only: Sequence[str], without: Sequence[str]
     ) -> CachedContext:
-        """Receive what has changed in a client directory since the last build. With ``--no-cache``, receive all."""
+        """Fetch the files that changed in a client directory since the last build, or all files with ``--no-cache``."""
         key = json.dumps([(await self._session_of(name)).shared_key, name, only, without])
         context = self._open_files.enter_context(closing(contexts.acquire(key)))
         update = ContextUpdate(context, trusts_listing=not self._start.no_cache)
@@ -220,7 +226,7 @@ class Frontend:
         return needs
 
     async def _ensure_image(self, name: str, platform: str) -> None:
-        """Ensure that the store has an image, or an image created from a named context."""
+        """Make a base or source image available locally, by pulling it or by creating it from a named build context."""
         key = name.lower().removesuffix(":latest")
         source = self._contexts.get(key, IMAGE + name)
         image = (
@@ -268,7 +274,7 @@ class Frontend:
         return logins.get(registry)
 
     async def _create_context_image(self, name: str, source: str) -> str:
-        """Create an image with the files of a named context, until the end of the build. Return its id."""
+        """Create a temporary image that holds the files of a named build context, and return the image ID."""
         title = f"[context {name}] load from client"
         archive: Context
         if source.startswith("local:"):

@@ -26,14 +26,17 @@ class BuildInputs:
     """The client inputs that the steps of a build use."""
 
     paths: set[str] = field(default_factory=set)
-    """Paths and globs in the context, or ``EVERYTHING``."""
+    """The paths and globs that the build reads from the context. ``.`` means the whole context."""
     secrets: set[str] = field(default_factory=set)
     agents: set[str] = field(default_factory=set)
     steps: dict[str, int] = field(default_factory=dict)
-    """The number of steps that work on files, FROM included, by the title of their stage."""
+    """The number of steps to display for each stage, by stage name. Metadata-only instructions are not counted."""
 
     def add(self, plan: Plan, bases: Mapping[str, ImageConfig], args: Mapping[str, str], escape: str) -> None:
-        """Add the needs of a plan. ``bases`` has the configs of its images, by name. Raises BuildError."""
+        """Record the files, secrets and SSH agents that a build plan uses. Raises BuildError.
+
+        ``bases`` maps the names of base images to their configs.
+        """
         final_states: dict[int, StageState] = {}
         for stage in plan.stages:
             if isinstance(stage.base, int):

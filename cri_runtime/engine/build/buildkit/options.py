@@ -25,9 +25,9 @@ def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
 
 
 def to_build_start(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) -> pb.BuildStart:
-    """Create the request, without files and secrets. ``contexts`` are ``local:NAME``, URLs or ``docker-image://NAME``.
+    """Convert BuildKit's frontend options to a build request, without files or secrets.
 
-    Raises BadRequest, Unsupported.
+    Named contexts have the form ``local:NAME``, ``docker-image://NAME`` or a URL. Raises BadRequest, Unsupported.
     """
     if "context" in inputs:
         raise Unsupported(NO_LLB)
@@ -51,7 +51,10 @@ def to_build_start(options: Mapping[str, str], inputs: Mapping[str, bk.Definitio
 
 
 def definition_of(image_id: str) -> bk.Definition:
-    """A built image as LLB. ``buildx bake`` passes it to the targets that have this one as a context."""
+    """Return a BuildKit build graph (LLB) that refers to a built image.
+
+    ``buildx bake`` passes the graph to other targets that use the image as a build context.
+    """
     source = bk.Operation(source=bk.Operation.Source(identifier=IMAGE + image_id)).SerializeToString()
     digest = f"sha256:{sha256(source).hexdigest()}"
     end = bk.Operation(inputs=[bk.Operation.Input(digest=digest)]).SerializeToString()

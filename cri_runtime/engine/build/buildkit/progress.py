@@ -19,7 +19,10 @@ _LOGS_MAX = 64
 """The maximum number of lines per message. A line may be 64 KiB long, and a client accepts 16 MiB."""
 _VISIBLE_INSTRUCTIONS = ("FROM", "RUN", "COPY", "ADD", "WORKDIR")
 _UNUSED_ARGS = "no ARG takes"
-"""BuildKit has no such warning, and its clients add arguments of their own."""
+"""The prefix of the warning about unused build arguments.
+
+The warning is hidden, because BuildKit has no such warning and its clients add build arguments automatically.
+"""
 
 
 class Feed:
@@ -39,16 +42,17 @@ class Feed:
         return self._pending[-1]
 
     def warn(self, *texts: str) -> None:
-        """Add warnings, each only once. They get a step of their own, because clients drop a warning without one."""
+        """Send warnings to the client, skipping any that were already sent."""
         if new := [text for text in dict.fromkeys(texts) if text not in self._warned]:
             self._warned.update(new)
+            # Clients drop a warning that does not belong to a step.
             with self.step("[internal] warnings") as step:
                 for text in new:
                     self.next().warnings.add(vertex=step.vertex.digest, level=1, text=text.encode())
 
     @contextmanager
     def step(self, name: str) -> Iterator["Step"]:
-        """A step that lasts as long as the block."""
+        """Report a build step that starts when the ``with`` block is entered and ends when it exits."""
         step = Step(self, name)
         try:
             yield step
@@ -72,7 +76,7 @@ class Feed:
 
 
 class Step:
-    """A vertex. It begins when it is created."""
+    """A step in the build's progress display, which BuildKit calls a vertex. Creating the object starts the step."""
 
     def __init__(self, feed: Feed, name: str) -> None:
         self._feed = feed
@@ -81,7 +85,7 @@ class Step:
         feed.next().vertexes.append(self.vertex)
 
     def transfer(self, name: str, current: int = 0, total: int = 0, is_done: bool = False) -> None:
-        """Add or update a transfer line below the step. It completes with the step at the latest."""
+        """Add or update a progress line for a data transfer within this step."""
         transfer = self._transfers.setdefault(name, bk.Transfer(id=name, vertex=self.vertex.digest, started=_now()))
         transfer.MergeFrom(bk.Transfer(current=current, total=total, time=_now()))
         if is_done:
@@ -89,7 +93,7 @@ class Step:
         self._feed.next().transfers.append(transfer)
 
     def blob(self, progress: pb.Progress) -> None:
-        """Show a message of a pull or push."""
+        """Report the progress of pulling or pushing a blob."""
         if progress.id:
             is_done = progress.status in ("done", "exists", "mounted")
             self.transfer(progress.id, progress.current_bytes, progress.total_bytes, is_done)
@@ -148,7 +152,7 @@ class InstructionProgress:
             step.end(error if step_line == line else CANCELLED)
 
     def _name(self, progress: pb.Progress) -> str:
-        """``[linux/arm64 builder 2/5] RUN make``: the platform if there are several, and likewise the stage."""
+        """Return a step's display name, such as ``[linux/arm64 builder 2/5] RUN make``."""
         platform = progress.id.rpartition(" ")[0]
         stage = progress.stage
         self._started[platform, stage] += 1

@@ -1,6 +1,7 @@
-"""The only LLB that the engine solves: a URL or git repository from which the client reads a file.
+"""Let a BuildKit client read a file from a URL or git repository.
 
-buildx does so for ``-f URL``, and to look for a policy in a remote context.
+buildx needs this for ``-f URL``, and to look for a policy file in a remote context. It is the only kind of low-level
+build graph (LLB) that the engine supports.
 """
 
 from contextlib import ExitStack
@@ -18,14 +19,14 @@ CAPABILITIES = (
     *("source.git.fullurl", "source.git.httpauth", "source.git.subdir", "source.git.keepgitdir"),
     *("source.git.knownsshhosts", "source.git.mountsshsock", "source.git.checksum"),
 )
-"""The capabilities that a client requires before it sends such LLB."""
+"""The BuildKit capabilities that the engine must advertise before a client will request remote files."""
 
 
 class Remote:
     """The files of a URL or a repository."""
 
     def __init__(self, definition: bk.Definition) -> None:
-        """Raises Unsupported for other LLB."""
+        """Extract the URL from a BuildKit build graph. Raises Unsupported if the graph is not a simple fetch."""
         operations = [bk.Operation.FromString(data) for data in definition.operations[:-1]]  # the last names the result
         source = operations[0].source if operations else bk.Operation.Source()
         address, _, fragment = source.identifier.partition("#")
@@ -35,7 +36,7 @@ class Remote:
             raise Unsupported(NO_LLB)
         self._url = source.identifier if is_http else f"{source.attributes.get('git.fullurl', address)}#{fragment}"
         self._name = source.attributes.get("http.filename")
-        """The name of the content of a URL, if that is not an archive."""
+        """The file name under which the client can read a download that is not an archive."""
         self._contents: dict[str, bytes | None] = {}
 
     async def read(self, engine: Engine, path: str) -> bytes:

@@ -21,14 +21,14 @@ from knarr.rpc.http2.client_connection import ClientConnection
 
 ID_HEADER = "x-docker-expose-session-uuid"
 KEY_HEADER = "x-docker-expose-session-sharedkey"
-"""Identifies the client's directory. It is the same in the next session."""
+"""The header that identifies the client's build directory across sessions."""
 WAIT_S = 30.0
-"""How long a build waits for its session. The client opens both at the same time."""
+"""How many seconds a build waits for the client to open its BuildKit session."""
 _CHUNK_BYTES = 64 << 10
 _ABSENT = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 _sessions: dict[str, asyncio.Future[Session]] = {}
-"""The open sessions by id, and those that a build waits for."""
+"""A future for each open or awaited session, by session ID."""
 
 M = TypeVar("M", bound=Message)
 
@@ -49,7 +49,7 @@ class Session(Channel):
 
     @contextmanager
     def stream(self, method: str, message: type[Any], **options: Iterable[str]) -> Iterator[Stream]:
-        """Open a bidirectional stream of ``message`` for the block. ``options`` become its metadata."""
+        """Open a bidirectional gRPC stream to the client, sending ``options`` as call metadata."""
         metadata: list[tuple[str, str]] = []
         for name, values in options.items():
             key = name.replace("_", "-")
@@ -84,10 +84,8 @@ class Session(Channel):
         return await self._accepts("/moby.sshforward.v1.SSH/CheckAgent", name)
 
     async def has_policy(self) -> bool:
-        """Whether the client has a policy for sources. buildx offers the service even without one.
-
-        A policy refuses a request that names no source. Without a policy every request passes.
-        """
+        """Return whether the client has configured a BuildKit source policy."""
+        # buildx offers this service even without a policy. An empty request fails only if there is a policy.
         return not await self._accepts("/moby.buildkit.v1.sourcepolicy.policysession.PolicyVerifier/CheckPolicy", "")
 
     @asynccontextmanager

@@ -21,9 +21,9 @@ OPTIONS = (
     *("shm-size", "context", "dockerfilekey", "source", "requestid"),
     *("build-arg:", "label:", "context:", "local-sessionid:"),
 )
-"""The options of the Dockerfile frontend that are implemented, or whose values are refused."""
+"""The Dockerfile frontend options that the engine either implements or rejects explicitly."""
 HINTS = ("cmdline", "frontend.caps", "vcs:", "sharedkey:", "input-metadata:")
-"""The options that clients add for BuildKit's own bookkeeping. They request nothing."""
+"""Informational frontend options that clients add automatically, and that are safe to ignore."""
 BUILTIN_ARGS = ("BUILDKIT_SYNTAX", "BUILDKIT_INLINE_CACHE", "BUILDKIT_MULTI_PLATFORM")
 """The build arguments with BuildKit's prefix that are implemented, or that clients turn into other options."""
 EXPORTERS = {
@@ -31,22 +31,25 @@ EXPORTERS = {
     **dict.fromkeys(("oci", "docker"), ("name", "tar")),
     **dict.fromkeys(("local", "tar"), ()),
 }
-"""The exporters, with the attributes that are implemented or whose values are refused."""
+"""Maps each supported ``--output`` type to the attributes that the engine recognizes."""
 EXPORTER_HINTS = ("unpack", "prefer-image-digest")
-"""The attributes that buildx adds for containerd's image store. Here an image is unpacked when it is used."""
+"""Output attributes that buildx adds for containerd's image store, and that are safe to ignore."""
 CACHE_CAPABILITIES = ("cache.gha", "cache.s3")
-"""Without these, buildx drops such caches from the request, and neither side warns."""
+"""Cache backends that the engine advertises only so that it can warn about them.
+
+Otherwise buildx would silently drop these backends from the request.
+"""
 TRUE = ("", "1", "t", "true")
-"""The values of a boolean attribute that is set."""
+"""The strings that mean true in a boolean attribute."""
 _CACHE_OPTIONS = ("cache-from", "cache-imports")
 _FLAGS = {"ulimit": "--ulimit", "cgroup-parent": "--cgroup-parent"}
 _LOCAL_CACHE = "has no effect: builds use only the cache of this node"
 
 
 def check_solve(request: bk.SolveRequest, gateway: bk.GatewayRequest) -> list[str]:
-    """The warnings for a build, without those of its exporters. ``gateway`` has the frontend's options.
+    """Return warnings for the build options that the engine ignores. Outputs are checked separately.
 
-    Raises Unsupported for a restriction that is not enforced, and for attestations.
+    Raises Unsupported if the build requests source policies or attestations.
     """
     if request.source_policy or request.proxy_network or gateway.source_policies:
         refuse_policies()
@@ -82,7 +85,7 @@ def _check_options(options: Mapping[str, str]) -> Iterator[str]:
 
 
 def check_exporter(exporter: bk.Exporter) -> list[str]:
-    """The warnings for an output. Raises Unsupported."""
+    """Return warnings for the ignored attributes of an ``--output``. Raises Unsupported."""
     kind = exporter.type
     attributes = exporter.attributes
     if kind not in EXPORTERS:
