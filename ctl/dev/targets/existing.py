@@ -1,4 +1,4 @@
-"""Finds where a project exists already, and runs a command in one of its services."""
+"""Finds an already deployed project, and runs ``ctl dev --exec`` commands in its services."""
 
 import io
 import os
@@ -41,10 +41,7 @@ PART_OF = "app.kubernetes.io/part-of"
 
 
 def find_engine(context: Context, origin: Origin) -> Resources | None:
-    """The project's resources on the engine.
-
-    Returns None if the engine stores nothing, so that it need not start.
-    """
+    """Return the project's resources on the Compose engine, or None to avoid starting an unused engine."""
     for name in ("containers", "volumes", "networks"):
         directory = context.layout.state_dir / name
         # 'ctl up' creates these directories, so only their entries show that the engine was used.
@@ -54,9 +51,9 @@ def find_engine(context: Context, origin: Origin) -> Resources | None:
 
 
 def find_project(selection: Selection) -> Project | None:
-    """The Compose project, if its files can be read.
+    """Load the Compose project silently, or return None on failure.
 
-    What exists already can be used and removed without them.
+    Errors are ignored, because deployed services can be used and removed without their Compose files.
     """
     with suppress(CtlError, OSError), redirect_stderr(io.StringIO()):
         return load_compose_project(selection, Path.cwd(), set())
@@ -64,7 +61,7 @@ def find_project(selection: Selection) -> Project | None:
 
 
 def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presence:
-    """How much of a project the cluster has, also from ``ctl compose convert``."""
+    """Return how much of a project exists in the cluster, including objects from ``ctl compose convert``."""
 
     def is_own(obj: Any) -> bool:
         labels = obj.metadata.labels
@@ -90,9 +87,9 @@ def run_in_service(
     name: str,
     command: Sequence[str],
 ) -> None:
-    """Run a command in a running container of a service, with ctl's streams.
+    """Run a command in a service's container, attached to ctl's standard streams.
 
-    What the command generates below a synced path is copied to the host. Raises Failure with its
+    Files that the command generates in synced directories are copied to the host. Raises Failure with the command's
     exit code.
     """
     tty = os.isatty(0) and os.isatty(1)
@@ -125,7 +122,7 @@ def run_in_service(
 
 
 def _service_names(containers: Sequence[Container], pods: Sequence[Pod], project: Project | None) -> set[str]:
-    """The services that exist or are defined, as the engine names them if it has any."""
+    """Return the names of all deployed or defined services. For pods, the names are in Kubernetes form."""
     defined = set(project.services) if project else set()
     if containers:
         return {container.service for container in containers} | defined
@@ -134,7 +131,7 @@ def _service_names(containers: Sequence[Container], pods: Sequence[Pod], project
 
 
 def _newest_running_pod(pods: Sequence[Pod], name: str) -> Pod:
-    """During a rollout, the older pods still run the previous version. Raises CtlError."""
+    """Return a workload's newest running pod, since older pods may run outdated code. Raises CtlError."""
     running = [pod for pod in pods if workload_name(pod) == name and _is_running(pod)]
     if not running:
         fail(f"the service {name} has no running container: 'ctl dev' starts it, or shows why it cannot")

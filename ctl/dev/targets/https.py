@@ -1,8 +1,8 @@
-"""Gives the services of a project their HTTPS names, and prints each URL once it works.
+"""Assigns HTTPS hostnames to a project's services, and prints each URL once it works.
 
-A name is an annotation of a Service, which the proxy serves. So it works after Ctrl-C, and goes
-away with the Service. A container of the engine has no Service, so it gets an alias: a Service of
-the type ExternalName, with its address.
+The hostnames are stored in a Service annotation, which the cluster's proxy reads. They therefore keep working after
+``ctl dev`` exits, and disappear with the Service. A Compose container has no Service, so it gets an "alias", which is
+an ExternalName Service that points to the container's address.
 """
 
 import math
@@ -33,33 +33,33 @@ from knarr.rpc.blocking_client import run_blocking
 
 RETRY_S = 0.2
 RECHECK_S = 5.0
-"""How often to check that no other program has taken the preferred port."""
+"""How often to check that no other program has taken the preferred HTTPS port."""
 UNTRUSTED = "Browsers and curl accept the HTTPS URLs after you have run 'ctl trust' once."
 
 
 class _Desired(NamedTuple):
-    """The ports of a Service that get names. Only an alias has an ``address``."""
+    """The ports of a Service that need HTTPS hostnames. ``address`` is set only for a Compose container."""
 
     ports: Sequence[WebPort]
     address: str = ""
 
 
 class _Observed(NamedTuple):
-    """All Services of the cluster, and the domain that they leave for the project."""
+    """All Services in the cluster, and the domain that was chosen for the project."""
 
     services: dict[Key, Service]
     domain: str
 
 
 def is_alias(service: Service, project: str) -> bool:
-    """Whether ``ctl dev`` has created a Service for a container of this project. Pure."""
+    """Return whether a Service is an ExternalName alias for one of the project's Compose containers."""
     is_own = service.metadata.labels.get(PROJECT) == project
     has_names = ANNOTATION in service.metadata.annotations
     return is_own and service.spec.type == "ExternalName" and has_names
 
 
 async def delete_aliases(client: Client, project: str, kept: Collection[str] = ()) -> None:
-    """Delete the project's aliases, except for those with the ``kept`` names. Raises ApiError."""
+    """Delete the project's Services that point to Compose containers, except for ``kept``. Raises ApiError."""
     listed = await client.list(Service, label_selector=f"{PROJECT}={project}")
     for service in listed.items:
         metadata = service.metadata
@@ -69,9 +69,9 @@ async def delete_aliases(client: Client, project: str, kept: Collection[str] = (
 
 
 class HttpsNames:
-    """The names of the project in the current directory.
+    """Manages the HTTPS hostnames of the project in the current directory.
 
-    A failure is only a warning, since the plain URLs work.
+    Failures only cause a warning, because the plain HTTP URLs still work.
     """
 
     def __init__(self, context: Context, client: Client) -> None:
@@ -81,7 +81,7 @@ class HttpsNames:
         self._unwritten: set[Key] = set()
         self._names: dict[Key, list[DevName]] = {}
         self._urls: dict[str, str] = {}
-        """By hostname, those that have been printed."""
+        """The URLs that have been printed, keyed by hostname."""
         self._ports: HttpsPorts | None = None
         self._is_trusted = False
         self._next_attempt = 0.0
@@ -99,14 +99,14 @@ class HttpsNames:
         return project_id(*self._origin)
 
     def expect(self, ports: Mapping[Key, Sequence[WebPort]]) -> None:
-        """Name these Services, which have just been applied or will be soon."""
+        """Set the Service ports that need HTTPS hostnames. The Services do not have to exist yet."""
         self._desired = {key: _Desired(ports[key]) for key in ports}
         self._names = {key: names for key, names in self._names.items() if key in ports}
         self._unwritten = set(ports)
         self._next_attempt = 0.0
 
     def expect_container(self, service: str, address: str, ports: Sequence[WebPort]) -> Key:
-        """Name a service of the engine, and return the key of its alias."""
+        """Request HTTPS hostnames for a Compose container, and return the key of the Service that will point to it."""
         key = Key("Service", self._origin.namespace, self._alias_name(service))
         desired = _Desired(ports, address)
         if self._desired.get(key) != desired:
@@ -115,7 +115,7 @@ class HttpsNames:
         return key
 
     def keep_containers(self, services: Collection[str]) -> None:
-        """Remove the names of all other services of the engine."""
+        """Remove the HTTPS hostnames of all Compose services that are not in ``services``."""
         kept = {self._alias_name(service) for service in services}
         self._desired = {key: value for key, value in self._desired.items() if key.name in kept}
         self._unwritten = {*self._desired}
@@ -123,9 +123,9 @@ class HttpsNames:
             run_blocking(delete_aliases(self._client, self._project, kept))
 
     def add_urls(self, status: ServiceStatus, plain: Sequence[str], keys: Collection[Key]) -> None:
-        """Set the URLs of a service: the ``plain`` ones, and the HTTPS URLs of its Services.
+        """Set ``status.urls`` to the ``plain`` URLs plus the HTTPS URLs of the Services in ``keys``.
 
-        The HTTPS URLs come first if they are trusted.
+        The HTTPS URLs come first if their certificates are trusted.
         """
         urls = []
         for key in keys:
@@ -140,9 +140,9 @@ class HttpsNames:
             status.untrusted_urls = urls
 
     def poll(self, ready: Mapping[Key, str]) -> None:
-        """Write the names, and print the new URLs of the ``ready`` Services.
+        """Write pending hostnames to the cluster, and print any new URLs of ready Services.
 
-        The values of ``ready`` are the words that precede each URL.
+        ``ready`` maps each ready Service to the label to print before its URLs.
         """
         if time.monotonic() < self._next_attempt:
             return
@@ -156,9 +156,9 @@ class HttpsNames:
             self._note_failure(err)
 
     def _note_failure(self, err: Exception) -> None:
-        """Try again soon at first, and after one warning at a slow pace."""
+        """Schedule a retry. If the failures persist, warn once and retry less often."""
         now = time.monotonic()
-        if now - self._failed_at > RECHECK_S:  # the previous failure is no part of this one
+        if now - self._failed_at > RECHECK_S:  # this is the start of a new series of failures
             self._failing_since = now
         if now - self._failing_since > URL_TIMEOUT_S and not self._has_warned:
             message = f"the HTTPS URLs do not work: {err}"
@@ -171,7 +171,7 @@ class HttpsNames:
         self._next_attempt = now + delay_s
 
     def _announce(self, host: str, subject: str) -> None:
-        """Print a URL if it is new. If its port has changed, all URLs are new."""
+        """Print the URL for ``host`` if it is new. If the HTTPS port changes, all URLs are printed again."""
         if host in self._urls and time.monotonic() < self._next_recheck:
             return
         self._ports = self._ports or HttpsPorts(self._context.layout)
@@ -192,10 +192,10 @@ class HttpsNames:
             report_progress(UNTRUSTED)
 
     async def _write_all(self) -> None:
-        """Write the names until the domain is stable.
+        """Write the hostnames to the Services, and repeat until the chosen domain stops changing.
 
-        Two projects may choose a domain at once. Each checks again after its writes, so at most one
-        keeps it.
+        Two projects may choose the same domain at once. Both check again after writing, so at most one project keeps
+        the domain.
         """
         observed = await self._observe()
         written_domain = ""
@@ -237,7 +237,7 @@ class HttpsNames:
         return _Observed(services, domain)
 
     async def _write(self, observed: _Observed) -> bool:
-        """Bring the annotations and the aliases up to date. Returns whether any had to change."""
+        """Create or update the Services that hold the hostnames. Return whether anything changed."""
         has_changed = False
         for key, (ports, address) in self._desired.items():
             names = [port.named(observed.domain) for port in ports]

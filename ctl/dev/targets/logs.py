@@ -1,4 +1,4 @@
-"""One log for each service, across all of its containers."""
+"""Merges the logs of each service's containers."""
 
 import threading
 from collections import defaultdict, deque
@@ -10,7 +10,7 @@ from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress
 
 OLD_LINES = 5
-"""How much is shown of the log of a container that was already running."""
+"""The number of earlier log lines to show for a container that was already running."""
 HISTORY_LINES = 100
 HISTORY_LINE_BYTES = 4096
 
@@ -29,13 +29,13 @@ class ServiceLogs(PrefixedLines):
     def __init__(self) -> None:
         super().__init__()
         self.shown: set[str] = set()
-        """As object names; empty for all."""
+        """The Kubernetes names of the services whose logs are shown. An empty set shows all services."""
         self.is_muted = False
         self._history: dict[str, deque[_Line]] = defaultdict(lambda: deque(maxlen=HISTORY_LINES))
         self._history_lock = threading.Lock()
 
     def write(self, name: str, lines: Sequence[bytes]) -> None:
-        """See ``PrefixedLines``."""
+        """Add log lines to the history, and print them if their service is selected."""
         service = object_name(name.partition("/")[0])
         with self._history_lock:
             self._history[service].extend(_Line(name, line[:HISTORY_LINE_BYTES]) for line in lines)
@@ -44,10 +44,7 @@ class ServiceLogs(PrefixedLines):
                 super().write(name, lines)
 
     def select(self, service: str) -> None:
-        """Show only this service, beginning with its earlier lines.
-
-        An empty name shows all from now on.
-        """
+        """Show only one service's logs, starting with its recent history. An empty name shows all services."""
         with self._history_lock:
             self.shown = {object_name(service)} if service else set()
             self.is_muted = False

@@ -1,4 +1,4 @@
-"""What both targets need to know about the mounts of a Compose service."""
+"""Helpers for Compose mounts that are shared by the pod and engine deployments."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -12,14 +12,14 @@ DEPENDENCY_DIRECTORIES = (
     "site-packages",
     "deps",
 )
-"""The names of directories whose volumes have installed packages.
+"""The names of directories that hold installed packages.
 
-Each pod gets them from its image, or a rebuild would not add one.
+Anonymous volumes at these paths are refilled from the image, so that packages added by a rebuild appear.
 """
 
 
 def file_inode(path: str) -> int:
-    """The inode of a regular file; 0 for anything else."""
+    """Return the inode number of a regular file, or 0 if the path is not a regular file."""
     with suppress(OSError):
         file = Path(path)
         if file.is_file():

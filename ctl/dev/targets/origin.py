@@ -1,4 +1,4 @@
-"""Identifies the directory of a project, by its path and by what a rename preserves."""
+"""Identifies a project directory by its path, and by inode metadata that survives a rename."""
 
 import ctypes
 import fcntl
@@ -14,35 +14,33 @@ from knarr.ctl.projects.names import object_name
 from knarr.linux.libc import syscall
 
 ORIGIN = "knarr.dev/origin"
-"""An annotation of the objects that ``ctl dev`` has created, which identifies their directory.
+"""The annotation that identifies the directory from which ``ctl dev`` deployed an object.
 
-Its format is ``INODE.GENERATION.BIRTH:PATH``. Earlier releases recorded no birth time, and the
-earliest no annotation.
+Its format is ``INODE.GENERATION.BIRTH:PATH``. Older versions of knarr omitted the birth time or the whole annotation.
 """
 FS_IOC_GETVERSION = 0x80087601
 AT_EMPTY_PATH = 0x1000
 STATX_BTIME = 0x800
 _STATX = struct.Struct("=I76xqI164x")
-"""``stx_mask``, and the seconds and nanoseconds of ``stx_btime``."""
+"""Unpacks ``stx_mask`` and the birth time (seconds and nanoseconds) from ``struct statx``."""
 
 
 def project_id(directory: Path, namespace: str) -> str:
-    """The value of the project's label. Two directories of the same name are different projects."""
+    """Return the project ID, which is the directory name plus a hash of the full path and the namespace."""
     name = object_name(directory.name)
     digest = sha256(os.fsencode(f"{namespace}:{directory}")).hexdigest()
     return f"{name[:50]}-{digest[:8]}"
 
 
 def image_owner(project: str) -> str:
-    """The part of a project's ID that the tags of its images contain."""
+    """Return the hash suffix of a project ID, which is used in the tags of the project's images."""
     return project.rpartition("-")[2]
 
 
 class Identity(NamedTuple):
-    """What a directory keeps when it is renamed, and a copy does not get.
+    """Inode metadata that identifies a directory across renames. Unknown fields are empty.
 
-    A field is empty if it is not known. A new directory may get the inode number of a deleted one,
-    or of one on another disk. The other fields differ then.
+    Inode numbers can be reused, so the generation number and the birth time are recorded too.
     """
 
     inode: str = ""
@@ -51,40 +49,40 @@ class Identity(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """Where a project is deployed from, and to."""
+    """A project's source directory and target namespace."""
 
     directory: Path
     namespace: str
 
     @property
     def purge_command(self) -> str:
-        """The command that deletes the project's data. Without ``-n``, it could delete that of another namespace."""
+        """The command that deletes the project's data, with an explicit ``-n`` to protect other namespaces."""
         return f"ctl dev --down --volumes -n {self.namespace}"
 
     def annotation(self) -> str:
-        """The value of ``ORIGIN``."""
+        """Return the ``knarr.dev/origin`` annotation value for this directory."""
         return format_annotation(self.directory, read_identity(self.directory))
 
 
 def format_annotation(directory: Path, identity: Identity) -> str:
-    """A value of ``ORIGIN``."""
+    """Encode a directory's path and identity as a ``knarr.dev/origin`` annotation value."""
     return f"{'.'.join(identity)}:{quote(os.fsencode(directory))}"
 
 
 def directory_of(annotation: str) -> Path:
-    """The directory in a value of ``ORIGIN``."""
+    """Extract the directory path from a ``knarr.dev/origin`` annotation value."""
     quoted_path = annotation.partition(":")[2]
     return Path(os.fsdecode(unquote_to_bytes(quoted_path)))
 
 
 def identity_of(annotation: str) -> Identity:
-    """The identity in a value of ``ORIGIN``."""
+    """Extract the directory's inode metadata from a ``knarr.dev/origin`` annotation value."""
     fields = annotation.partition(":")[0].split(".")
     return Identity(*fields[:3])
 
 
 def read_identity(directory: Path) -> Identity:
-    """The identity of a directory; empty if it is missing or cannot be read."""
+    """Read a directory's inode metadata. All fields are empty if the directory cannot be opened."""
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     except (OSError, ValueError):

@@ -1,19 +1,21 @@
-"""Decides whether an object, container or volume belongs to this directory's project. Pure.
+"""Decides whether an object, container or volume belongs to the project in the current directory.
 
-All that ``ctl dev`` creates has a mark: the project's label, which depends on the path and the
-namespace, and the identity of the directory. A path proves nothing, since another project may be
-moved or cloned there. So each command first decides on all marks (``takeover.py``). It relabels
-what is proven to be its own, and stops if something with its label is not. From then on, the label
-alone shows what it may change.
+``ctl dev`` puts a "mark" on everything that it creates. The mark consists of the project label, which is derived from
+the path and namespace, and the directory's inode metadata. The path alone is not enough, because another project may
+later be moved or cloned there.
 
-| the mark has | this directory's identity | another identity |
-| --- | --- | --- |
-| this path | ``OURS`` | ``REPLACED`` |
-| a path that its directory has left | ``MOVED`` | ``NAMESAKE`` for equal names, else ``FOREIGN`` |
-| a path where its directory still is | ``FOREIGN``: a bind mount or a snapshot | ``FOREIGN`` |
+Each command first classifies all marks (see ``takeover.py``). It relabels the resources that provably belong to this
+directory, and stops if another directory's resources carry this project's label. After that, the label alone determines
+what the command may change. The verdicts are:
 
-A mark without an identity follows its label. Pods and Helm's revisions have such marks, and so has
-what the earliest releases deployed, or what the user has labeled.
+- ``OURS``: The mark records this path and this directory.
+- ``REPLACED``: The mark records this path, but a different directory.
+- ``MOVED``: The recorded directory was renamed to this path.
+- ``NAMESAKE``: The recorded directory is gone. It may be this directory, for example because the names are equal.
+- ``FOREIGN``: Anything else. This includes a bind mount or snapshot of a directory that still exists.
+
+Some marks have no inode metadata, and are judged by their label alone. This applies to pods, Helm revisions, objects
+labeled by the user, and objects from the earliest versions of knarr. This module is pure (it does no I/O).
 """
 
 import shlex
@@ -26,27 +28,27 @@ from knarr.ctl.dev.targets.origin import Identity, Origin, directory_of, identit
 from knarr.ctl.projects.names import object_name
 
 Identities = Mapping[Path, Identity]
-"""What is now at the project's path, and at that of each mark."""
+"""Maps paths to the inode metadata of the directories that are currently there."""
 
 
 class Mark(NamedTuple):
-    """The values of ``PROJECT`` and ``ORIGIN``."""
+    """A resource's ownership metadata, consisting of its project label and its origin annotation."""
 
     project: str
     origin: str = ""
 
     @property
     def directory(self) -> Path:
-        """Where it was deployed from."""
+        """The directory from which the resource was deployed."""
         return directory_of(self.origin)
 
     def has_identity(self, namespace: str) -> bool:
-        """Whether its origin is the directory for which its label stands in a namespace."""
+        """Return whether the origin annotation is present and consistent with the project label in ``namespace``."""
         return bool(self.origin) and project_id(self.directory, namespace) == self.project
 
 
 class Verdict(Enum):
-    """The module's table defines them."""
+    """How the directory that deployed a resource relates to the current directory."""
 
     OURS = auto()
     MOVED = auto()
@@ -56,23 +58,23 @@ class Verdict(Enum):
 
 
 class Decision(NamedTuple):
-    """``reason`` is a clause that describes the mark's directory."""
+    """An ownership verdict, with an explanation to show to the user."""
 
     verdict: Verdict
     reason: str
 
 
 class Plan(NamedTuple):
-    """What a command does about the marks that it has found."""
+    """Lists the previous owners whose resources can be taken over, and the cases that the user must decide."""
 
     adopted: set[Mark]
-    """What has these marks gets the project's."""
+    """The owners whose resources will be relabeled as belonging to this project."""
     unproven: dict[Mark, Decision]
-    """These may be the project's, so only the user can decide. ``REPLACED`` comes first."""
+    """The owners that may or may not be this project, so that the user has to decide."""
 
 
 def decide(mark: Mark, origin: Origin, identities: Identities) -> Decision:
-    """Whether what has a mark belongs to the project of ``origin``, and why."""
+    """Decide whether a resource with the ownership metadata ``mark`` belongs to the project at ``origin``."""
     has_label = mark.project == project_id(*origin)
     if not mark.has_identity(origin.namespace):
         if has_label:
@@ -95,7 +97,7 @@ def decide(mark: Mark, origin: Origin, identities: Identities) -> Decision:
 
 
 def plan_takeover(marks: Collection[Mark], origin: Origin, identities: Identities, requested: Path | None) -> Plan:
-    """``requested`` is the directory of ``--take-over``."""
+    """Decide which existing resources the project takes over. ``requested`` is the value of ``--take-over``."""
     decisions = {mark: decide(mark, origin, identities) for mark in sorted(marks)}
     adopted = {mark for mark in marks if decisions[mark].verdict is Verdict.MOVED}
     moved_labels = {mark.project for mark in adopted}
@@ -106,7 +108,7 @@ def plan_takeover(marks: Collection[Mark], origin: Origin, identities: Identitie
         requested_label = project_id(requested, origin.namespace)
         adopted |= {mark for mark in marks if mark.project == requested_label}
     doubts = [Verdict.REPLACED]
-    # A project that has its own objects has already been told from its namesakes.
+    # If the project already has resources, there is no need to ask about similarly named directories.
     has_own = any(decision.verdict is Verdict.OURS for decision in decisions.values())
     if not adopted and not has_own:
         doubts.append(Verdict.NAMESAKE)
@@ -119,9 +121,9 @@ def plan_takeover(marks: Collection[Mark], origin: Origin, identities: Identitie
 
 
 def format_choice(mark: Mark, origin: Origin, arguments: Sequence[str]) -> str:
-    """The commands that take over the project of a mark, or start apart from it.
+    """Return advice on either taking over a conflicting project or using another namespace.
 
-    ``arguments`` are this command's.
+    ``arguments`` holds the current command-line arguments.
     """
     take_over = format_take_over(mark, arguments)
     apart = format_apart(origin, arguments)
@@ -132,15 +134,12 @@ def format_choice(mark: Mark, origin: Origin, arguments: Sequence[str]) -> str:
 
 
 def format_take_over(mark: Mark, arguments: Sequence[str]) -> str:
-    """The command that takes over the project of a mark."""
+    """Return the ``ctl dev --take-over`` command for the directory recorded in ``mark``."""
     return shlex.join(["ctl", "dev", *arguments, "--take-over", str(mark.directory)])
 
 
 def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
-    """The command that runs the project in a namespace of its own.
-
-    ``-n`` is the first of ``arguments``, if given.
-    """
+    """Return a command that runs the project in a separate namespace, replacing a leading ``-n`` argument."""
     namespace = object_name("-".join(origin.directory.parts[-2:]))
     if namespace == origin.namespace:
         namespace = project_id(*origin)
@@ -151,7 +150,7 @@ def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
 
 
 def _may_be_same(first: Identity, second: Identity) -> bool:
-    """Whether no field that both have differs."""
+    """Return whether two directory identities have the same inode number and no conflicting known field."""
     if first.inode != second.inode:
         return False
     pairs = zip(first, second, strict=True)
@@ -159,7 +158,7 @@ def _may_be_same(first: Identity, second: Identity) -> bool:
 
 
 def _is_same(first: Identity, second: Identity) -> bool:
-    """Whether more than the inode number proves that two identities are of one directory."""
+    """Return whether two directory identities match, including a known generation number or birth time."""
     # The root directories of all ext4 disks have the same inode number, and the generation 0.
     have_generations = bool(first.generation.strip("0") and second.generation)
     have_births = bool(first.birth and second.birth)

@@ -1,7 +1,6 @@
-"""Deploys the objects of a plan with the current images: manifests directly, and charts by helm.
+"""Deploys a plan to the cluster, applying manifests directly and installing charts with Helm.
 
-A workload whose image waits for a build is left as it is, so one failed build does not delay the
-others.
+A workload whose image is not built yet is left unchanged, so that one failed build does not delay the other workloads.
 """
 
 from collections.abc import Collection, Sequence
@@ -40,9 +39,9 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 class Deployer:
-    """Call ``prepare`` with each plan, and then ``apply`` for each new version.
+    """Deploys an application's manifests and Helm releases. The methods raise CtlError and ApiError.
 
-    Both raise CtlError and ApiError.
+    Call ``prepare`` to set the plan, and then ``apply`` whenever an image changes.
     """
 
     def __init__(self, context: Context, objects: Objects, pods: Pods, images: Images, versions: Versions) -> None:
@@ -54,7 +53,7 @@ class Deployer:
         self.releases = Releases(objects.client, objects, pods, self._prepare_release)
         self.plan: Plan | None = None
         self.applied: Progress | None = None
-        """What was last applied without helm."""
+        """The manifests and workloads that were last applied, excluding Helm releases."""
         self.held: Collection[str] = ()
         """The services that wait for a build."""
         self.needs_check = False
@@ -67,7 +66,7 @@ class Deployer:
         return applied + self.releases.workloads()
 
     def progress(self) -> Progress:
-        """What to report of the manifests and the releases together."""
+        """Return the combined deployment progress of the manifests and the Helm releases."""
         applied = self.applied or Progress([], [], {})
         released = self.releases.progress()
         return Progress(
@@ -77,7 +76,7 @@ class Deployer:
         )
 
     def prepare(self, plan: Plan, held: Collection[str], checks_all: bool) -> None:
-        """Continue with a plan, which may be the current one."""
+        """Set the plan for the next ``apply``. ``held`` lists the services that are waiting for a build."""
         application = plan.application
         if checks_all and not self.applied:
             defined = {key_of(document) for document in plan.defined_objects}
@@ -89,16 +88,13 @@ class Deployer:
         self.needs_check |= checks_all
 
     def apply(self) -> bool:
-        """Apply the manifests, and have helm deploy the releases.
-
-        Returns False if all of that waits for a build.
-        """
+        """Apply the manifests and schedule the Helm releases. Return False if everything must wait for a build."""
         plan = self._require_plan()
         versions = self._versions.current()
         application = plan.application
         documents = deepcopy(application.documents)
         held = objects_of(application, self.held)
-        if _has_webhook(documents):  # without its server, it could reject that server
+        if _has_webhook(documents):  # a webhook without its backend could reject the backend's own pods
             never_built = set(self.held) - versions.keys()
             if objects_of(application, never_built):
                 return False
@@ -126,7 +122,7 @@ class Deployer:
         return True
 
     def apply_postponed(self) -> None:
-        """Try the objects whose webhook did not respond."""
+        """Retry the objects that were postponed because a webhook did not respond."""
         run_blocking(self._applier.apply_postponed())
 
     def needs_apply(self) -> bool:
@@ -144,9 +140,9 @@ class Deployer:
         return [workload for workload in self.applied.workloads if workload.key in keys]
 
     def _prepare(self, documents: Sequence[Document], settings: Sequence[Document] = ()) -> list[Workload]:
-        """Change ``documents`` in place.
+        """Insert the built images and tracking metadata into ``documents``, and return their workloads.
 
-        Their pods may also use the ConfigMaps and Secrets among ``settings``.
+        ``settings`` holds additional ConfigMaps and Secrets that the pods may use.
         """
         application = self._require_plan().application
         versions = self._versions.current()
@@ -168,7 +164,7 @@ class Deployer:
         return self._prepare(documents, settings)
 
     def _prefer_local_images(self, documents: Sequence[Document]) -> None:
-        """An image that was built on this host cannot be pulled, whatever the pull policy is."""
+        """Use the IfNotPresent pull policy for locally built images, which no registry can provide."""
         for document in documents:
             template = template_of(document)
             if not template:
@@ -182,10 +178,10 @@ class Deployer:
 
 
 async def admit(objects: Objects, plan: Plan, request: Request) -> None:
-    """Raise CtlError if a plan would change another owner's object or replace data. Otherwise supply its needs.
+    """Check that a plan is safe to deploy, and then create its missing dependencies, such as namespaces.
 
-    This comes before any write, and includes the objects that still wait for a build. Otherwise a part of a refused
-    project, such as its migration, could run.
+    Raises CtlError if the plan would change another owner's object or destroy data. All objects are checked before any
+    write, even if their images are not built yet, so that no part of a rejected project runs.
     """
     application = plan.application
     for document in application.documents:

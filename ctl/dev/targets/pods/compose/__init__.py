@@ -1,1 +1,1 @@
-"""Gives a converted Compose project what Compose would: its ports, volumes and start order."""
+"""Reproduces Compose's published ports, volumes and start order for a project that runs on pods."""

@@ -1,7 +1,7 @@
-"""Gives a service's next pod the same volumes and address, as Compose does for containers. Pure.
+"""Preserves a Compose service's volumes and IP address when its pod is replaced, as Compose does.
 
-A volume without a name is one of the Compose file, or a ``VOLUME`` of the image. Most database
-images keep their data in one. A pod would lose it, so each gets a claim.
+Anonymous volumes come from the Compose file or from an image's ``VOLUME`` instruction, and often hold database files.
+They would be lost with the pod, so each gets a PersistentVolumeClaim. This module is pure (it does no I/O).
 """
 
 import posixpath
@@ -19,7 +19,7 @@ from knarr.ctl.projects.watch.rules import is_below
 
 
 def unnamed_volumes(service: Service, workload: Document, image: Document) -> list[str]:
-    """The paths of the volumes without a name whose data must be kept.
+    """Return the mount paths of the anonymous volumes whose data must be preserved.
 
     ``image`` is the OCI configuration of the service's image.
     """
@@ -58,23 +58,21 @@ def add_claim(workload: Document, path: str) -> Document:
 
 
 def fill_volumes(service: Service, workload: Document, unnamed: list[str]) -> None:
-    """Let new volumes get the image's files and owner.
-
-    Even an empty annotation tells the pod from one of 0.2.
-    """
+    """Annotate a pod template so that new volumes are initialized with the image's files and ownership."""
     copies = dict.fromkeys(unnamed, True)
     for mount in service.get("volumes", ()):
         options = mount.get("volume", {})
         stays_empty = options.get("nocopy") or options.get("subpath")
         copies[mount["target"]] = mount["type"] == "volume" and not stays_empty
     paths = [path for path, is_copied in copies.items() if is_copied]
+    # The annotation is set even if it is empty, because its absence identifies pods from version 0.2.
     add_metadata(workload["spec"]["template"], "annotations", FILL_VOLUMES, "\n".join(paths))
 
 
 def remove_seeder(workload: Document) -> None:
-    """Leave all copying to the runtime.
+    """Remove the init container that fills volumes, so that the container runtime fills them instead.
 
-    With keep-id, the copies of an init container would have other owners.
+    With the keep-id user mapping, files copied by an init container would get the wrong owner.
     """
     pod = _pod_spec(workload)
     if "initContainers" not in pod:
@@ -84,7 +82,7 @@ def remove_seeder(workload: Document) -> None:
 
 
 def keep_address(workload: Document) -> None:
-    """Let new pods get the old addresses, for clients that resolve a name once, as nginx does."""
+    """Make replacement pods reuse the old IP addresses, for clients such as nginx that resolve a name only once."""
     if workload["kind"] != "Deployment":
         return
     template = workload["spec"]["template"]
@@ -93,10 +91,7 @@ def keep_address(workload: Document) -> None:
 
 
 def hidden_copies(workload: Document, image: Document) -> list[str]:
-    """The paths of the claims into which the Dockerfile copies files.
-
-    These claims keep the files of their first image.
-    """
+    """Return the mount paths at which a persistent volume hides files that the Dockerfile copies."""
     volumes = _pod_spec(workload).get("volumes", ())
     claims = {volume["name"] for volume in volumes if "persistentVolumeClaim" in volume}
     mounts = _container(workload).get("volumeMounts", ())

@@ -1,8 +1,7 @@
-"""Deploys a converted Compose project as Compose would: on this host, at its ports, and in order.
+"""Makes a Compose project on pods behave as under Compose, with the same host, ports and start order.
 
-``ctl/projects/compose/local.py`` has the part that depends only on the files. This one depends on
-the cluster and the host, and changes the documents before each apply. For manifests it does
-nothing.
+This module adjusts the manifests before each apply, based on the state of the cluster and the host. Adjustments that
+depend only on the Compose files are in ``ctl/projects/compose/local.py``.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -45,17 +44,17 @@ from knarr.rpc.blocking_client import run_blocking
 
 WAITING_FOR_BUILD = "waiting for a build"
 MOUNTED_FILES = "knarr.dev/mounted-files"
-"""An annotation of pods: the inodes of their mounted files.
+"""The pod annotation that lists the inode numbers of bind-mounted files.
 
-An editor replaces a file, and a mount keeps the old one.
+When an editor replaces such a file, the annotation changes, and a new pod mounts the new file.
 """
 
 
 class ComposeDeployment:
-    """Changes the documents of a Compose project before each apply.
+    """Adjusts the manifests generated from a Compose project before each apply.
 
-    Call ``place`` before the revisions are computed, ``hold`` after that, and ``confirm`` after the
-    apply. The methods raise ApiError and CtlError.
+    Call ``place`` before the pod templates are hashed, ``hold`` afterwards, and ``confirm`` after the apply. The
+    methods raise ApiError and CtlError.
     """
 
     def __init__(self, context: Context, client: Client, pods: Pods, project: str) -> None:
@@ -84,7 +83,7 @@ class ComposeDeployment:
         versions: Mapping[str, Version],
         checks_all: bool,
     ) -> None:
-        """Put the pods on this host's first node, which has its addresses, without taken ports."""
+        """Pin the pods to this host's first node, add their volumes, and drop host ports that are already in use."""
         if not application.is_converted:
             self._placed = None
             return
@@ -101,7 +100,7 @@ class ComposeDeployment:
                 self._record_mounted_files(template)
 
     def hold(self, documents: Sequence[Document], workloads: Sequence[Workload], unbuilt: Collection[Key]) -> None:
-        """Pause the workloads that wait for others. The ``unbuilt`` ones will not be applied."""
+        """Pause the workloads whose dependencies are not met. ``unbuilt`` lists workloads that still lack an image."""
         self._workloads = {workload.key.name: workload for workload in workloads}
         applied = [workload for workload in workloads if workload.key not in unbuilt]
         blocked = self._volumes.find_blocked(applied) if self._placed else {}
@@ -120,9 +119,9 @@ class ComposeDeployment:
         return {self._workloads[name].key: reason for name, reason in self._waiting.items()}
 
     def needs_apply(self, application: Application) -> bool:
-        """Whether a wait is over, or a mounted file was replaced.
+        """Return whether the manifests must be reapplied, because a wait ended or a mounted file was replaced.
 
-        It is False while a newer application is not deployed.
+        The result is False if ``application`` has not been deployed yet.
         """
         if application is not self._placed:
             return False
@@ -139,7 +138,7 @@ class ComposeDeployment:
         return bool(self._waiting) and self._find_waiting() != self._waiting
 
     def _pin_to_node(self, template: Document) -> None:
-        """Require this host's first node, unless the pod has a volume on another."""
+        """Pin a pod to this host's first node, unless the pod has a volume on another node."""
         for volume in template["spec"].get("volumes", ()):
             claim = volume.get("persistentVolumeClaim")
             if claim and claim["claimName"] in self._remote_claims:
@@ -149,7 +148,7 @@ class ComposeDeployment:
         template["spec"]["affinity"] = {"nodeAffinity": required}
 
     def _record_mounted_files(self, template: Document) -> None:
-        """Make the pod's revision depend on the inodes of the host's files that it mounts."""
+        """Annotate a pod template with the inodes of its mounted host files, so that a new file replaces the pod."""
         volumes = template["spec"].get("volumes", ())
         paths = [volume["hostPath"]["path"] for volume in volumes if "hostPath" in volume]
         if paths and self._has_node_files:
@@ -193,7 +192,7 @@ class ComposeDeployment:
         self._taken = taken
 
     async def _check_claim(self, key: Key) -> None:
-        """Data on another node, as from an earlier release, keeps its pods there."""
+        """Record and warn about a claim whose volume is on another node, because its pods must run there."""
         claim = await self._client.get(PersistentVolumeClaim, key.name, key.namespace)
         node = claim.metadata.annotations.get(SELECTED_NODE, self._node)
         if node != self._node:
@@ -203,7 +202,7 @@ class ComposeDeployment:
             )
 
     async def _check_job(self, key: Key) -> None:
-        """Delete a failed Job, so that it runs again with this deployment, as with a new ``up``."""
+        """Delete a failed Job so that it runs again, as it would with ``compose up``."""
         job = await self._client.get(Job, key.name, key.namespace)
         is_own = job.metadata.labels.get(PROJECT) == self._project
         if is_own and job.status.failed and not job.status.active:
@@ -245,14 +244,17 @@ class ComposeDeployment:
         return meets_condition(pods, workload.replicas, condition)
 
     def _awaits_program(self, name: str, pod: Pod) -> bool:
-        """An intercepted pod is ready even before the host's program has started."""
+        """Return whether a pod is still waiting for the host program of ``--local`` to become healthy.
+
+        Pod readiness does not show this, because an intercepted pod is ready before the program starts.
+        """
         if pod.status.reason != interception.REASON or not self._placed:
             return has_placeholder(pod)
         observed = run_blocking(observe(pod, [self._context.ensure_runtime()]))
         return not is_program_healthy(self._placed.project.services[name], observed.ports or ())
 
     def _live(self, name: str) -> Deployment | Job | None:
-        """The object of a service, if it has the current revision."""
+        """Return a service's Deployment or Job, or None if the object is missing or outdated."""
         workload = self._workloads[object_name(name)]
         key = workload.key
         live: Deployment | Job

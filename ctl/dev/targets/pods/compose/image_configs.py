@@ -15,14 +15,14 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 class ImageConfigs:
-    """The images of the runtime at ``endpoint``."""
+    """Inspects and pulls images through the container runtime at ``endpoint``."""
 
     def __init__(self, endpoint: str) -> None:
         self._endpoint = endpoint
         self._pulls: dict[str, threading.Thread] = {}
 
     def find(self, name: str) -> Document:
-        """The OCI configuration of an image; empty if the image is missing. Raises CtlError."""
+        """Return an image's OCI configuration, or an empty dict if the image is missing. Raises CtlError."""
         response = inspect_image(self._endpoint, name)
         return json.loads(response.config) if response else {}
 

@@ -1,8 +1,7 @@
-"""Finds what holds the host ports of a Compose project, and withdraws those that are taken.
+"""Detects host port conflicts for a Compose project, and removes the conflicting ports from its manifests.
 
-The kernel would send such a port's connections to the pod instead of its holder, or the pod would
-stay pending. Without the host port the application still runs, at the address of its Service, so
-two checkouts can run side by side.
+A pod with a conflicting host port would either steal another program's connections or stay pending. Without the port,
+the application is still reachable through its Service, so two checkouts can run side by side.
 """
 
 import json
@@ -36,7 +35,7 @@ PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 
 
 class HostPort(NamedTuple):
-    """A port of the host. ``address`` is empty for all addresses."""
+    """A host port. An empty ``address`` means all of the host's addresses."""
 
     protocol: str
     address: str
@@ -47,7 +46,7 @@ class HostPort(NamedTuple):
         return text if self.protocol == "TCP" else f"{text}/{self.protocol.lower()}"
 
     def collides(self, other: "HostPort") -> bool:
-        """Whether both would get the same connections."""
+        """Return whether two host ports have the same protocol and number, and overlapping addresses."""
         if self.protocol != other.protocol or self.number != other.number:
             return False
         specific_addresses = {self.address, other.address} - {"", ANY, "::"}
@@ -62,7 +61,7 @@ class PortRequest(NamedTuple):
 
 
 class _PortUser(NamedTuple):
-    """An object in the cluster, and the host ports of its pods."""
+    """A Deployment or Pod, and the host ports that it uses."""
 
     obj: Deployment | Pod
     ports: list[HostPort]
@@ -72,11 +71,11 @@ class _PortUser(NamedTuple):
 
 
 Taken = dict[PortRequest, str]
-"""Why each of these ports is not available, and the remedy."""
+"""Maps each unavailable host port to a message that explains the conflict and how to fix it."""
 
 
 async def find_taken(context: Context, client: Client, documents: Sequence[Document], project: str, node: str) -> Taken:
-    """The host ports of ``documents`` that others hold, or that two of them request."""
+    """Return the requested host ports that are already in use or are requested twice."""
     requests = []
     for document in documents:
         for container_port in _container_ports(document):
@@ -98,7 +97,7 @@ async def find_taken(context: Context, client: Client, documents: Sequence[Docum
 
 
 def withdraw(documents: Sequence[Document], taken: Taken) -> None:
-    """Remove host ports from workloads and the annotations of their Services, in place. Pure."""
+    """Remove the ``taken`` host ports from the workloads and their Service annotations, in place."""
     by_name = {(item["kind"], key_of(item).name): item for item in documents}
     for name, port in taken:
         workload = by_name.get(("Deployment", name)) or by_name["Job", name]
@@ -129,7 +128,7 @@ def _ports_of(spec: PodSpec) -> list[HostPort]:
 
 
 async def _list_users(client: Client, node: str) -> list[_PortUser]:
-    """The Deployments of all projects, and the pods of the node."""
+    """List the host ports used by all ``ctl dev`` Deployments and by the pods on ``node``."""
     users = []
     deployments = await client.list(Deployment, "", label_selector=PROJECT)
     for deployment in deployments.items:
@@ -143,7 +142,7 @@ async def _list_users(client: Client, node: str) -> list[_PortUser]:
 
 
 def _find_other_holder(context: Context, port: HostPort, users: Sequence[_PortUser], project: str) -> str:
-    """Why the project cannot have a port; empty if it can."""
+    """Return the reason why the project cannot use a host port, or an empty string if it can."""
     holders = [user.obj for user in users if user.holds(port)]
     for obj in holders:
         if obj.metadata.labels.get(PROJECT) != project and not meta.is_deleting(obj):
@@ -165,7 +164,7 @@ def _describe_object(obj: Deployment | Pod) -> str:
 
 
 def _find_on_host(context: Context, port: HostPort) -> str:
-    """Why a port that no pod has is not available; empty if it is."""
+    """Describe a port conflict outside the cluster, or return an empty string if the port is available."""
     if port.address and not is_local(port.address):
         return f"this host does not have the address {port.address}: change it"
     report_dir = forwarder_report_dir(context.layout.state_dir)
@@ -187,7 +186,7 @@ def _find_on_host(context: Context, port: HostPort) -> str:
 
 
 def _find_borrowed(report_dir: Path) -> set[str]:
-    """The addresses and ports of the host that the port forwarder gives up for a host port."""
+    """Return the host addresses and ports that the rootless port forwarder will release if a pod needs them."""
     borrowed = borrowed_ports(report_dir)
     for forward in forwarded_ports(report_dir):
         if forward["problem"]:
@@ -201,7 +200,7 @@ def _find_borrowed(report_dir: Path) -> set[str]:
 
 
 def _find_container(context: Context, port: HostPort) -> str:
-    """Describe the engine's container that publishes a port; empty if there is none."""
+    """Describe the Docker-style container that publishes a port, or return an empty string."""
     with suppress(CtlError, OSError):
         # The engine runs for as long as a container publishes a port, so it need not be started.
         path = context.listening_engine_socket()

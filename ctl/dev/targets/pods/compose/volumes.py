@@ -1,8 +1,7 @@
-"""Applies ``continuity.py`` to the workloads of a Compose project, once their images are known.
+"""Adds PersistentVolumeClaims for a Compose project's anonymous volumes, once its images are available.
 
-A pod of knarr 0.2 has the data of its unnamed volumes in itself, and new claims would replace it.
-So its workload stays as it is until it changes for another reason. So does a Job, which would run
-again.
+Pods deployed by knarr 0.2 have no such claims, so replacing them would lose data. Their workloads are left alone until
+they change for another reason. Jobs from 0.2 are also left alone, so that they do not run again.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,20 +20,23 @@ from knarr.ctl.projects.progress import warn
 
 
 class ServiceVolumes:
-    """Before each apply, call ``add_to``, compute the revisions, and then call ``find_blocked``."""
+    """Adds persistent storage for anonymous volumes to a Compose project's workloads.
+
+    Before each apply, call ``add_to``, hash the pod templates, and then call ``find_blocked``.
+    """
 
     def __init__(self, images: ImageConfigs, keeps_id: bool) -> None:
         self._images = images
         self._keeps_id = keeps_id
         self._old_revisions: dict[str, str] = {}
-        """Of the workloads that 0.2 has deployed, by name."""
+        """The pod template hash of each workload deployed by knarr 0.2, keyed by workload name."""
         self._missing: dict[str, str] = {}
-        """The image of each workload that was applied without knowing it."""
+        """Maps workload names to images that were not available yet when the workload was applied."""
         self._blocked: dict[str, str] = {}
         self._first_images: dict[str, Document] = {}
 
     def observe(self, name: str, annotations: Mapping[str, str]) -> None:
-        """Take note of the annotations that an existing workload gives its pods."""
+        """Record a workload as deployed by knarr 0.2 if its pod annotations show that it was."""
         if FILL_VOLUMES not in annotations:
             self._old_revisions[name] = annotations.get(REVISION, "")
 
@@ -61,7 +63,7 @@ class ServiceVolumes:
                 self._name_peers(project, name, workload, versions)
 
     def _name_peers(self, project: Project, name: str, workload: Document, versions: Mapping[str, Version]) -> None:
-        """Give the pods the mapping of IDs of the services that share their volumes."""
+        """Annotate a workload so that it gets the same user ID mapping as the services that share its volumes."""
 
         def user_of(other: str) -> str:
             image = self._images.find(_current_image(project, other, versions))
@@ -75,7 +77,7 @@ class ServiceVolumes:
             add_metadata(workload["spec"]["template"], "annotations", KEEP_ID_PEERS, peers)
 
     def find_blocked(self, workloads: Sequence[Workload]) -> dict[str, str]:
-        """The workloads that must not start as they are, each with the reason."""
+        """Return the workloads that must wait for an image or for their volumes, with the reason for each."""
         self._blocked = {}
         for name, image in self._missing.items():
             if self._images.is_pulling(image):
@@ -98,7 +100,7 @@ class ServiceVolumes:
         return any(self._has_image_appeared(name) for name in self._missing)
 
     def _has_image_appeared(self, name: str) -> bool:
-        """Whether a workload was applied without knowing its image, which exists now."""
+        """Return whether a workload's image was missing at the last apply and is now available."""
         return name in self._missing and bool(self._images.find(self._missing[name]))
 
     def _change(self, project: Project, name: str, workload: Document, image: Document) -> list[Document]:

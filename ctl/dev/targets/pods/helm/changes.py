@@ -1,8 +1,7 @@
-"""Decides whether an edit has changed a release.
+"""Decides whether an edit has changed a Helm release, to avoid needless upgrades and hook runs.
 
-An unchanged release is not upgraded, so its hooks do not run. A release is unchanged if it has the
-same flags and local files, and renders the same. The second test finds what a chart takes from
-elsewhere: a new version in its repository, a new kind in the cluster, or a file beside the code.
+A release is unchanged if its flags, local files and rendered output are the same. Comparing the output detects other
+changes, such as a new version of a remote chart or a new kind in the cluster.
 """
 
 import os
@@ -22,7 +21,7 @@ from knarr.ctl.projects.watch.rules import reload_rules
 
 
 class Leaf(NamedTuple):
-    """A value as text. Its path begins with the key of its object."""
+    """A leaf value in a manifest, as text. ``path`` holds the object's key followed by the field path."""
 
     path: tuple[object, ...]
     text: str
@@ -51,10 +50,10 @@ def renders_the_same(
     deployed: Sequence[Document],
     render: Callable[[], Sequence[Document]],
 ) -> bool:
-    """Whether two previews differ only in generated values.
+    """Return whether two renderings of a chart differ only in generated values, such as random passwords.
 
-    A value is generated if it is new in each rendering, or if the chart now looks it up in the
-    ``deployed`` objects. Pure, except for ``render``, which makes a third preview.
+    A value counts as generated if it matches the ``deployed`` objects, or changes again in a third rendering made by
+    ``render``.
     """
     before = _leaves(old)
     after = _leaves(new)

@@ -1,8 +1,7 @@
-"""Decides what helm may delete or replace for a project. Pure.
+"""Decides which objects Helm may delete or replace for a project.
 
-helm checks the owner of an ordinary object only when it first installs it, and then only by the
-release's name. It never checks that of a hook, but deletes whatever has the hook's name before it
-creates that.
+Helm's own checks are not enough. It checks a regular object's owner only at first install, and only by release name.
+Before creating a hook, it deletes any object of the same name without a check. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection
@@ -24,26 +23,23 @@ DELETE_EVENTS = {"pre-delete", "post-delete"}
 
 
 class Action(Enum):
-    """What becomes of an object or hook in the next revision."""
+    """How to handle an object or hook in the next Helm revision."""
 
     DEPLOY = auto()
-    """helm gets it."""
+    """Pass the object to Helm for deployment."""
     USE_EXISTING = auto()
-    """helm does not get the hook, because it would delete the existing object first."""
+    """Keep the existing object and drop the hook, because Helm would delete the object first."""
     OMIT = auto()
-    """helm does not get the hook.
-
-    It would not run now, but a test, rollback or uninstall would replace another owner's object.
-    """
+    """Drop the hook, because a later test, rollback or uninstall would replace another owner's object."""
     REFUSE = auto()
-    """helm would change or replace the object of another owner now."""
+    """Fail, because Helm would change or replace another owner's object."""
 
 
 def is_of_release(live: Any, project: str, release: tuple[str, str], hooks: Collection[Key]) -> bool:
-    """Whether an object is missing, or belongs to one of the project's releases.
+    """Return whether an object does not exist or belongs to the project or the given Helm release.
 
-    ``hooks`` have run for that release. An object has no label if the user ran helm. Then helm's
-    annotations name its release, but not those of a hook.
+    If the user ran Helm directly, the object has no project label and is recognized by Helm's annotations. Hooks lack
+    those annotations, so ``hooks`` lists the hooks that have run.
     """
     if live is None:
         return True
@@ -55,9 +51,9 @@ def is_of_release(live: Any, project: str, release: tuple[str, str], hooks: Coll
 
 
 def plan_object(document: Document, live: Any, is_own: bool, is_deployed: bool, is_upgrade: bool) -> Action:
-    """Decide what becomes of an object or hook.
+    """Decide whether to deploy, skip or reject an object or hook in a Helm release.
 
-    ``is_own`` is the result of ``is_of_release``, and ``is_deployed`` whether the last revision has
+    ``is_own`` says whether the project owns the live object. ``is_deployed`` says whether the last revision contains
     the object.
     """
     events = hook_events(document)
@@ -79,7 +75,7 @@ def plan_object(document: Document, live: Any, is_own: bool, is_deployed: bool, 
 
 
 def is_spared(document: Document, live: Any, is_own: bool) -> bool:
-    """Whether an object or hook is kept from an uninstall, or from an upgrade that removes it."""
+    """Return whether an object must be protected from deletion by a Helm uninstall or upgrade."""
     if live is None:
         return False
     if document["kind"] in KINDS_WITH_DATA or not is_own:
@@ -88,10 +84,7 @@ def is_spared(document: Document, live: Any, is_own: bool) -> bool:
 
 
 def is_pruned(obj: ApiObject, needed: Collection[Key], has_releases: bool) -> bool:
-    """Whether one of the project's objects is left over from a chart.
-
-    ``Objects`` still keeps it if it has data.
-    """
+    """Return whether an object came from a chart and is no longer needed. Stored data is not considered here."""
     annotations = obj.metadata.annotations
     if has_releases and HOOK in annotations and not isinstance(obj, Job | Pod):
         return False  # a hook that generates a password may be rendered only while that is missing
@@ -99,9 +92,9 @@ def is_pruned(obj: ApiObject, needed: Collection[Key], has_releases: bool) -> bo
 
 
 def hooks_that_ran(record: Record) -> set[Key]:
-    """The hooks that helm has created for a revision.
+    """Return the keys of the hook objects that Helm created for a revision.
 
-    A hook fails without an object if its name is taken.
+    A failed hook counts only if it is a Job or Pod, because it may have failed on a name conflict.
     """
     keys: set[Key] = set()
     for hook in record.get("hooks") or ():
@@ -111,7 +104,7 @@ def hooks_that_ran(record: Record) -> set[Key]:
 
 
 def without(record: Record, spared: Collection[Key]) -> Record:
-    """A revision without some of its objects and hooks."""
+    """Return a copy of a Helm release record without the objects and hooks in ``spared``."""
     result = dict(record)
     documents = objects_of(record | {"hooks": ()})
     other_documents = [document for document in documents if key_of(document) not in spared]
