@@ -1,16 +1,15 @@
-"""Keeps the values that a chart generates at random, because a database may already use them. Pure.
+"""Preserves the values that a chart generates at random, such as a password that a database already uses.
 
-A value is random if two renderings differ in it. The cluster has its earlier value, so a restart
-loses nothing. The first row that applies wins:
+A value counts as random if it differs between two renderings. Its previous value is read from the cluster, so it
+survives a restart of ``ctl dev``. The first applicable rule decides:
 
-| the value | becomes |
-| --- | --- |
-| is built from other random values, as a URL from a password | the new text, with their results |
-| has no earlier value | the new one |
-| is one word of the earlier length, or the templates and values are unchanged | the earlier one |
-| any other, which may include an edit | the new one, and is reported if it is in a Secret |
+1. A value that contains other random values, such as a URL with a password, is rebuilt from their final values.
+2. If there is no previous value, the new value is used.
+3. The previous value is kept if it is a single word of the same length, or if the chart and its values are unchanged.
+4. Otherwise the new value is used, because it may include an edit. For a Secret, the change is reported.
 
-A key, its certificate and their copies must match. So they are either all kept, or all renewed.
+PEM keys and certificates must match each other, so they are either all kept or all renewed. This module is pure (it
+does no I/O).
 """
 
 import binascii
@@ -28,16 +27,16 @@ from knarr.ctl.dev.project.documents import Key, add_metadata, key_of
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY, with_encoded_data
 
 INPUTS = "knarr.dev/generated-from"
-"""An annotation of objects with random values: the ``hash_inputs`` of their last deployment."""
+"""The annotation on objects with random values that holds a hash of the chart's templates and values."""
 _WORD = re.compile(r"[A-Za-z0-9-]+")
 _PEM = re.compile("-----BEGIN|^LS0tLS1CRUdJT")
-"""Also in base64."""
+"""Matches a PEM header, either as plain text or base64-encoded."""
 _NAME = ("metadata", "name")
 
 Path = tuple[object, ...]
-"""Keys and indexes.
+"""The location of a field in a manifest, as a sequence of keys and list indexes.
 
-An item of a list that has a name is given as ``("name", NAME)``, since edits shift indexes.
+A named list item is identified by ``("name", NAME)`` instead, because edits can shift indexes.
 """
 
 
@@ -49,19 +48,19 @@ class SecretEntry(NamedTuple):
 
 
 class Result(NamedTuple):
-    """The documents to deploy."""
+    """The manifests with their previous random values restored, and a summary of what changed."""
 
     documents: list[Document]
     random: set[Key]
     """The objects with random values."""
     kept: set[Key]
-    """Those of them in which an earlier value is kept."""
+    """The objects in which a previous random value was kept."""
     changed: list[SecretEntry]
-    """The entries that lose their earlier value."""
+    """The Secret entries whose previous value could not be kept."""
 
 
 class _Value(NamedTuple):
-    """A random value in both renderings, and in the cluster."""
+    """A randomly generated field, with its values in two renderings and in the cluster."""
 
     document: Document
     path: Path
@@ -84,16 +83,16 @@ class _Value(NamedTuple):
 
 
 class _Source(NamedTuple):
-    """A random value that is not built from others, and the text that it has become."""
+    """A random value that is not derived from other values, and the final text chosen for it."""
 
     value: _Value
     text: str
 
 
 def hash_inputs(record: Record) -> str:
-    """A hash of the templates and values of a revision.
+    """Return a hash of a Helm revision's templates and values.
 
-    A chart's other files do not count, because they may be the application's code.
+    Other files in the chart are excluded, because they may be application code.
     """
     chart = record["chart"]
     templates = sorted((item["name"], item["data"] or "") for item in chart.get("templates") or ())
@@ -103,7 +102,7 @@ def hash_inputs(record: Record) -> str:
 
 
 def may_be_random(documents: Sequence[Document], previews: Sequence[Document]) -> bool:
-    """Whether a second rendering is needed, because the previews lack one of the values."""
+    """Return whether ``documents`` contain a string that differs from ``previews`` and so may be random."""
     known = set()
     for preview in previews:
         for path, text in _texts(preview):
@@ -121,9 +120,10 @@ def keep_values(
     stored: Mapping[Key, Document],
     inputs: str,
 ) -> Result:
-    """Give a copy of ``first`` the earlier values from ``stored``, the project's live objects.
+    """Return a copy of ``first`` with its random values restored from the live objects in ``stored``.
 
-    ``first`` and ``second`` are renderings of the same ``inputs``.
+    ``first`` and ``second`` are two renderings of the same chart. ``inputs`` is the hash of the chart's templates and
+    values.
     """
     documents = [with_encoded_data(deepcopy(document)) for document in first]
     result = Result(documents, random=set(), kept=set(), changed=[])
@@ -148,7 +148,7 @@ def keep_values(
 
 
 def stores_data(document: Document) -> bool:
-    """Whether an object is a claim, or creates some."""
+    """Return whether an object is a PersistentVolumeClaim or a StatefulSet with claim templates."""
     if document["kind"] == "StatefulSet":
         spec = document.get("spec") or {}
         return bool(spec.get("volumeClaimTemplates"))
@@ -156,7 +156,10 @@ def stores_data(document: Document) -> bool:
 
 
 def annotate(document: Document, inputs: str, has_claims: bool) -> None:
-    """Mark an object with random values. A password is kept as long as the data it may unlock."""
+    """Annotate an object that has random values.
+
+    If the release has volumes, a Secret is also protected from deletion, because the data may need its password.
+    """
     add_metadata(document, "annotations", INPUTS, inputs)
     if has_claims and document["kind"] == "Secret":
         add_metadata(document, "annotations", RESOURCE_POLICY, "keep")
@@ -202,15 +205,15 @@ def _compare(document: Document, twin: Document, live: Document, inputs: str) ->
 
 
 def _rank(value: _Value) -> tuple[bool, int, bool]:
-    """What others are built from comes first.
+    """Return a sort key that puts a random value before the values that may contain it.
 
-    That is names, then short values, and those of Secrets before their copies.
+    Object names come first, then shorter values. Ties go to values in Secrets.
     """
     return value.path != _NAME, len(value.first), value.document["kind"] != "Secret"
 
 
 def _derive(value: _Value, sources: Sequence[_Source]) -> str | None:
-    """The text of a value whose renderings differ only in the ``sources`` that they contain."""
+    """Rebuild a value from the random values that it contains, or return None if it has other random parts."""
     first = value.first
     second = value.second
     for source in sources:
@@ -221,7 +224,7 @@ def _derive(value: _Value, sources: Sequence[_Source]) -> str | None:
 
 
 def _choose(value: _Value, keeps_pem: bool) -> str:
-    """The text of a value that is not built from others."""
+    """Choose between the previous and the newly generated text of a random value."""
     if value.earlier is None:
         return value.first
     if value.is_pem:
@@ -232,7 +235,7 @@ def _choose(value: _Value, keeps_pem: bool) -> str:
 
 
 def _texts(value: object, path: Path = ()) -> Iterator[tuple[Path, str]]:
-    """All strings in a document."""
+    """Yield (path, text) for every string in a document."""
     if isinstance(value, str):
         yield path, value
     for step, item in _children(value):
@@ -240,7 +243,7 @@ def _texts(value: object, path: Path = ()) -> Iterator[tuple[Path, str]]:
 
 
 def _children(value: Any) -> Iterator[tuple[object, Any]]:
-    """The items of a mapping or a list, each with its step in a ``Path``."""
+    """Yield (path component, item) for each item of a dict or list."""
     if isinstance(value, dict):
         yield from value.items()
     elif isinstance(value, list):

@@ -1,7 +1,7 @@
-"""Renders a chart without the templates of the objects that are omitted (``project/addons.py``).
+"""Leaves out a chart's optional objects when the cluster lacks their CRDs.
 
-helm renders no revision that has an object of an unknown kind, so it gets a temporary copy of the
-chart in which these templates are empty. They are not deleted, because others may include them.
+Helm refuses to render objects of unknown kinds, so it is given a temporary copy of the chart with those templates
+emptied. The files are not deleted, because other templates may include them.
 """
 
 import shutil
@@ -20,7 +20,7 @@ from knarr.ctl.dev.project.placeholders import find_own_templates
 
 @contextmanager
 def without_omitted(release: Release, objects: Sequence[Document]) -> Iterator[Release]:
-    """The release without those of its ``objects`` that may be omitted, and are still unknown."""
+    """Yield the release, using a temporary chart if optional objects of unserved kinds must be left out."""
     templates = set()
     for document in objects:
         may_omit = value_at(document, "metadata", "annotations", OMITTED)

@@ -1,9 +1,10 @@
-"""Checks which releases and objects helm may change for a project, and deletes the removed ones.
+"""Checks which Helm releases and objects a project may change, and cleans up removed releases.
 
-A release belongs to the project if its last revision has the project's label. Its objects have that
-label too, so the rules of ``objects.py`` apply to them. Version 0.2 applied a chart's objects
-without a release: they become the first revision of one, so that the chart is then upgraded, and
-its install hooks do not run on existing data.
+A release belongs to the project if its latest revision has the project label. Its objects carry the label too, so the
+rules in ``objects.py`` apply to them.
+
+Version 0.2 applied charts without creating a release. Such objects are recorded as the first revision of a new release,
+so that install hooks do not run against existing data.
 """
 
 import json
@@ -101,7 +102,7 @@ async def check_release(objects: Objects, release: Release, previews: Sequence[D
 
 
 def with_policies(document: Document, objects: Objects, live: Any) -> Document:
-    """An object as helm gets it: labeled, and protected if ``--down`` must not delete it."""
+    """Return a chart's object with the ownership label and the Helm deletion policies added."""
     is_foreign = live is not None and (is_kept(live) or CHART in live.metadata.annotations)
     result = objects.with_label(document, live, takes_over=not is_foreign)
     labels = result["metadata"].get("labels") or {}
@@ -119,9 +120,9 @@ def with_policies(document: Document, objects: Objects, live: Any) -> Document:
 
 
 def owner_check(history: History, objects: Objects) -> Callable[[Any], bool]:
-    """A function that returns whether helm may change or create an object for a release.
+    """Return a predicate that tests whether a release may create or change a live object.
 
-    It raises CtlError.
+    The predicate may raise CtlError.
     """
     release = history.namespace, history.name
 
@@ -143,9 +144,10 @@ def owner_check(history: History, objects: Objects) -> Callable[[Any], bool]:
 async def adopt_objects(
     history: History, objects: Objects, previews: Sequence[Document], shared: Collection[Key]
 ) -> None:
-    """Let helm take over what ``ctl dev`` has deployed in another way.
+    """Move existing objects into a Helm release, for example when a manifest has become part of a chart.
 
-    The exceptions are the ``shared`` objects, which the application has twice.
+    ``shared`` lists objects that other parts of the application also define. Project ownership alone does not allow
+    moving them.
     """
     for document in previews:
         live = await objects.find(document)
@@ -170,10 +172,7 @@ def _is_free(document: Document, live: Any) -> bool:
 
 
 async def record_applied(history: History, objects: Objects, release: Release, previews: Sequence[Document]) -> bool:
-    """Record a complete installation of version 0.2 as the first revision.
-
-    Returns whether there is one.
-    """
+    """Record the chart objects applied by version 0.2 as a first Helm revision. Return whether that was done."""
     applied = await _find_applied(objects, previews)
     deletable = [live for live in applied if objects.owns(live) and not is_kept(live)]
     if not deletable:  # the others outlive --down
@@ -196,7 +195,7 @@ async def record_applied(history: History, objects: Objects, release: Release, p
 
 
 async def _find_applied(objects: Objects, previews: Sequence[Document]) -> list[Any]:
-    """The objects that version 0.2 has applied; none if an install hook has not completed."""
+    """Return the chart objects applied by version 0.2, or an empty list if an install hook did not complete."""
     applied = []
     for document in previews:
         live = await objects.find(document)
@@ -211,10 +210,7 @@ async def _find_applied(objects: Objects, previews: Sequence[Document]) -> list[
 
 
 async def prune(client: Client, objects: Objects, names: Names, defined: Collection[Key]) -> None:
-    """Delete what helm would leave.
-
-    These are the objects of removed releases, of failed revisions, and of version 0.2.
-    """
+    """Delete the objects left behind by removed releases, by failed revisions and by version 0.2."""
     found = await objects.own_objects()
     needed = set(defined)
     installed = {release_of(obj) for obj in found if is_revision(obj)}
@@ -241,9 +237,9 @@ async def disown(history: History, revision: Secret, spared: Collection[Key]) ->
 
 
 async def uninstall(client: Client, objects: Objects, kubeconfig: Path, found: Sequence[Any]) -> None:
-    """Uninstall the releases among a project's objects.
+    """Uninstall the Helm releases whose revisions are in ``found``.
 
-    The caller deletes what is left, also after a failure.
+    A Helm failure only causes a warning, because the caller deletes any remaining objects.
     """
     revisions = [obj for obj in found if is_revision(obj)]
     # The newest release goes first, because its delete hooks may need an older one.
@@ -265,7 +261,7 @@ async def uninstall(client: Client, objects: Objects, kubeconfig: Path, found: S
 
 
 async def _find_spared(history: History, objects: Objects, record: Record) -> set[Key]:
-    """What an uninstall of ``record`` must not touch."""
+    """Return the keys of the objects that must survive when a release is uninstalled."""
     is_own = owner_check(history, objects)
     spared = set()
     for document in objects_of(record):

@@ -1,17 +1,14 @@
-"""Deploys the Helm releases of an application with helm, one after another and in the background.
+"""Deploys an application's Helm releases one at a time in the background.
 
-Hooks may take minutes, so the edit loop goes on meanwhile, and calls ``poll``.
+Hooks may take minutes, so the edit loop keeps running and calls ``poll``. A release goes through these states:
 
-| a release is | until | and then is |
-| --- | --- | --- |
-| due | its images are built, and helm is free | running, or failed if it cannot be rendered |
-| running | helm exits | deployed or failed; due again if a webhook did not respond |
-| running and due | helm exits, or is interrupted after ``GRACE_S`` | due |
-| deployed | an edit changes it (``changes.py``) or one of its images, or it loses an object | due |
-| failed | the next deployment | due |
+- Due: The release starts once its images are built and no other release is running. A rendering error fails it.
+- Running: When Helm exits, the release is deployed or failed. If a webhook did not respond, it becomes due again.
+- Running and due: The release changed while Helm was running. Helm is interrupted if it exceeds ``GRACE_S``.
+- Deployed: The release becomes due when its files or images change, or one of its objects is missing.
+- Failed: The release becomes due at the next deployment.
 
-Each attempt begins by repairing what the last one has left (``revision.py``), so helm may be
-stopped at any moment.
+Each attempt first cleans up after the previous attempt (see ``revision.py``), so Helm can be stopped at any time.
 """
 
 import re
@@ -51,9 +48,9 @@ from knarr.ctl.projects.progress import report_detail, report_progress
 from knarr.rpc.blocking_client import run_blocking
 
 GRACE_S = 10.0
-"""How long helm may continue after a new change, which may fix a stuck hook."""
+"""How long Helm may run before a newer change, which might fix a stuck hook, interrupts it."""
 WEBHOOK_RETRY_S = 3.0
-"""A webhook that is deployed with the application fails helm's requests until its pod is ready."""
+"""The delay before retrying a release that failed because an admission webhook was not ready."""
 _HELM_NOISE = re.compile(
     r"\d+ errors? occurred:\s*\* |unable to build kubernetes objects from \w+ manifest: "
     r'|resource mapping not found for name: "[^"]*" namespace: "[^"]*" from "": '
@@ -62,12 +59,12 @@ _HELM_NOISE = re.compile(
 
 
 class _Inputs(NamedTuple):
-    """What a revision depends on besides the files of its release."""
+    """The inputs of a Helm revision other than the chart's files."""
 
     versions: Mapping[str, Version | None]
     skipped: Collection[Key]
     revisions: Sequence[str]
-    """Those of its previewed workloads, which change with the manifests' ConfigMaps and Secrets."""
+    """The pod template hashes of the release's workloads, which also cover their ConfigMaps and Secrets."""
 
 
 class _Deployed(NamedTuple):
@@ -77,21 +74,21 @@ class _Deployed(NamedTuple):
 
 @dataclass
 class _State:
-    """One release, since its files last changed."""
+    """The deployment state of one Helm release. It is discarded when the release's files change."""
 
     request: Request
     sources: str
-    """A hash of those files."""
+    """A hash of the release's flags and local files."""
     inputs: _Inputs | None = None
-    """What it was last requested with."""
+    """The inputs of the most recently requested deployment."""
     deployed: _Deployed | None = None
-    """The last revision, unless another attempt has begun since."""
+    """The last successful deployment, or None if another attempt has started since then."""
     is_due: bool = False
     not_before: float = 0
     unbuilt: set[str] = field(default_factory=set)
-    """Its services that wait for a build."""
+    """The release's services that are waiting for a build."""
     is_blocked: bool = False
-    """Whether it cannot be deployed without them."""
+    """Whether the whole release must wait for an image that has not been built yet."""
     workloads: list[Workload] = field(default_factory=list)
     hooks: list[Workload] = field(default_factory=list)
     documents: list[Document] = field(default_factory=list)
@@ -110,7 +107,7 @@ class _Attempt(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """What to report. ``waiting`` has the reason for each workload that is not updated yet."""
+    """The workloads and manifests of a deployment. ``waiting`` maps each delayed workload to the reason."""
 
     workloads: list[Workload]
     documents: list[Document]
@@ -118,7 +115,7 @@ class Progress(NamedTuple):
 
 
 class Releases:
-    """The releases of one project."""
+    """Deploys and tracks one project's Helm releases."""
 
     def __init__(self, client: Client, objects: Objects, pods: Pods, prepare: Prepare) -> None:
         self._client = client
@@ -131,13 +128,13 @@ class Releases:
 
     @property
     def is_deployed(self) -> bool:
-        """Whether helm has deployed all releases as they were saved."""
+        """Whether all releases are deployed and up to date."""
         return all(state.is_deployed for state in self._states)
 
     def reset(self, plan: Plan, has_found_charts: bool = False) -> None:
-        """Start on a new plan, and delete what it no longer has.
+        """Switch to a new plan, and delete the releases and objects that the plan no longer contains.
 
-        ``has_found_charts`` means that an earlier run has left objects of a release.
+        ``has_found_charts`` says whether an earlier run left chart objects in the cluster.
         """
         application = plan.application
         defined = plan.defined_objects
@@ -165,18 +162,12 @@ class Releases:
         self._states = states
 
     def request(self, versions: Mapping[str, Version], held: Collection[str]) -> None:
-        """Have ``poll`` deploy the releases that have changed or failed.
-
-        The ``held`` services wait for a build.
-        """
+        """Schedule the changed or failed releases for deployment. ``held`` lists services waiting for a build."""
         for state in self._states:
             self._request_one(state, versions, held)
 
     def poll(self, is_building: bool) -> list[str]:
-        """Collect helm's result, and start it for the next release.
-
-        Returns the errors of the releases that have failed.
-        """
+        """Check the running Helm process, start the next release if possible, and return any error messages."""
         errors = []
         if self._attempt:
             errors.append(self._poll_attempt(self._attempt))
@@ -192,7 +183,7 @@ class Releases:
         return [error for error in errors if error]
 
     def close(self) -> None:
-        """Stop helm, after giving it time to finish unless it is already slow."""
+        """Stop the running Helm process, after waiting for the rest of its grace period."""
         attempt = self._attempt
         self._attempt = None
         with self._cleanup:
@@ -208,7 +199,7 @@ class Releases:
         return workloads
 
     def undeployed(self) -> set[str]:
-        """The names of the workloads whose release has not been deployed as it was saved."""
+        """Return the names of the workloads whose release is not up to date."""
         names: set[str] = set()
         for state in self._states:
             if not state.is_deployed:
@@ -216,7 +207,7 @@ class Releases:
         return names
 
     def failed(self) -> set[str]:
-        """Those of the ``undeployed`` names whose release is not tried again before a change."""
+        """Return the names of the workloads whose release failed and will not be retried until the next change."""
         names: set[str] = set()
         for state in self._states:
             if not (state.is_deployed or state.is_due or self._is_running(state)):
@@ -224,10 +215,7 @@ class Releases:
         return names
 
     def progress(self) -> Progress:
-        """What to report of all releases.
-
-        A hook is reported only while it has pods, because helm decides when it exists.
-        """
+        """Return the deployment progress of all releases. A hook is included only while it has pods."""
         hooks = []
         documents = []
         waiting = {}
@@ -242,7 +230,7 @@ class Releases:
         return Progress(self.workloads() + hooks, documents, waiting)
 
     def _state_for(self, request: Request) -> _State:
-        """The state of the same release if that is deployed and unchanged, or else a new one."""
+        """Return a release's existing state if it is deployed and unchanged, and a fresh state otherwise."""
         new = _State(request, hash_sources(request.release))
         for old in self._states:
             if self._is_unchanged(old, new):
@@ -280,7 +268,7 @@ class Releases:
             state.hooks = []
 
     def _poll_attempt(self, attempt: _Attempt) -> str:
-        """Finish an attempt whose helm has exited, or drop an outdated one. Returns its error."""
+        """Collect Helm's result, or stop Helm if its work is outdated. Return an error message or an empty string."""
         has_exited = attempt.helm.wait(0)
         if attempt.state.is_due:
             is_slow = time.monotonic() > attempt.started_at + GRACE_S
@@ -294,7 +282,7 @@ class Releases:
         return self._attempt is not None and self._attempt.state is state
 
     def _is_unchanged(self, old: _State, new: _State) -> bool:
-        """Whether a deployed release is complete, and the same as one of the new plan."""
+        """Return whether a deployed release matches the newly planned release and all its objects still exist."""
         if not old.deployed or old.sources != new.sources:
             return False
         before = old.request
@@ -334,7 +322,7 @@ class Releases:
         return ""
 
     def _start_helm(self, release: Release, revision: Revision) -> Helm:
-        """``close`` stops the process, and removes its chart."""
+        """Write a temporary chart and start Helm on it. ``close`` cleans up both the chart and the process."""
         scratch = self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="knarr-chart-"))
         directory = Path(scratch)
         write_chart(directory, revision.record, revision.documents)
@@ -344,7 +332,7 @@ class Releases:
         return helm
 
     def _finish(self, attempt: _Attempt) -> str:
-        """Record the result of a helm that has exited. Returns the error to report, if any."""
+        """Record the result of a finished Helm process. Return an error message or an empty string."""
         state = attempt.state
         revision = attempt.revision
         try:
@@ -371,7 +359,10 @@ def _remaining_s(attempt: _Attempt) -> float:
 
 
 def _handle_failure(state: _State, err: Exception) -> str:
-    """Return the error to report, or schedule another attempt. Bugs are raised."""
+    """Return a message for a failed release, or schedule a retry after a webhook failure.
+
+    Unexpected exceptions are re-raised.
+    """
     text = explain(err)
     if text is None:
         raise err
@@ -387,10 +378,9 @@ def _handle_failure(state: _State, err: Exception) -> str:
 
 
 def condense_error(text: str) -> str:
-    """helm's error with each cause once, and without the words that precede it. Pure.
+    """Remove boilerplate and repeated lines from a Helm error message.
 
-    Its advice to install CRDs is dropped, as it is wrong for a removed API. The needs of the plan
-    have the right one.
+    Helm's advice to install CRDs is removed too. It is wrong for removed APIs, and ``ctl dev`` prints its own advice.
     """
     text = _HELM_NOISE.sub("", text)
     lines = [line.removeprefix("\t* ") for line in re.split(r"\n| && ", text)]
@@ -402,7 +392,10 @@ def condense_error(text: str) -> str:
 
 
 def _needs_all_workloads(document: Document) -> bool:
-    """A hook may use any workload, and a webhook without its server could reject that server."""
+    """Return whether an object is a Helm hook or a webhook that makes a partial deployment unsafe.
+
+    A hook may depend on any workload, and a webhook without its backend could reject the backend's own pods.
+    """
     is_deploy_hook = bool(hook_events(document) & (INSTALL_EVENTS | UPGRADE_EVENTS))
     return is_deploy_hook or document["kind"] in WEBHOOK_KINDS
 

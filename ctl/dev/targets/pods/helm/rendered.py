@@ -1,7 +1,7 @@
-"""Has helm render the next revision of a release, and writes the changed objects as a chart.
+"""Renders a Helm release, and writes the modified objects to a temporary chart for Helm to install.
 
-helm then installs that chart. A post-renderer cannot replace these two steps: Helm 3 does not pass
-it the hooks, which must run the built images too.
+A post-renderer would not be enough, because Helm 3 does not pass hooks to it, and hooks need the locally built images
+too.
 """
 
 import json
@@ -18,16 +18,16 @@ from knarr.ctl.client.objects.charts import CHART_FILE, Release, in_namespace, p
 from knarr.ctl.dev.project.documents import PROJECT
 
 HOOK_TIMEOUT = "1h"
-"""A hook's state is reported while it runs, and the next change interrupts it."""
+"""Helm's timeout for hooks. It can be long, because hook status is shown live and a new edit interrupts Helm."""
 
 
 _WORD = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z][\w./:-]*", re.IGNORECASE | re.ASCII)
 
 
 class _Dumper(yaml.SafeDumper):
-    """Quotes every string but a plain word.
+    """A YAML dumper that quotes every string except simple words.
 
-    Go reads more words as other types, and helm trims a block at the end.
+    Otherwise Go's parser could read a string as another type, and Helm could trim a trailing block scalar.
     """
 
 
@@ -40,12 +40,12 @@ _Dumper.add_representer(str, _represent_text)
 
 
 def to_yaml(data: Document) -> str:
-    """YAML text that helm reads as the same data."""
+    """Serialize data as YAML that Helm parses without changing any value."""
     return str(yaml.dump(data, Dumper=_Dumper, sort_keys=False, width=1 << 30))
 
 
 def render(release: Release, is_upgrade: bool) -> Record:
-    """What helm would deploy now. Raises HelmError."""
+    """Run a server-side Helm dry run, and return the resulting release record. Raises HelmError."""
     args = [*_command(is_upgrade), "--dry-run=server", "--output=json", *release.arguments()]
     output = run_helm(args, release.kubeconfig)
     last_line = output.rstrip().rpartition("\n")[2]  # a download reports its progress first
@@ -89,7 +89,7 @@ def write_chart(directory: Path, record: Record, documents: Sequence[Document]) 
 
 
 def deploy_arguments(directory: Path, release: Release, project: str, is_upgrade: bool) -> list[str]:
-    """helm's arguments to deploy what ``write_chart`` has written."""
+    """Return the Helm arguments that install or upgrade a release from the temporary chart in ``directory``."""
     flags = [
         f"--values={directory}/values.yaml",
         f"--labels={PROJECT}={project}",
@@ -116,5 +116,5 @@ def _command(is_upgrade: bool) -> list[str]:
 
 
 def _literal(text: str) -> str:
-    """A template that renders ``text``."""
+    """Escape ``text`` so that a Go template outputs it unchanged."""
     return text.replace("{{", '{{"{{"}}')

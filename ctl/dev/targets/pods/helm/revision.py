@@ -1,4 +1,4 @@
-"""Prepares the next revision of one release, and the cluster for it."""
+"""Renders the next revision of a Helm release, and prepares the cluster for its deployment."""
 
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -25,31 +25,31 @@ from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 ATTEMPT = "knarr.dev/attempt"
-"""An annotation of the pods of hooks, which tells the current ones from earlier attempts."""
+"""The annotation that distinguishes a Helm hook's current pods from the pods of earlier attempts."""
 
 Prepare = Callable[[Sequence[Document]], list[Workload]]
-"""Puts the built images and a revision into pod templates, in place."""
+"""A function that inserts the built images and a revision hash into pod templates, and returns the workloads."""
 
 
 @dataclass(frozen=True)
 class Request:
-    """What to deploy of one release."""
+    """The parameters for deploying one Helm release."""
 
     release: Release
     number: str
-    """The value of ``CHART``."""
+    """The release's 1-based position among the application's releases."""
     previews: Sequence[Document]
     skipped: Collection[Key]
     """The objects that stay as they are, because they are not selected or have no image."""
     others: Collection[Key]
-    """The objects of manifests and of the other releases."""
+    """The objects that are defined by plain manifests or by other releases."""
     prepare: Prepare
     unknown: Sequence[Document] = ()
     """The previewed objects whose kinds the cluster may lack."""
 
 
 class Revision(NamedTuple):
-    """What helm is to deploy. ``hooks`` are the workloads among the hooks that it will run."""
+    """A rendered release that is ready for Helm. ``hooks`` lists the hook workloads that will run."""
 
     record: Record
     documents: list[Document]
@@ -59,7 +59,7 @@ class Revision(NamedTuple):
 
 
 class _Prepared(NamedTuple):
-    """The workloads of a revision, and those among its hooks that will run."""
+    """A Helm revision's regular workloads, and the hook workloads that will run."""
 
     workloads: list[Workload]
     hooks: list[Workload]
@@ -67,19 +67,19 @@ class _Prepared(NamedTuple):
 
 @dataclass(frozen=True)
 class _Observed:
-    """What the cluster has of a release."""
+    """The current state of a Helm release in the cluster."""
 
     is_upgrade: bool
     deployed: dict[Key, Document]
     """The objects of the deployed revision, without its hooks."""
     lives: Mapping[Key, Any]
-    """The live object, or None, for each of these and of the newly rendered ones."""
+    """Maps the key of each deployed or newly rendered object to the live object, or to None if it is missing."""
     is_own: Callable[[Any], bool]
     """Whether helm may change or create a live object."""
 
 
 async def prepare_revision(client: Client, objects: Objects, request: Request) -> Revision:
-    """Render a release, and remove what is in helm's way. Raises CtlError and ApiError."""
+    """Render a release, and delete objects that Helm cannot update in place. Raises CtlError and ApiError."""
     history = await _repair_history(client, objects, request)
     is_upgrade = history.deployed is not None
     record = await _render_with_passwords(objects, request, is_upgrade)
@@ -125,7 +125,7 @@ def _render(request: Request, is_upgrade: bool) -> Record:
 
 
 async def _render_with_passwords(objects: Objects, request: Request, is_upgrade: bool) -> Record:
-    """helm reports only the first password that is missing, so it runs again after each."""
+    """Render a release, generating each password that the chart reports as missing and then retrying."""
     while True:
         try:
             return _render(request, is_upgrade)
@@ -163,7 +163,7 @@ async def _observe(history: History, objects: Objects, rendered: Sequence[Docume
 def _keep_generated_values(
     request: Request, rendered: Sequence[Document], inputs: str, observed: _Observed
 ) -> generated.Result:
-    """Render the release again to find its random values, and give them their earlier texts."""
+    """Render the release again to detect random values, and restore their previous values from the cluster."""
     record = _render(request, observed.is_upgrade)
     again = objects_of(record)
     differing = {key_of(document) for document in rendered if document not in again}
@@ -176,7 +176,10 @@ def _keep_generated_values(
 
 
 def _was_generated(live: Any) -> bool:
-    """A value that the chart reads with lookup is random only at the installation."""
+    """Return whether a live object is annotated as containing random values.
+
+    Rendering cannot always show this, because a chart may reuse the value through ``lookup``.
+    """
     return live is not None and generated.INPUTS in live.metadata.annotations
 
 
@@ -192,7 +195,7 @@ def _find_spared(documents: Sequence[Document], request: Request, observed: _Obs
 
 
 def _prepare_workloads(documents: Sequence[Document], request: Request, is_upgrade: bool) -> _Prepared:
-    """Change the documents in place, and describe their workloads."""
+    """Insert the built images and tracking metadata into ``documents``, and return their workloads."""
     for document in documents:
         add_metadata(document, "annotations", CHART, request.number)
         template = template_of(document)
@@ -219,7 +222,7 @@ def _prepare_workloads(documents: Sequence[Document], request: Request, is_upgra
 
 
 async def _apply_policies(objects: Objects, documents: Sequence[Document], observed: _Observed) -> list[Document]:
-    """Check the owner of each document's live object, and return what helm gets."""
+    """Check who owns each object, and return the labeled documents to pass to Helm."""
     result = []
     for document in documents:
         key = key_of(document)
@@ -266,7 +269,7 @@ async def _warn_about_passwords(
 
 
 def _find_missing(keys: Collection[Key], observed: _Observed) -> set[Key]:
-    """Those of ``keys`` whose object is missing, although it may have been deployed earlier."""
+    """Return the keys of objects that may have been deployed before but do not exist now."""
     missing = {key for key in keys if observed.lives[key] is None}
     if observed.is_upgrade:
         return missing & observed.deployed.keys()
@@ -289,9 +292,9 @@ def _without_hooks(record: Record) -> dict[Key, Document]:
 
 
 def _attempted(failed: Record, is_upgrade: bool) -> dict[Key, Document]:
-    """The objects that a failed revision may have applied.
+    """Return the objects that a failed revision may have applied.
 
-    There are none if it did not get past its first hooks.
+    The result is empty if a pre-install or pre-upgrade hook did not succeed.
     """
     event = "pre-upgrade" if is_upgrade else "pre-install"
     for hook in failed.get("hooks") or ():

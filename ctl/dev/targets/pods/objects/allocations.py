@@ -1,7 +1,7 @@
-"""Decides whether Services can get the node ports and cluster IPs that they request. Pure.
+"""Checks whether the node ports and cluster IPs that Services request are available.
 
-A dry run cannot show this: Kubernetes' API server checks neither a cluster IP nor the range of a
-node port in one, and no server knows what the deletion of other Services will free.
+A server-side dry run is not enough. Kubernetes does not check cluster IPs or the node port range in a dry run, and
+cannot know which Services are about to be deleted. This module is pure (it does no I/O).
 """
 
 from collections import Counter
@@ -15,11 +15,11 @@ from knarr.protos.k8s.core_v1_pb2 import Service
 Allocation = int | str
 """A node port or a cluster IP."""
 NODE_PORTS = range(30000, 32768)
-"""The API does not report this range, and ``ctl up`` has no flag that changes it."""
+"""The valid node ports. The range is fixed, because the API does not report it and ``ctl up`` cannot change it."""
 
 
 def allocations_of(*services: Service) -> set[Allocation]:
-    """What live Services hold, or what desired ones request."""
+    """Return the node ports and cluster IPs in the given Services' specs."""
     allocations: set[Allocation] = set()
     for service in services:
         spec = service.spec
@@ -29,7 +29,7 @@ def allocations_of(*services: Service) -> set[Allocation]:
 
 
 def find_blockers(lives: Iterable[Service], desired: Sequence[Service]) -> list[Service]:
-    """The live Services that hold what another Service requests."""
+    """Return the live Services that hold a node port or cluster IP that another Service requests."""
     blockers = []
     for live in lives:
         others = [service for service in desired if _name(service) != _name(live)]
@@ -39,7 +39,7 @@ def find_blockers(lives: Iterable[Service], desired: Sequence[Service]) -> list[
 
 
 def require_available(desired: Service, rivals: Iterable[Service]) -> None:
-    """Raise CtlError if another Service among ``rivals`` holds or requests the same allocation."""
+    """Raise CtlError if a different Service in ``rivals`` uses one of the same node ports or cluster IPs."""
     for rival in rivals:
         shared = allocations_of(desired) & allocations_of(rival)
         if shared and _name(rival) != _name(desired):
@@ -52,7 +52,7 @@ def require_available(desired: Service, rivals: Iterable[Service]) -> None:
 
 
 def require_in_range(desired: Service, cidrs: Sequence[str]) -> None:
-    """Raise CtlError if a valid Service requests a node port or an address outside the ranges."""
+    """Raise CtlError if a Service requests a node port or cluster IP outside the allowed range."""
     networks = [ip_network(cidr, strict=False) for cidr in cidrs]
     for allocation in allocations_of(desired):
         if isinstance(allocation, int) and allocation not in NODE_PORTS:
@@ -72,7 +72,10 @@ def require_in_range(desired: Service, cidrs: Sequence[str]) -> None:
 
 
 def without_allocations(desired: Service, freed: Collection[Allocation]) -> Service:
-    """A copy for a dry run that requests nothing of ``freed``. An invalid request stays."""
+    """Return a copy of a Service without the node ports and IPs in ``freed``, for use in a dry run.
+
+    Invalid requests are left in place, so that the dry run still rejects them.
+    """
     result = copy_of(desired)
     spec = result.spec
     uses = Counter((port.protocol or "TCP", port.nodePort) for port in spec.ports)

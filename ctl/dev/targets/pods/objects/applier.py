@@ -1,14 +1,13 @@
-"""Applies the objects of an application so that every edit converges.
+"""Applies an application's manifests, so that the cluster matches them after any edit.
 
-Removed objects are deleted first, because a new one may need their node port; the label finds those
-that were removed while no loop was running. An object with a changed immutable field is deleted and
-created again, unless that could delete data.
+Removed objects are deleted first, because a new object may need their node port. The project label identifies objects
+that were removed while ``ctl dev`` was not running. If an immutable field changes, the object is recreated, unless that
+could delete data.
 
-An operator's objects may need its own webhooks, which respond only once its pods are ready. Such
-objects are postponed and tried again, while the edit loop goes on reporting the state of the pods.
+An object may depend on a webhook from the same application whose pods are not ready yet. Such objects are postponed and
+retried while the edit loop continues.
 
-helm applies the objects of charts (``helm/releases.py``). ``replacement.py`` lets their edits
-converge too.
+Helm charts are handled by ``helm/releases.py`` and ``replacement.py``.
 """
 
 import time
@@ -41,7 +40,7 @@ from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
 
 OTHER_KIND = {"Deployment": Job, "Job": Deployment}
-"""A Compose service becomes one of these, and an earlier run may have left the other."""
+"""Maps Deployment to Job and back, to find the old object when a Compose service changes its kind."""
 RETRY_S = 1.0
 
 
@@ -60,21 +59,21 @@ class _Pending(NamedTuple):
 
 
 class Applier:
-    """Remembers what one run has applied. The methods raise CtlError and ApiError."""
+    """Applies manifests, and remembers them to detect changes. The methods raise CtlError and ApiError."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
         self.has_found_charts = False
-        """Whether ``recover`` has found a Helm release or its objects."""
+        """Whether a Helm release or chart objects from an earlier run were found in the cluster."""
         self._applied: dict[Key, _Applied] = {}
-        """The objects that this process has applied or recovered."""
+        """The objects that this process has applied, or has found from earlier runs."""
         self._postponed: dict[Key, Document] = {}
         self._retry_at = 0.0
         self.kept: set[Key] = set()
-        """The objects that ``apply`` does not delete, although it does not get their documents."""
+        """The objects that must not be deleted even though they are absent from the applied manifests."""
 
     async def recover(self, documents: Sequence[Document], defined: Collection[Key]) -> None:
-        """Find the objects of earlier runs. ``apply`` deletes those that are not ``defined``."""
+        """Find the objects from earlier runs, so that the next ``apply`` deletes any that are no longer defined."""
         selected = {key_of(document) for document in documents}
         unselected = set(defined) - selected
         for obj in await self._objects.own_objects():
@@ -88,10 +87,10 @@ class Applier:
                 self._applied.setdefault(key, _Applied(type(obj), None))
 
     async def apply(self, documents: Sequence[Document], is_converted: bool, checks_all: bool) -> None:
-        """Apply the changed documents, or all, and delete the objects whose documents were removed.
+        """Apply the changed manifests (all of them if ``checks_all`` is set), and delete removed objects.
 
-        ``is_converted`` means that the user has not chosen the names, so an object of another
-        origin must not be changed.
+        ``is_converted`` means that the manifests were generated from a Compose file. The user then did not choose the
+        object names, so unrelated objects with the same names must not be changed.
         """
         self._postponed = {}
         # All objects are checked first, so that a conflict changes nothing.
@@ -103,14 +102,14 @@ class Applier:
         lives = [change.live for change in pending.values()]
         changed = [change.document for change in pending.values()]
         deleted = await free_allocations(self._objects, lives, changed)
-        # Those come first, so that an error in another object does not leave them deleted.
+        # Recreate the deleted Services first, so that an error in another object does not leave them missing.
         for key in sorted(pending, key=lambda key: key not in deleted):
             problem = await self._try_to_apply(pending[key].document)
             if problem:
                 report_progress(f"{key} is postponed until its webhook responds: {problem}")
 
     async def apply_postponed(self) -> None:
-        """Try the objects whose webhook did not respond, at most every ``RETRY_S``."""
+        """Retry the objects whose webhook did not respond, once the retry delay has passed."""
         if time.monotonic() < self._retry_at:
             return
         for key in list(self._postponed):
@@ -120,7 +119,7 @@ class Applier:
     async def _find_pending(
         self, documents: Sequence[Document], is_converted: bool, checks_all: bool
     ) -> dict[Key, _Pending]:
-        """What to apply, in order. Raises CtlError if an object belongs to another owner."""
+        """Return the manifests that need applying, in order. Raises CtlError if an object has another owner."""
         pending = {}
         for document in in_apply_order(documents):
             key = key_of(document)

@@ -13,9 +13,9 @@ from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 
 def with_marked_claims(document: Document, live: StatefulSet | None, project: str, origin: str) -> Document:
-    """A StatefulSet whose claims get the project's label.
+    """Return a StatefulSet manifest with ownership metadata added to its volumeClaimTemplates.
 
-    The templates of ``live`` are immutable, so they keep their marks.
+    Templates that already exist in ``live`` keep their metadata, because they are immutable.
     """
     live_templates = live.spec.volumeClaimTemplates if live else ()
     existing = {template.metadata.name: mark_of(template) for template in live_templates}
@@ -42,7 +42,7 @@ def is_named_by(claim: PersistentVolumeClaim, stateful_set: StatefulSet) -> bool
 
 
 def was_created_by(claim: PersistentVolumeClaim, stateful_set: StatefulSet) -> bool:
-    """Whether the StatefulSet has created the claim, as opposed to finding it."""
+    """Return whether the StatefulSet created the claim, rather than reusing an existing claim."""
     if not is_named_by(claim, stateful_set):
         return False
     if claim.metadata.creationTimestamp.seconds < stateful_set.metadata.creationTimestamp.seconds:
@@ -56,9 +56,9 @@ def was_created_by(claim: PersistentVolumeClaim, stateful_set: StatefulSet) -> b
 
 
 def mark_of(obj: ApiObject, stateful_sets: Iterable[StatefulSet] = ()) -> Mark:
-    """The mark of an object.
+    """Return an object's ownership label and annotation.
 
-    A claim that still has the mark of an immutable template belongs to its StatefulSet.
+    A claim created by a StatefulSet gets the StatefulSet's owner, because the immutable claim template may be outdated.
     """
     mark = Mark(obj.metadata.labels.get(PROJECT, ""), obj.metadata.annotations.get(ORIGIN, ""))
     if not isinstance(obj, PersistentVolumeClaim):

@@ -1,8 +1,7 @@
-"""Client-side apply for objects whose manifest exceeds the 256 KiB that annotations may have.
+"""Client-side apply for objects that are too large for the 256 KiB last-applied annotation.
 
-The annotation only serves to find the fields that were removed. So a large object records its
-manifest without the long texts. If that is still too large, it records only its metadata, and all
-its other fields count as applied.
+The annotation is needed only to detect removed fields, so long strings can be left out of it. If it is still too large,
+only the metadata is recorded, and all other live fields are treated as previously applied.
 """
 
 import json
@@ -14,12 +13,12 @@ from knarr.control.client import Client
 from knarr.control.commands.apply import LAST_APPLIED, applied_text, apply_one, create_patch
 
 ANNOTATIONS_BYTES = 250 << 10
-"""Just below the 256 KiB that the API server accepts for all annotations of an object."""
+"""The size budget for an object's annotations, slightly below the API server's limit of 256 KiB."""
 TEXT_CHARACTERS = 256
-"""Longer than any name, because names identify the items of lists."""
+"""The longest string kept in a shortened manifest. Names must fit, because they identify list items."""
 HEAD = ("apiVersion", "kind", "metadata")
 OMITTED = "knarr.dev/omitted"
-"""Marks a recorded manifest that has only ``HEAD``."""
+"""The key that marks a last-applied manifest as reduced to its apiVersion, kind and metadata."""
 
 
 class Patch(NamedTuple):
@@ -30,10 +29,7 @@ class Patch(NamedTuple):
 
 
 async def apply_any_size(client: Client, manifest: Manifest, live: Any) -> str:
-    """Apply a manifest to its ``live`` object, which may be None, and return what was done.
-
-    Raises ApiError.
-    """
+    """Apply a manifest of any size, and return "created", "configured" or "unchanged". Raises ApiError."""
     document = manifest.document
     last = last_applied(live)
     recorded = _abridge(document)
@@ -59,7 +55,7 @@ async def apply_any_size(client: Client, manifest: Manifest, live: Any) -> str:
 
 
 def last_applied(live: Any) -> Document:
-    """The recorded manifest of an object; empty if there is none."""
+    """Return the manifest in an object's last-applied annotation, or an empty dict."""
     if live is None:
         return {}
     text = live.metadata.annotations.get(LAST_APPLIED, "")
@@ -70,7 +66,7 @@ def last_applied(live: Any) -> Document:
 
 
 def patch_between(last: Document, document: Document, live: Any) -> Patch:
-    """The patch for an object to which ``last`` was applied. It records no manifest. Pure."""
+    """Return the three-way patch from ``last`` to ``document``, without updating the last-applied annotation."""
     current = type(live)()
     current.CopyFrom(live)
     current.metadata.annotations[LAST_APPLIED] = json.dumps(last)
