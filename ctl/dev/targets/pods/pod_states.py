@@ -1,4 +1,4 @@
-"""Judges a pod by its status. Pure, except for the clock."""
+"""Helpers that interpret a pod's status."""
 
 import time
 from collections.abc import Sequence
@@ -12,21 +12,21 @@ from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStatus, Pod
 
 
 class Run(NamedTuple):
-    """One start of a container."""
+    """A container's ID, and whether the container is running."""
 
     container_id: str
     is_running: bool
 
 
 def is_initializing(pod: Pod) -> bool:
-    """Whether one of its init containers is running."""
+    """Return whether a pending pod has a running init container."""
     if pod.status.phase != "Pending":
         return False
     return any(status.state.HasField("running") for status in pod.status.initContainerStatuses)
 
 
 def probe_delay_s(pods: Sequence[Pod]) -> int:
-    """How long running pods are expected to stay unready, before their readiness probes begin."""
+    """Return the longest initial delay among the readiness probes of the running pods."""
     delays = []
     for pod in pods:
         if pod.status.phase == "Running":
@@ -36,10 +36,9 @@ def probe_delay_s(pods: Sequence[Pod]) -> int:
 
 
 def is_ready(pod: Pod) -> bool:
-    """Whether a pod is ready or has succeeded.
+    """Return whether a pod has succeeded, or is ready and not crash-looping.
 
-    A container without a readiness probe is ready during each short run of a crash loop, which does
-    not count.
+    Without a readiness probe, Kubernetes reports a crash-looping pod as ready after each restart.
     """
     if pod.status.phase == "Succeeded":
         return True
@@ -47,7 +46,7 @@ def is_ready(pod: Pod) -> bool:
 
 
 def is_crashing(pod: Pod) -> bool:
-    """Whether one of its containers is down after a crash, or has not yet outlived its last run."""
+    """Return whether a container has crashed, or restarted too recently to be considered stable."""
     return any(_may_crash(pod, status, time.time()) for status in pod.status.containerStatuses)
 
 
@@ -63,7 +62,7 @@ def _may_crash(pod: Pod, status: ContainerStatus, now: float) -> bool:
 
 
 def has_probe(pod: Pod) -> bool:
-    """Whether the kubelet checks anything before it calls the pod ready."""
+    """Return whether any container has a readiness or startup probe."""
     for container in pod.spec.containers:
         if container.HasField("readinessProbe") or container.HasField("startupProbe"):
             return True
@@ -71,7 +70,7 @@ def has_probe(pod: Pod) -> bool:
 
 
 def tcp_ports(pod: Pod) -> list[ContainerPort]:
-    """The TCP ports that its containers declare."""
+    """Return the TCP ports that a pod's containers declare."""
     ports = []
     for container in pod.spec.containers:
         ports += [port for port in container.ports if port.protocol == "TCP"]
@@ -88,7 +87,7 @@ def has_completed(pod: Pod) -> bool:
 
 
 def has_failed(pod: Pod) -> bool:
-    """Whether one of its containers has exited with an error, or cannot start."""
+    """Return whether the pod has failed, or a container has exited with an error or cannot start."""
     if pod.status.phase == "Failed":
         return True
     states = [status.state for status in all_statuses(pod)]
@@ -96,7 +95,7 @@ def has_failed(pod: Pod) -> bool:
 
 
 def all_statuses(pod: Pod) -> list[ContainerStatus]:
-    """The statuses of its init containers and its containers."""
+    """Return the statuses of a pod's init containers and regular containers."""
     return [*pod.status.initContainerStatuses, *pod.status.containerStatuses]
 
 

@@ -1,17 +1,17 @@
-"""Decides whether a pod that Kubernetes calls ready is announced, and with which caveat. Pure.
+"""Applies extra checks before telling the user that a pod is ready.
 
-Without a probe, a pod is ready as soon as its process exists, even if that is about to exit with a
-syntax error. The first row that applies wins:
+Without a probe, Kubernetes reports a pod as ready as soon as its process starts, even if the process is about to exit
+with a syntax error. The first applicable rule decides:
 
-| the pod | is announced |
-| --- | --- |
-| has a container that the runtime reports as exited | not yet |
-| publishes ports on the host, and listens on none | not yet; a problem after ``STARTUP_S`` |
-| has a probe | now |
-| follows a version that has failed | not before it has run for ``STABLE_S`` |
-| listens on a port that it declares | now |
-| declares ports, and listens on none | after ``STABLE_S``, with that caveat |
-| any other | after ``FIRST_RUN_S``, with the caveat that nothing was checked |
+1. If the runtime reports that a container has exited, the pod is not ready.
+2. If the pod listens on none of its host ports, it is not ready. This becomes a failure after ``STARTUP_S``.
+3. If the pod has a probe, it is ready.
+4. If the previous version failed, the pod is not ready until it has run for ``STABLE_S``.
+5. If the pod listens on a declared port, it is ready.
+6. If the pod listens on none of its declared ports, it is ready after ``STABLE_S``, with a caveat.
+7. Otherwise the pod is ready after ``FIRST_RUN_S``, with the caveat that nothing was checked.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable
@@ -23,13 +23,13 @@ from knarr.ctl.dev.targets.status import STABLE_S
 from knarr.protos.k8s.core_v1_pb2 import ContainerPort, Pod
 
 FIRST_RUN_S = 0.5
-"""An interpreter reports a syntax error within this time."""
+"""How long a pod without probes or ports must run to count as ready. A syntax error shows up within this time."""
 UNCHECKED = " (nothing was checked: it has no readiness probe or port)"
 UNKNOWN_PORTS = " (nothing was checked: it has no readiness probe, and its ports cannot be seen from this host)"
 
 
 class Verdict(NamedTuple):
-    """``closed_ports`` are the published ports that the pod should listen on."""
+    """The result of a readiness check. ``closed_ports`` lists published ports that the pod is not listening on."""
 
     is_ready: bool
     caveat: str = ""
@@ -37,9 +37,9 @@ class Verdict(NamedTuple):
 
 
 def judge(pod: Pod, observed: Observation, running_s: float, follows_failure: bool, must_serve: bool) -> Verdict:
-    """Apply the table to a pod that Kubernetes has called ready for ``running_s``.
+    """Decide whether to report a pod as ready, given that it has been Ready for ``running_s`` seconds.
 
-    ``must_serve`` means that its host ports must be open.
+    If ``must_serve`` is set, a pod with host ports must listen on at least one of them.
     """
     if observed.has_exited:
         return Verdict(False)

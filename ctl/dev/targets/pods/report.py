@@ -1,6 +1,6 @@
-"""Updates the record of each workload from its pods, and reports when it is ready, or why not.
+"""Tracks each workload's status from its pods, and reports readiness and failures.
 
-It also deletes the stuck pods of a StatefulSet, which would otherwise fail forever.
+It also deletes a StatefulSet's failed old pods, which would otherwise block its rollout forever.
 """
 
 import time
@@ -37,41 +37,40 @@ from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
 
 SCHEDULING_S = 5.0
-"""How long a workload may lack pods on nodes before ``why`` is asked."""
+"""How long a workload's pods may be missing or unscheduled before the cause is investigated."""
 REASONS_SHOWN = 4
 
 
 @dataclass(kw_only=True)
 class PodService(ServiceStatus):
-    """The record of one revision of a workload. Times are monotonic."""
+    """The status of one revision of a workload. Timestamps come from ``time.monotonic()``."""
 
     desired: Workload
     unready_since: float
     next_check: float = 0
     is_on_hold: bool = False
-    """Whether it is not started until something else is ready."""
+    """Whether the workload is waiting for a dependency before it starts."""
     running_since: float | None = None
-    """Since when Kubernetes has called all its pods ready."""
+    """The time at which all the workload's pods were first seen to be Ready, or None."""
     follows_failure: bool = False
-    """Whether the previous revision was failing, so that this one may well do so too."""
+    """Whether the previous revision was failing, which makes the readiness check stricter."""
 
     @property
     def key(self) -> Key:
-        """That of the workload."""
         return self.desired.key
 
     @property
     def is_suspect(self) -> bool:
-        """Whether it has failed, or has not yet shown that its predecessor's failure is over."""
+        """Whether the workload has failed, or replaces a failed revision and is not ready yet."""
         return self.state is State.FAILED or (self.follows_failure and not self.is_settled)
 
     def unsettle(self) -> None:
-        """Its pods must prove themselves again."""
+        """Mark the workload as no longer ready, and reset its uptime."""
         super().unsettle()
         self.running_since = None
 
     def hold(self, reason: str, now: float) -> None:
-        """Record why it is on hold, or with an empty reason, that it no longer is."""
+        """Record why the workload is waiting. An empty reason ends the wait."""
         if not reason and not self.is_on_hold:
             return
         self.is_on_hold = bool(reason)
@@ -81,7 +80,7 @@ class PodService(ServiceStatus):
 
 
 class Reporter:
-    """Prints each change of state once."""
+    """Tracks the status of workloads, and prints each change once."""
 
     def __init__(self, context: Context, client: Client, pods: Pods, runtimes: Sequence[str] = ()) -> None:
         """``runtimes`` are the CRI endpoints of this host's nodes."""
@@ -90,7 +89,7 @@ class Reporter:
         self._runtimes = runtimes
         self._urls = Urls(context, client)
         self._services: dict[str, PodService] = {}
-        """By revision."""
+        """The status of each workload, keyed by its pod template hash."""
         self._one_shots: Collection[str] = ()
 
     def expect(
@@ -99,9 +98,9 @@ class Reporter:
         documents: Sequence[Document],
         one_shots: Collection[str] = (),
     ) -> None:
-        """Follow what has just been applied.
+        """Start tracking the workloads that were just applied.
 
-        ``one_shots`` names the workloads that need not keep running.
+        ``one_shots`` lists the workloads that are allowed to exit successfully.
         """
         known = self._services
         failing = {service.key for service in known.values() if service.is_suspect}
@@ -119,7 +118,7 @@ class Reporter:
         self._urls.expect(documents)
 
     def expect_waiting(self, reasons: Mapping[Key, str]) -> None:
-        """Report the workloads that are on hold until others are ready, which is not a problem."""
+        """Record and report the workloads that are waiting for a dependency."""
         for service in self._services.values():
             reason = reasons.get(service.key, "")
             if reason and not service.is_on_hold:
@@ -127,10 +126,9 @@ class Reporter:
             service.hold(reason, time.monotonic())
 
     def poll(self, outdated: Collection[str] = ()) -> None:
-        """Report what has changed. Raises ApiError.
+        """Check all workloads, and print status changes and new URLs. Raises ApiError.
 
-        ``outdated`` names the workloads that lack a saved change, or are not deployed yet. They are
-        not called ready.
+        Workloads in ``outdated`` do not run the latest code yet, so they are not announced as ready.
         """
         for service in self._services.values():
             if not service.is_on_hold:
@@ -141,7 +139,7 @@ class Reporter:
         self._urls.announce_https(health.ready_pods)
 
     def statuses(self) -> list[PodService]:
-        """The record of each workload, with its current pods and URLs."""
+        """Return each workload's status, including its current pods and URLs."""
         for revision, service in self._services.items():
             pods = self._pods.of_revision(revision)
             service.pods = sorted(map(meta.key, pods))
@@ -190,7 +188,7 @@ class Reporter:
             report_progress(f"{workload.key} {outcome}")
 
     def _verify(self, service: PodService, pods: Sequence[Pod]) -> None:
-        """Make a workload ready whose pods Kubernetes calls ready, if ``readiness.py`` agrees."""
+        """Run additional checks on a workload's Ready pods, and mark the workload as ready if they pass."""
         now = time.monotonic()
         if service.running_since is None:
             service.running_since = now
@@ -217,7 +215,7 @@ class Reporter:
         return run_blocking(observe(pod, self._runtimes))
 
     def _judge(self, service: PodService, pods: Sequence[Pod]) -> State:
-        """``READY``, ``COMPLETED``, or else ``STARTING``."""
+        """Classify a workload as ready, completed or still starting, based on its pods' status."""
         workload = service.desired
         kind = service.key.kind
         may_complete = kind == "Deployment" and service.name in self._one_shots
@@ -237,7 +235,11 @@ class Reporter:
         return State.COMPLETED if is_complete else State.READY
 
     def _is_complete(self, service: PodService, pods: Sequence[Pod], may_complete: bool) -> bool:
-        """``may_complete`` means that it is a one-shot service, whose pods never succeed."""
+        """Return whether a workload has finished successfully.
+
+        If ``may_complete`` is set, a container exit with code 0 is enough, because a Deployment's pods never reach
+        Succeeded.
+        """
         has_succeeded = any(pod.status.phase == "Succeeded" for pod in pods)
         has_exited = may_complete and any(map(has_completed, pods))
         if not has_succeeded and not has_exited:
@@ -247,7 +249,7 @@ class Reporter:
         return True
 
     def _diagnose(self, service: PodService, pods: Sequence[Pod]) -> None:
-        """Ask ``why`` about an unready workload, if a container has failed or it is overdue."""
+        """Diagnose an unready workload as ``ctl why`` does, if a container has failed or startup is too slow."""
         if service.key.kind == "StatefulSet":
             self._delete_stuck_pods(service.desired)
         if time.monotonic() < service.next_check:
@@ -278,7 +280,7 @@ class Reporter:
         return run_blocking(explain_object(self._client, request))
 
     def _is_overdue(self, service: PodService, pods: Sequence[Pod]) -> bool:
-        """Whether a start takes too long."""
+        """Return whether a workload is taking too long to start."""
         if any(_belongs_to(pod, service.key) for pod in self._pods.terminating()):
             # The new pods may need the name, ports or volumes of the old one.
             service.unready_since = time.monotonic()
@@ -307,10 +309,7 @@ class Reporter:
         return meta.condition_is(job.status.conditions, "Complete")
 
     def _is_current(self, pod: Pod) -> bool:
-        """Whether the status of a pod is still true.
-
-        If a container has exited since, ``why`` finds it missing.
-        """
+        """Return whether a cached pod status is still accurate, so that a diagnosis based on it is valid."""
         live = run_blocking(self._client.get(Pod, pod.metadata.name, pod.metadata.namespace))
         return runs_of(live) == runs_of(pod) and not self._observe(pod).has_exited
 
@@ -352,7 +351,7 @@ class Reporter:
         return any(is_ready(pod) for pod in self._old_pods(workload))
 
     def _delete_stuck_pods(self, workload: Workload) -> None:
-        """A StatefulSet does not replace a pod that never became ready, even after a fix."""
+        """Delete a StatefulSet's failed old pods, which its controller would never replace."""
         for pod in self._old_pods(workload):
             if not has_failed(pod):
                 continue

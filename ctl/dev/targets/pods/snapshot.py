@@ -1,8 +1,7 @@
-"""Builds an image from a service's image and its synced files, without running its Dockerfile.
+"""Adds synced files to a service's image as extra layers, without running its Dockerfile.
 
-A pod loses its files when its container restarts. So this is how synced files reach a container
-that must start with them, or that cannot receive them because it has no tar, or no permission to
-write.
+Files copied into a container are lost when it restarts. Such an image is therefore needed if a container must start
+with the synced files. It is also used if the container lacks tar or write permission.
 """
 
 import io

@@ -1,10 +1,10 @@
-"""Looks up the needs of a plan (``plan/needs.py``) in the cluster, and supplies those that it safely can.
+"""Checks the cluster for a plan's missing dependencies, and creates ("supplies") them where that is safe.
 
 Two rules protect other projects and their data:
 
-- Nothing is supplied that another owner's object already refers to, because that object would start to use it.
-- What was supplied is never replaced or deleted. A database knows only its first password, and once its project is
-  down, nothing in the cluster shows which Secret its data needs.
+- An object is not created if another owner's object refers to it, because that object would start to use it.
+- A supplied object is never replaced or deleted. A database keeps its first password, and once the project is stopped,
+  nothing in the cluster shows which Secret its data needs.
 """
 
 import os
@@ -47,14 +47,14 @@ from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.progress import report_progress
 
 Values = Mapping[str, Mapping[str, str]]
-"""The user's answers, by ``Key.qualified`` and then by the key in the object's data."""
+"""The Secret and ConfigMap values that the user entered, keyed by object and then by data key."""
 _REFERRING_KINDS = ("Deployment", "StatefulSet", "DaemonSet", "CronJob", *RECREATED_KINDS, "Ingress", CLAIM)
 _MISSING_KEY = re.compile(r'The secret "([\w.-]+)" does not contain the key "([\w.-]+)"')
-"""The error of Bitnami's library chart. Only rendering shows which keys ``lookup`` reads."""
+"""Matches the error that Bitnami charts raise when an existing Secret lacks a key."""
 
 
 async def check_needs(objects: Objects, has_node_files: bool, plan: Plan) -> list[Need]:
-    """What the plan lacks in the cluster. Raises ApiError."""
+    """Return the plan's dependencies that are missing from the cluster. Raises ApiError."""
     # find_needs does no I/O, so it runs twice. For an empty cluster, it returns everything that must be looked up.
     # With the results of those lookups, it returns what is really missing.
     candidates = find_needs(plan, {})
@@ -70,9 +70,9 @@ async def check_needs(objects: Objects, has_node_files: bool, plan: Plan) -> lis
 
 
 def report_apis(plan: Plan) -> None:
-    """Name the APIs that the cluster lacks, each once. Raises CtlError if nothing can be deployed.
+    """Warn about APIs that the plan needs and the cluster lacks. Raises CtlError if nothing can be deployed.
 
-    It must be called within ``KindDiscovery``.
+    Call this inside a ``KindDiscovery`` context.
     """
     cluster = _find_apis(plan, find_needs(plan, {}))
     needs = [need for need in find_needs(plan, cluster) if isinstance(need, ApiNeed)]
@@ -88,14 +88,15 @@ def report_apis(plan: Plan) -> None:
 
 @cache
 def _warn_once(text: str) -> None:
-    """Unlike ``warn``, it is not reset by the trial loads between the questions."""
+    """Print a warning at most once per process, even if the cache of ``warn`` is cleared."""
     report_progress(f"Warning: {text}")
 
 
 async def add_missing_password(objects: Objects, namespace: str, error: CtlError) -> bool:
-    """Generate the password that a chart has not found in a supplied Secret. Raises ApiError.
+    """Handle a chart's error about a missing Secret key by generating a password. Return whether to retry.
 
-    Returns whether to render the chart again. Raises CtlError if only the user can add the key.
+    Only Secrets created from the user's answers are changed. Raises CtlError if the user must add the key, and
+    ApiError.
     """
     match = _MISSING_KEY.search(str(error))
     if not match:
@@ -118,12 +119,12 @@ async def add_missing_password(objects: Objects, namespace: str, error: CtlError
 
 
 def generate_password() -> str:
-    """A random text that needs no quoting in a URL or a shell."""
+    """Return a random password that needs no quoting in a URL or a shell."""
     return secrets.token_hex(16)
 
 
 def can_supply(need: Need, values: Values) -> bool:
-    """Whether a need requires nothing more of the user. Pure."""
+    """Return whether a missing dependency can be created without asking the user for more input."""
     if not isinstance(need, DataNeed):
         return need.key.kind in CREATED and not need.foreign_referrer
     known = values.get(need.key.qualified, {})
@@ -131,7 +132,7 @@ def can_supply(need: Need, values: Values) -> bool:
 
 
 async def supply(objects: Objects, plan: Plan, values: Values) -> None:
-    """Create what ``can_supply`` allows, and warn about the answers that are not used. Raises ApiError."""
+    """Create the missing dependencies that need no more input, and warn about unused answers. Raises ApiError."""
     # Host paths are never supplied, so it does not matter where the node's files are.
     for need in await check_needs(objects, True, plan):
         key = need.key
@@ -153,9 +154,9 @@ async def supply(objects: Objects, plan: Plan, values: Values) -> None:
 
 
 def _find_apis(plan: Plan, needs: Sequence[Need]) -> dict[Key, Found]:
-    """Those of the needed APIs that the cluster has, in any version.
+    """Return the required APIs that the cluster serves, in any version.
 
-    A manifest that was read without its CRD stays omitted until the next plan.
+    A manifest that was loaded while its CRD was missing stays omitted until the project is reloaded.
     """
     omitted = set()
     for document in plan.unknown_objects:
@@ -191,7 +192,7 @@ def _to_found(objects: Objects, live: Any) -> Found:
 
 
 async def _find_foreign_referrer(objects: Objects, key: Key, defined: Collection[Key] = ()) -> Key | None:
-    """An object that refers to ``key``, and that the project has neither created nor ``defined``."""
+    """Return the key of an object outside the project that refers to ``key``, or None."""
     if key.kind not in (*SETTINGS, "IngressClass", "StorageClass"):
         return None
     for kind in _REFERRING_KINDS:
@@ -206,7 +207,7 @@ async def _find_foreign_referrer(objects: Objects, key: Key, defined: Collection
 
 
 async def _warn_about_unused(objects: Objects, key: Key, values: Mapping[str, str]) -> None:
-    """An existing object takes precedence over the user's answers, because data may depend on its values."""
+    """Warn if the user's answers differ from an existing object, which is kept because data may depend on it."""
     live = await objects.find_by_key(by_name(key.kind).message, key)
     unused = [name for name, text in values.items() if live and live.data.get(name) not in (text, text.encode())]
     if unused:

@@ -1,9 +1,8 @@
-"""Finds, marks and deletes the objects of a project, and refuses to touch those of others.
+"""Finds, labels and deletes a project's objects, and protects the objects of other owners.
 
-An object gets the project's label only if ``ctl dev`` creates it, and only objects with that label
-are ever deleted. Namespaces, CRDs and PersistentVolumes contain the data of others, so they never
-get the label. A claim is deleted only by ``--down --volumes`` or ``--reset``. ``takeover.py`` has
-made sure that no other project has the same label.
+An object gets the project label only if ``ctl dev`` creates it, and only labeled objects are ever deleted. Namespaces,
+CRDs and PersistentVolumes are never labeled, because they may contain other projects' data. A claim is deleted only by
+``--down --volumes`` or ``--reset``. ``takeover.py`` has already ensured that no other project uses the same label.
 """
 
 import time
@@ -50,13 +49,13 @@ DELETION_ORDER = {
     "Secret": 3,
     CLAIM: 3,
 }
-"""An object is deleted before those that it refers to, so that none is left dangling."""
+"""The deletion order by kind, lowest first. An object is deleted before the objects that it refers to."""
 DEFAULT_DELETION_RANK = 2
 DELETION_S = 120
 
 
 class MarkedObject(NamedTuple):
-    """A live object, and the mark of the project that it belongs to."""
+    """A live object and its ownership metadata."""
 
     obj: Any
     mark: Mark
@@ -72,7 +71,7 @@ class Objects:
         origin: Origin | None = None,
         arguments: Sequence[str] = (),
     ) -> None:
-        """``arguments`` are those of the command, for the remedies that repeat it."""
+        """``arguments`` holds the command-line arguments to repeat in suggested commands."""
         self.client = client
         self.project = project
         self.arguments = arguments
@@ -89,7 +88,7 @@ class Objects:
             report_detail(f"namespace/{name} created")
 
     async def find_marked(self) -> list[MarkedObject]:
-        """The objects of all projects, each with its mark."""
+        """Return the objects of all ``ctl dev`` projects, each with its ownership metadata."""
         found = await self._list_labeled()
         stateful_sets = [obj for obj in found if isinstance(obj, StatefulSet)]
         # A controller's copies of a mark, as on old ReplicaSets, may be outdated.
@@ -97,13 +96,16 @@ class Objects:
         return [MarkedObject(obj, claims.mark_of(obj, stateful_sets)) for obj in originals]
 
     async def own_objects(self) -> list[Any]:
-        """The project's objects, without those that their controllers delete."""
+        """Return the project's objects, except objects with an owner reference, which are garbage-collected."""
         found = await self.find_marked()
         own = [obj for obj, mark in found if mark.project == self.project]
         return [obj for obj in own if not obj.metadata.ownerReferences]
 
     async def take_over(self, found: Sequence[MarkedObject], adopted: Collection[Mark]) -> None:
-        """Give the project's mark to the ``adopted`` objects, and update it on those with data."""
+        """Relabel the objects of the owners in ``adopted`` as belonging to this project.
+
+        The ownership metadata of the project's own claims and other retained objects is refreshed too.
+        """
         old_labels = {mark.project for mark in adopted} - {self.project}
         for label in sorted(old_labels):
             pods = await self.client.list(Pod, label_selector=f"{PROJECT}={label}")
@@ -130,9 +132,9 @@ class Objects:
     async def delete_all(
         self, with_claims: bool, uninstall: Callable[[list[Any]], Awaitable[None]] | None = None
     ) -> bool:
-        """Delete the objects that have the project's label, and return whether there were any.
+        """Delete the objects that have the project label, and return whether there were any.
 
-        ``uninstall`` gets them first, to remove the Helm releases among them.
+        If the objects include Helm releases, ``uninstall`` is called first to remove the releases.
         """
         found = await self.own_objects()
         # The claims are labeled first, because only their StatefulSet shows that they belong to the
@@ -155,10 +157,7 @@ class Objects:
         return bool(found)
 
     async def images_in_use(self) -> set[str]:
-        """The images of all workloads after ``delete_all``.
-
-        The workloads that the garbage collector will delete do not count.
-        """
+        """Return the images of all workloads that will remain after the project has been deleted."""
         images = set()
         await self.client.learn()
         for kind in workload_kinds(KNOWN):
@@ -196,7 +195,7 @@ class Objects:
         return page.items
 
     async def _mark_claims(self, stateful_set: StatefulSet) -> None:
-        """Mark the claims, which the templates of an earlier version or directory do not."""
+        """Label the claims that a StatefulSet created, in case its claim templates have no label or an old label."""
         for claim in await self._claims(stateful_set):
             if not self.owns(claim) and claims.was_created_by(claim, stateful_set):
                 await self._mark(claim)
@@ -213,7 +212,7 @@ class Objects:
         return None
 
     async def find_by_key(self, cls: type, key: Key) -> Any:
-        """The live object with a key, or None."""
+        """Return the live object identified by ``key``, or None."""
         if not key.name:
             return None
         with suppress(errors.NotFound):
@@ -246,7 +245,7 @@ class Objects:
                 self.refuse(claim)
 
     def refuse(self, live: Any, is_hook: bool = False) -> NoReturn:
-        """Raise CtlError for an object in the project's way, with the commands that resolve it."""
+        """Raise CtlError for a conflicting object, and suggest commands that resolve the conflict."""
         key = key_of_object(live)
         mark = claims.mark_of(live)
         target = key.qualified
@@ -260,9 +259,9 @@ class Objects:
         fail(self.format_conflict(str(key), key.namespace, mark, remedy))
 
     def format_conflict(self, subject: str, namespace: str, mark: Mark, remedy: str) -> str:
-        """The error for something with another mark.
+        """Return the error message for a resource that belongs to another owner.
 
-        ``remedy`` is for when ``--take-over`` does not apply.
+        ``remedy`` is the advice to include if ``--take-over`` cannot be used.
         """
         problem = f"{subject} already exists, and 'ctl dev' did not create it"
         if mark.project:
@@ -280,14 +279,15 @@ class Objects:
         return f"{problem}. {remedy}\nTo start apart from it, in another namespace:\n  {apart}"
 
     def to_manifest(self, document: Document, live: Any) -> Manifest:
-        """``with_label``, as a manifest."""
+        """Return a parsed manifest for a document, with the project's ownership metadata added where allowed."""
         result = self.with_label(document, live)
         return Manifest(from_json(result, unknown=[]), result)
 
     def with_label(self, document: Document, live: Any, takes_over: bool = False) -> Document:
-        """What is sent for a document.
+        """Return a copy of a document with the project's ownership metadata added.
 
-        An existing object gets the label only if the project ``takes_over``.
+        Shared kinds such as Namespace are never labeled. An existing unlabeled object is labeled only if ``takes_over``
+        is set.
         """
         kind = document["kind"]
         is_stateful_set = (document["apiVersion"], kind) == ("apps/v1", "StatefulSet")
@@ -323,7 +323,7 @@ class Objects:
             report_progress(f"{key} deleted")
 
     async def _may_unlock_other_data(self, obj: ApiObject) -> bool:
-        """Whether an object is a chart's kept password, in a namespace that has claims of other owners."""
+        """Return whether a retained Secret shares its namespace with other owners' claims, which may need it."""
         if not is_kept(obj) or key_of_object(obj).kind != "Secret":
             return False
         return not all(self.owns(claim) for claim in await self._claims(obj))

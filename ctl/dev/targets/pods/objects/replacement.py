@@ -1,4 +1,4 @@
-"""Deletes an object that is in the way of its own new version, or of another object.
+"""Deletes objects that cannot be updated in place, or that hold a port or IP needed by another Service.
 
 An object is not replaced if that could delete data, or if its new version cannot be created.
 """
@@ -34,10 +34,10 @@ async def make_way(
     attempted: Mapping[Key, Document],
     skipped: Collection[Key],
 ) -> None:
-    """Make the changes that helm cannot make between the ``deployed`` objects and ``documents``.
+    """Prepare for a Helm upgrade by making the changes that Helm cannot make itself.
 
-    helm does not replace objects, frees node ports too late, and overlooks what a failed revision
-    has ``attempted``. The ``skipped`` objects stay as they are.
+    Helm does not recreate objects with immutable fields, frees node ports too late, and ignores changes made by a
+    failed revision (``attempted``). Objects in ``skipped`` are left alone.
     """
     services = []
     for key, old in {**deployed, **attempted}.items():
@@ -103,7 +103,7 @@ async def _try_patch(
 
 
 def _helm_misses(patch: Document, document: Document, live: Any) -> bool:
-    """Whether helm, which has overlooked the last manifest, would not arrive at ``patch``."""
+    """Return whether Helm would compute a different patch because it does not know the last applied manifest."""
     # helm compares a custom resource only with its own last manifest, and all other objects with
     # the live object too.
     if by_message(live).custom:
@@ -112,10 +112,10 @@ def _helm_misses(patch: Document, document: Document, live: Any) -> bool:
 
 
 async def free_allocations(objects: Objects, lives: Iterable[Any], documents: Sequence[Document]) -> set[Key]:
-    """Delete the project's Services whose port or address another needs, and return their keys.
+    """Delete the project's Services whose node port or IP is needed by another Service, and return their keys.
 
-    Two Services may swap them, which no order of updates allows. Raises CtlError or ApiError before
-    the first deletion if one of them could not be created again.
+    Deletion is necessary because updates alone cannot swap ports between two Services. Raises CtlError or ApiError,
+    before deleting anything, if a Service could not be recreated.
     """
     services = [document for document in documents if _is_service(document)]
     desired: list[Any] = [from_json(document, unknown=[]) for document in services]
@@ -134,9 +134,9 @@ async def free_allocations(objects: Objects, lives: Iterable[Any], documents: Se
 
 
 async def require_creatable(objects: Objects, document: Document, leaving: Sequence[Any]) -> None:
-    """Check that a Service can be created once those that are ``leaving`` are deleted.
+    """Check that a Service can be created after the Services in ``leaving`` are deleted.
 
-    Other kinds pass. Raises CtlError, ApiError.
+    Other kinds are not checked. Raises CtlError, ApiError.
     """
     desired = objects.to_manifest(document, None).obj
     if not isinstance(desired, Service):
@@ -176,7 +176,7 @@ async def needs_replacement(objects: Objects, document: Document, live: Any, upd
 
 
 async def _only_name_is_taken(objects: Objects, obj: Any) -> bool:
-    """Create an object as a dry run. Raises any ApiError but AlreadyExists."""
+    """Try a dry-run create, and return whether it fails with AlreadyExists. Other API errors are raised."""
     try:
         await objects.client.create(obj, dry_run=True)
     except errors.AlreadyExists:

@@ -19,22 +19,23 @@ from knarr.protos.k8s.core_v1_pb2 import Service
 SHARED_KINDS = ("Namespace", "CustomResourceDefinition", "PersistentVolume")
 CLAIM = "PersistentVolumeClaim"
 RECREATED_KINDS = ("Pod", "Job", "ReplicaSet", "ReplicationController")
-"""These do not replace their pods when their template changes."""
+"""The kinds that must be recreated, because a change to their pod template does not replace their pods."""
 RESOURCE_POLICY = "helm.sh/resource-policy"
-"""Charts keep the password of a database as long as its claim with this annotation."""
+"""The Helm annotation that protects an object, such as a database's password Secret, from deletion."""
 IMMUTABLE_SERVICE_FIELDS = (
     "spec.clusterIPs[0]",
     "spec.ipFamilies[0]",
     "spec.loadBalancerClass",
     "spec.healthCheckNodePort",
 )
-"""As the API server names them in the causes of an error."""
+"""The immutable fields of a Service, spelled as in the API server's validation errors."""
 
 
 def in_apply_order(documents: Sequence[Document]) -> list[Document]:
-    """Sort documents so that what others need comes first.
+    """Sort manifests so that dependencies are applied first.
 
-    Workloads follow, then their webhooks, and then the objects of the application's own kinds.
+    Namespaces, CRDs and configuration come before workloads. Webhooks follow, and instances of the application's own
+    CRDs come last.
     """
     has_own_kind = defined_by(documents)
 
@@ -64,7 +65,7 @@ def has_data(live: ApiObject) -> bool:
 
 
 def require_no_data(live: ApiObject, err: errors.Invalid, purge_command: str) -> None:
-    """Raise CtlError if the object must not be replaced. Its update has failed with ``err``."""
+    """Raise CtlError, quoting the update error ``err``, if recreating the object could delete data."""
     if has_data(live):
         fail(
             f"{err.message}\nReplacing {key_of_object(live)} could delete data. Undo the change, "
@@ -73,21 +74,20 @@ def require_no_data(live: ApiObject, err: errors.Invalid, purge_command: str) ->
 
 
 def key_of_object(obj: ApiObject) -> Key:
-    """The key of a live object."""
     return Key(by_message(obj).kind, obj.metadata.namespace, obj.metadata.name)
 
 
 def is_kept(obj: ApiObject) -> bool:
-    """Whether only ``--down --volumes`` deletes an object."""
+    """Return whether an object is a claim or has Helm's "keep" policy, so that a plain ``--down`` retains it."""
     if key_of_object(obj).kind == CLAIM:
         return True
     return obj.metadata.annotations.get(RESOURCE_POLICY) == "keep"
 
 
 def with_encoded_data(document: Document) -> Document:
-    """The document, with ``stringData`` moved to ``data`` if it is a Secret.
+    """Return the document with a Secret's ``stringData`` encoded into ``data``.
 
-    A patch never removes the keys that came from ``stringData``.
+    This is needed because a patch never removes keys that were written through ``stringData``.
     """
     if (document["apiVersion"], document["kind"]) != ("v1", "Secret"):
         return document
@@ -114,7 +114,7 @@ def _revision(obj: Any) -> str:
 
 
 def is_recreated(live: Any, desired: Any, is_own: bool) -> bool:
-    """Whether only a new object gives a change its effect."""
+    """Return whether an object must be deleted and recreated for a change to take effect."""
     if key_of_object(live).kind in RECREATED_KINDS:
         return _revision(live) != _revision(desired)
     # An update keeps the cluster IP "None".

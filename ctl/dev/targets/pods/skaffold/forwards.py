@@ -1,6 +1,6 @@
-"""Serves the port forwards of a configuration.
+"""Serves the port forwards of ``ctl dev``, such as Skaffold's ``portForward`` entries.
 
-Each connection looks up its pod, so a port survives rebuilds.
+The target pod is looked up for each connection, so a forward keeps working when pods are replaced.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from knarr.protos.k8s.core_v1_pb2 import Pod
 
 PORTS_TRIED = 10
 POD_TIMEOUT_S = 15.0
-"""A connection waits for a running pod, because it may arrive while the pod is being replaced."""
+"""How long a forwarded connection waits for a running pod, for example during a rollout."""
 RETRY_S = 0.2
 _CONNECTION_ERRORS = (OSError, grpc.aio.AioRpcError, errors.ApiError, asyncio.InvalidStateError)
 
@@ -35,18 +35,18 @@ class _Listener(NamedTuple):
 
 
 class Forwarder:
-    """The listeners. Only ``urls`` may be used outside the client's event loop."""
+    """Manages the listening sockets for port forwards. Only ``urls`` may be used outside the event loop."""
 
     def __init__(self) -> None:
         self._listeners: dict[Forward, _Listener] = {}
 
     @property
     def urls(self) -> Mapping[Forward, str]:
-        """Where each forward listens."""
+        """The local URL of each port forward."""
         return {forward: listener.url for forward, listener in self._listeners.items()}
 
     async def update(self, forwards: Collection[Forward], client: Client) -> None:
-        """Listen for exactly these forwards. Raises CtlError."""
+        """Open and close listening sockets to match ``forwards``. Raises CtlError."""
         for forward in self._listeners.keys() - set(forwards):
             listener = self._listeners.pop(forward)
             listener.server.close()
@@ -70,7 +70,7 @@ def _format_url(host: str, port: int) -> str:
 
 
 async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -> asyncio.Server:
-    """Take the requested port, else one of the next, else any."""
+    """Listen on the requested port. If it is unavailable, try the next few ports and then any free port."""
     end = min(forward.local_port + PORTS_TRIED, 65536)
     # A fallback must not take the port that a later forward has requested.
     fallbacks = [port for port in range(forward.local_port + 1, end) if port not in reserved]
@@ -86,7 +86,7 @@ async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -
 
 
 async def _serve(client: Client, forward: Forward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """A connection that breaks is not reported, because every rebuild breaks some."""
+    """Forward one connection to the pod. Broken connections are ignored, because rebuilds routinely cause them."""
     with closing(writer), suppress(*_CONNECTION_ERRORS):
         try:
             pod = await _running_pod(client, forward)
@@ -99,7 +99,7 @@ async def _serve(client: Client, forward: Forward, reader: asyncio.StreamReader,
 
 
 async def _running_pod(client: Client, forward: Forward) -> Pod:
-    """Wait while the pod is being replaced. Raises CtlError and ApiError."""
+    """Wait for the port forward's target to have a running pod, and return it. Raises CtlError and ApiError."""
     deadline = time.monotonic() + POD_TIMEOUT_S
     while time.monotonic() < deadline:
         with suppress(CtlError, errors.NotFound):

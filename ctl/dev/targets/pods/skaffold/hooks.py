@@ -1,10 +1,10 @@
-"""Runs hooks on the host, and recognizes the files that they write.
+"""Runs Skaffold hooks on the host, and recognizes the files that they write.
 
-A hook that writes a watched file would start its own step again, without end. So a change is
-dropped if the file's status change time lies within a run of a hook, and
+A hook that writes a watched file could trigger itself forever. A change is therefore ignored if the file's ctime falls
+within a hook's run and one of these conditions holds:
 
-- the hook precedes the step that reads the file, so that the step has the change anyway; or
-- the file also changed during the previous run of that hook. A single change may be the user's.
+- The hook runs before the step that reads the file, so that step already sees the change.
+- The file also changed during the hook's previous run. A single change could be the user's edit.
 """
 
 import math
@@ -32,9 +32,9 @@ from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.files import Change
 
 CLOCK_REALTIME_COARSE = 5
-"""The clock of file times, which lags behind the usual one."""
+"""The ID of the clock that Linux uses for file timestamps. It lags slightly behind CLOCK_REALTIME."""
 RUNS_KEPT = 3
-"""A change is attributed to a hook by its time, and may be noticed only after its next run."""
+"""The number of runs to remember per hook, because a file change may be noticed only after the hook's next run."""
 
 
 @dataclass
@@ -46,7 +46,7 @@ class _Run:
 
 
 class HostHooks:
-    """``run`` may be called from the threads of builds."""
+    """Runs Skaffold hooks on the host and records when they ran. ``run`` may be called from build threads."""
 
     def __init__(self) -> None:
         self._runs: dict[Hook, deque[_Run]] = {}
@@ -76,7 +76,7 @@ class HostHooks:
             run.ended_ns = time.time_ns()
 
     def has_written(self, change: Change) -> bool:
-        """Whether a change is the work of a hook, and should be dropped."""
+        """Return whether a file change was caused by a hook and should be ignored."""
         service = change.rule.service
         if not service and is_skaffold_file(change.path):  # it is read before any hook runs
             return False
@@ -100,10 +100,7 @@ class HostHooks:
 
 
 def format_manifests(documents: Sequence[Document], pipeline: Pipeline) -> str:
-    """The input of a hook after the rendering.
-
-    The images are not built yet, so they have the tags of their builds.
-    """
+    """Return the manifests as YAML for an after-render hook, with the image names that the builds will use."""
     builders = builders_of(pipeline.artifacts)
     images = {repository: pipeline.artifacts[name].image for repository, name in builders.items()}
     texts = []
@@ -120,14 +117,14 @@ def format_manifests(documents: Sequence[Document], pipeline: Pipeline) -> str:
 
 
 def _precedes_reading(hook: Hook, service: str) -> bool:
-    """Whether a hook runs before the step that reads a file. ``service`` is that of its rule."""
+    """Return whether a hook runs before the rendering or build that reads the files of ``service``."""
     if hook.phase == "before render":
         return True
     return bool(service) and hook.phase == "before build" and hook.service == service
 
 
 def _time_of(change: Change) -> int:
-    """For a deleted file, that is when its directory has changed."""
+    """Return a changed file's ctime in nanoseconds. For a deleted file, use its nearest existing parent."""
     if change.new and change.new.changed_ns:
         return change.new.changed_ns
     for path in (change.path, *change.path.parents):

@@ -11,14 +11,14 @@ TERMINATION_S = 2
 
 
 class ProcessResult(NamedTuple):
-    """How a command has ended."""
+    """A command's exit code and its last line of output."""
 
     exit_code: int
     last_line: str
 
 
 class Processes:
-    """``run`` may be called from the threads of builds."""
+    """Runs host commands and terminates them on ``close``. ``run`` may be called from build threads."""
 
     def __init__(self) -> None:
         self._running: set[subprocess.Popen[bytes]] = set()

@@ -1,8 +1,8 @@
 """Adds the sync rules, hooks and port forwards of skaffold.yaml to the edit loop.
 
-The loop watches each context with one rule that rebuilds. ``classify`` then drops the files that
-the Dockerfile does not use, and turns those of a sync rule into syncs. That needs the current
-Dockerfile and the built image's WORKDIR.
+By default, any change in a build context triggers a rebuild. ``classify`` drops changes to files that the Dockerfile
+does not use, and converts changes that match a sync rule into syncs. This happens at change time, because it depends on
+the current Dockerfile and the built image's WORKDIR.
 """
 
 import json
@@ -55,27 +55,27 @@ _OVERRIDES = (
 
 
 class _LocatedForward(NamedTuple):
-    """A forward with the namespace of its object, and the names of the workloads that serve it."""
+    """A port forward with its namespace resolved, and the names of its target workloads."""
 
     forward: Forward
     workloads: list[str]
 
 
 class Workloads(Protocol):
-    """What the hooks need to know of the deployed application."""
+    """The interface through which Skaffold hooks inspect the deployed workloads."""
 
     def is_ready(self) -> bool:
         """Whether all workloads are ready or have completed."""
 
     def statuses(self) -> list[ServiceStatus]:
-        """The record of each workload."""
+        """Return the status of each workload."""
 
     def running_containers(self, service: str) -> list[PodContainer]:
-        """The current pods and containers of a service; all of them if ``service`` is empty."""
+        """Return a service's running containers, or all running containers if ``service`` is empty."""
 
 
 class SkaffoldSteps(Extension):
-    """An application that is not Skaffold's gets only its ``default_forwards``."""
+    """Extends the edit loop with Skaffold's features. Other projects get only the automatic port forwards."""
 
     def __init__(self, context: Context, loop: Loop, pods: Pods, workloads: Workloads) -> None:
         self._context = context
@@ -88,15 +88,15 @@ class SkaffoldSteps(Extension):
         self._builders = Processes()
         self._workdirs: dict[str, str] = {}
         self._served: dict[Forward, list[str]] = {}
-        """The workloads behind each forward."""
+        """The names of the target workloads of each port forward."""
         self._unopened: list[_LocatedForward] = []
-        """The default forwards whose workloads are not ready yet, so their URLs would not work."""
+        """The automatic port forwards that will be opened once their workloads are ready."""
         self._due: set[str] = set()
-        """The phases whose hooks must still run, of those that belong to no artifact."""
+        """The phases, such as "before build", whose project-wide hooks still have to run."""
         self._before_build = threading.Lock()
 
     def configure(self, application: Application) -> None:
-        """Continue with an application that has been loaded. Raises CtlError."""
+        """Switch to a newly loaded application, and update the port forwards. Raises CtlError."""
         self._application = application
         self._pipeline = application.pipeline or _EMPTY
         self._due = {"before build"}
@@ -116,7 +116,7 @@ class SkaffoldSteps(Extension):
         return artifact is not None and "sync" in artifact.data and not artifact.builder
 
     def classify(self, changes: Sequence[Change]) -> list[Change]:
-        """See ``Extension``."""
+        """Apply Skaffold's sync rules to file changes, and drop changes to unused or hook-written files."""
         if self._pipeline is _EMPTY:
             return list(changes)
         services = {change.rule.service for change in changes if change.rule.context}
@@ -132,7 +132,7 @@ class SkaffoldSteps(Extension):
 
     @contextmanager
     def building(self, name: str, image: str) -> Iterator[None]:
-        """See ``Extension``."""
+        """Run the build hooks before and after an image build."""
         # Builds run in parallel. The first one runs the shared hooks, and the others wait for them.
         with self._before_build:
             if "before build" in self._due:
@@ -146,7 +146,7 @@ class SkaffoldSteps(Extension):
         self._due.add("after build")
 
     def run_program(self, name: str, image: str, archive: Path) -> None:
-        """See ``Extension``."""
+        """Build an artifact with Jib or ko, and write the image to ``archive``."""
         pipeline = self._pipeline
         command = command_of(pipeline, name, image, archive)
         for path, text in command.files.items():
@@ -162,7 +162,7 @@ class SkaffoldSteps(Extension):
 
     @contextmanager
     def syncing(self, name: str, changes: Sequence[Change]) -> Iterator[None]:
-        """See ``Extension``."""
+        """Run the sync hooks before and after copying changed files."""
         written = [os.path.relpath(change.path) for change in changes if change.new]
         deleted = [os.path.relpath(change.path) for change in changes if not change.new]
         files = {
@@ -175,7 +175,7 @@ class SkaffoldSteps(Extension):
 
     @contextmanager
     def deploying(self) -> Iterator[None]:
-        """See ``Extension``."""
+        """Run the hooks that precede a deployment, and schedule the after-deploy hooks."""
         if "after build" in self._due and not self._loop.builder.in_progress:
             self._run_hooks("after build")
             self._due.discard("after build")
@@ -184,7 +184,7 @@ class SkaffoldSteps(Extension):
         self._due.add("after deploy")
 
     def poll(self) -> None:
-        """Open the default forwards, and run the hooks after a deployment, once that is ready."""
+        """Open pending port forwards and run the after-deploy hooks when the workloads become ready."""
         if self._unopened:
             self._open_forwards()
         is_due = "after deploy" in self._due and self._pipeline.hooks_of("after deploy")
@@ -193,7 +193,7 @@ class SkaffoldSteps(Extension):
             self._run_hooks("after deploy")
 
     def urls(self) -> Mapping[str, Sequence[str]]:
-        """See ``Extension``."""
+        """Return the port-forward URLs of each workload."""
         urls = defaultdict(list)
         for forward, url in self._forwarder.urls.items():
             for name in self._served.get(forward, ()):
@@ -201,13 +201,13 @@ class SkaffoldSteps(Extension):
         return urls
 
     def close(self) -> None:
-        """See ``Extension``."""
+        """Terminate running hooks and builders, and close the port forwards."""
         self._hooks.close()
         self._builders.close()
         self._pods.call(partial(self._forwarder.update, ()))
 
     def run_render_hooks(self, pipeline: Pipeline, phase: str, modules: Sequence[Sequence[Document]]) -> None:
-        """See ``HookRunner``. Raises CtlError."""
+        """Run the before-render or after-render hooks, passing any manifests on stdin. Raises CtlError."""
         for hook in pipeline.hooks_of(phase):
             manifests = format_manifests(modules[hook.module], pipeline) if modules else ""
             self._run_hook(pipeline, hook, {}, manifests)
@@ -313,7 +313,7 @@ class SkaffoldSteps(Extension):
         return []
 
     def _sync_targets(self, service: str, name: str, inputs: Inputs) -> list[str]:
-        """The paths in a service's containers to which a file of its context is synced."""
+        """Return the container paths to which a file in the build context is synced."""
         if service not in self._workdirs:
             return []
         rules = self._pipeline.artifacts[service].data.get("sync", {})
