@@ -1,4 +1,4 @@
-"""``ctl image``: docker's image commands on the node runtime. Each command is imported when it is used."""
+"""Implements ``ctl image``, the Docker-style image commands. Each command is imported on first use."""
 
 from knarr.ctl.image.group import image
 

@@ -1,4 +1,4 @@
-"""Stores and removes logins in docker's file, or in ``$REGISTRY_AUTH_FILE``."""
+"""Stores and removes registry credentials in Docker's config file or in ``$REGISTRY_AUTH_FILE``."""
 
 import json
 import os
@@ -21,8 +21,10 @@ from knarr.storage.files import replacing
 
 
 def store_login(scope: str, login: Login) -> str:
-    """Store a login for a registry or a part of one. Returns the file that now has the password unencrypted, or "" if a
-    credential helper stores it. Raises CtlError."""
+    """Store credentials for a registry or repository prefix. Raises CtlError.
+
+    Return the path of the file that now holds the unencrypted password, or "" if a credential helper stores it.
+    """
     path = login_files()[0]
     key = _key(scope)
     helper, name = helper_for(read_config(path), scope)
@@ -48,9 +50,9 @@ def store_login(scope: str, login: Login) -> str:
 
 
 def remove_login(scope: str) -> tuple[bool, list[str]]:
-    """Remove a login that :func:`store_login` stored. Returns whether there was one, and other files that have one.
+    """Remove the stored credentials for a registry. Raises CtlError.
 
-    Raises CtlError.
+    Return whether any were removed, and the other auth files that still contain credentials for the registry.
     """
     path, *others = login_files()
     config = read_config(path)
@@ -70,12 +72,12 @@ def remove_login(scope: str) -> tuple[bool, list[str]]:
 
 
 def _key(scope: str) -> str:
-    """The key under which all tools find the entry."""
+    """Return a registry's key in the ``auths`` section. Docker Hub uses a special key."""
     return HUB_LOGIN_KEY if scope == DOCKER_HUB else scope
 
 
 def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
-    """Replace a file with logins atomically. It keeps its owner, and only the owner can read it."""
+    """Update a credentials file atomically, preserving its owner and setting its mode to 0600."""
     config = read_config(path)
     change(config)
     file = Path(path).resolve()  # it may be a symbolic link, for example into a repository of settings

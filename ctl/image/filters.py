@@ -1,4 +1,4 @@
-"""Reads ``--filter`` for images."""
+"""Parses and applies the ``--filter`` option of the image commands."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -17,8 +17,10 @@ KEYS = ("dangling", "reference", "label", "label!", "before", "since", "until")
 
 
 async def filter_images(images: "ImagesStub", candidates: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
-    """The images of ``candidates`` that match all filters. With a ``reference`` filter, they keep only the matching
-    names. Raises CtlError."""
+    """Return the images that match all filters. Raises CtlError.
+
+    A ``reference`` filter also removes each image's non-matching names.
+    """
     parsed: dict[str, list[str]] = {}
     for text in filters:
         key, equals, value = text.partition("=")

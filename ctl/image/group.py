@@ -1,4 +1,4 @@
-"""The ``image`` group: the table of its commands."""
+"""Defines the ``ctl image`` command group."""
 
 from knarr.ctl.lib.parsing import cli
 
@@ -27,6 +27,6 @@ image = cli.Group(
 
 
 def filter_option(*names: str) -> cli.Parameter:
-    """The option with these names that selects images."""
+    """Return the image filter option, using the given flag names."""
     help_text = "dangling, reference, label, before, since or until; repeatable."
     return cli.option(*names, "filters", multiple=True, metavar="KEY=VALUE", help=help_text)

@@ -1,4 +1,4 @@
-"""``ctl image ls``, ``inspect`` and ``history``: docker's tables and documents."""
+"""Implements ``ctl image ls``, ``inspect`` and ``history``, with Docker-compatible output."""
 
 import json
 import time
@@ -40,7 +40,7 @@ _format = cli.option("--format", "form", default="", metavar="TEMPLATE", help="t
 
 
 def short(digest: str, full: bool = False) -> str:
-    """The first 12 digits of an id, or all of it."""
+    """Shorten a digest to its first 12 hex digits, unless ``full`` is set."""
     return digest if full else digest.partition(":")[2][:12]
 
 
@@ -100,7 +100,7 @@ def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
 
 
 def _names(image: "Image") -> Iterator[tuple[str, str, str]]:
-    """Repository, tag and digest of each row. There is a row per tag, and one per repository that has only a digest."""
+    """Yield (repository, tag, digest) for each of an image's tags, and for each untagged repository."""
     by_repository = dict(familiar(name).split("@", 1) for name in image.repo_digests)
     tags = [familiar(name).rpartition(":") for name in image.repo_tags]
     for repository, _, tag in tags:
@@ -113,7 +113,7 @@ def _names(image: "Image") -> Iterator[tuple[str, str, str]]:
 
 
 def ago(created_s: int) -> str:
-    """How long ago, worded like docker."""
+    """Format a timestamp as Docker does, such as "2 hours ago"."""
     return f"{human_duration(max(time.time() - created_s, 0))} ago"
 
 

@@ -1,4 +1,4 @@
-"""Finds the cause in the explanation of a failure, and the next step for common causes. Pure."""
+"""Recognizes common failures in logs and diagnostics, and suggests fixes. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Sequence
@@ -25,13 +25,13 @@ _NO_VARIABLE = re.compile(
 
 
 def find_error_line(log: Sequence[str]) -> str:
-    """The last line that states an error. Node.js and others print a stack after it."""
+    """Return the last log line that looks like an error message, or an empty string."""
     errors = [line.strip() for line in log if _ERROR_LINE.search(line)]
     return errors[-1] if errors else ""
 
 
 def find_cause(explanation: str) -> str:
-    """The part of a workload's explanation that has the cause, without the symptom before it."""
+    """Extract the root cause from a failure explanation, dropping symptoms such as "is crash-looping"."""
     summary = explanation.partition("\n")[0]
     if ", and it " in summary:  # the cause was checked, so it outranks the log
         return summary.partition(", and it ")[2]
@@ -43,7 +43,7 @@ def find_cause(explanation: str) -> str:
 
 
 def advise_on_crash(summary: str, log: Sequence[str]) -> str:
-    """The next step for a container that fails; empty if its cause is not a known one."""
+    """Return advice for a failing container, or an empty string if the cause is not recognized."""
     text = "\n".join([summary, *log])
     if service := _find_name(_NO_SERVICE, summary):
         return (
@@ -74,7 +74,7 @@ def advise_on_crash(summary: str, log: Sequence[str]) -> str:
 
 
 def advise_on_build(output: str) -> str:
-    """The next step for a build that has failed; empty if its cause is not a known one."""
+    """Return advice for a failed build, or an empty string if the cause is not recognized."""
     variable = _find_name(_NO_VARIABLE, output)
     if not variable:
         return ""
@@ -86,9 +86,10 @@ def advise_on_build(output: str) -> str:
 
 
 def explain_unserved(ingress: Ingress, classes: Sequence[IngressClass]) -> str:
-    """Why an Ingress has no address in time, if its class is another controller's; or empty.
+    """Return advice if a third-party controller has not given an Ingress an address, or an empty string.
 
-    Only the missing address shows that this controller does not run, so the class is not replaced.
+    The class is not replaced automatically, because only the missing address suggests that the controller is not
+    running.
     """
     name = class_of(ingress)
     controllers = {item.metadata.name: item.spec.controller for item in classes}
@@ -102,6 +103,6 @@ def explain_unserved(ingress: Ingress, classes: Sequence[IngressClass]) -> str:
 
 
 def _find_name(pattern: re.Pattern[str], text: str) -> str:
-    """The group of whichever alternative of ``pattern`` matches first; empty if none does."""
+    """Return the text captured by the matching alternative of ``pattern``, or an empty string."""
     match = pattern.search(text)
     return match[match.lastindex or 0] if match else ""

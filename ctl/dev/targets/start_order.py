@@ -1,9 +1,8 @@
-"""Starts the workloads of a Compose project in the order of ``depends_on``.
+"""Starts the workloads of a Compose project in ``depends_on`` order.
 
-A new revision whose dependencies do not meet their conditions is applied on hold: a Deployment is
-paused, and a Job is suspended. The pods of the previous revision keep running meanwhile. A revision
-that has started is never held again, so pods that are replaced later do not wait, and do not need
-``ctl dev``. That is also how Docker restarts containers.
+If a workload's dependencies are not met, it is applied as a paused Deployment or a suspended Job. Its old pods keep
+running in the meantime. Once a revision has started, it is never paused again. Replacement pods therefore start
+immediately and without ``ctl dev``, just as Docker restarts containers.
 """
 
 import re
@@ -32,13 +31,13 @@ def find_waiting(
     meets: Callable[[str, str, bool], bool],
     blocked: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
-    """The workloads that must wait, each with the reason. Pure.
+    """Return the workloads that must wait, with the reason for each.
 
     Args:
-        project: the selected services.
-        has_started: whether the current revision of a service was released earlier.
-        meets: for a service, a condition and whether it is required: whether the wait is over.
-        blocked: the workloads that wait for something else, each with the reason.
+        project: The selected services.
+        has_started: Returns whether a service's current revision has already started.
+        meets: Called with (service, condition, is_required). Returns whether that dependency is satisfied.
+        blocked: The workloads that are already waiting for another reason.
     """
     services = project.services
     waiting = dict(blocked or {})
@@ -59,15 +58,15 @@ def find_waiting(
 
 
 def meets_condition(pods: Sequence[Pod], replicas: int, condition: str) -> bool:
-    """Whether the pods of a service's current revision meet a condition of ``depends_on``. Pure."""
+    """Return whether at least ``replicas`` pods satisfy a ``depends_on`` condition."""
     matching = [pod for pod in pods if _pod_meets(pod, condition)]
     return len(matching) >= replicas
 
 
 def is_program_healthy(service: Service, listening: Collection[int]) -> bool:
-    """Whether a program of ``--local`` counts as healthy, although no health check runs. Pure.
+    """Return whether a host program started by ``--local`` counts as healthy.
 
-    A server does once it listens on a port other than a debugger's.
+    A server is healthy once it listens on a non-debugger port. Any other program is always healthy.
     """
     check = str(service.get("healthcheck", {}).get("test", ""))
     is_server = service.get("ports") or service.get("expose") or _LOCALHOST.search(check)
@@ -75,10 +74,7 @@ def is_program_healthy(service: Service, listening: Collection[int]) -> bool:
 
 
 def has_failed(pods: Sequence[Pod], service: Service) -> bool:
-    """Whether Compose would stop waiting for an optional dependency.
-
-    It does so if the dependency has crashed, or has stayed unhealthy.
-    """
+    """Return whether an optional dependency has exited or stayed unhealthy, so that Compose would stop waiting."""
     health = service.get("healthcheck", {})
     interval_s = duration_s(health.get("interval", "0")) or 30
     start_period_s = duration_s(health.get("start_period", "0"))

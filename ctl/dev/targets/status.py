@@ -1,18 +1,15 @@
-"""The record of one service, which the terminal, the web UI and the messages all read. Pure.
+"""Defines the status of a service, as shown in the terminal and the web UI.
 
-A target keeps one record for each service, observes its containers, and calls these transitions:
+The deployment target observes the containers, and changes the status with these methods:
 
-| transition | from | to |
-| --- | --- | --- |
-| ``reset`` | any state | ``STARTING``, and all that follows is reported again |
-| ``wait`` | any state | ``STARTING``, with the reason |
-| ``settle`` | any state | ``READY`` or ``COMPLETED`` |
-| ``unsettle`` | ``READY`` or ``COMPLETED`` | ``STARTING`` |
-| ``fail`` | any state | ``FAILED``, with the problem |
+- ``reset`` sets ``STARTING``, and forgets which messages were printed.
+- ``wait`` sets ``STARTING``, and records the reason.
+- ``settle`` sets ``READY`` or ``COMPLETED``.
+- ``unsettle`` goes back from ``READY`` or ``COMPLETED`` to ``STARTING``.
+- ``fail`` sets ``FAILED``, and records the problem.
 
-``unsettle`` does not leave ``FAILED``, so a crash loop is a failure also during its short runs. The
-containers do not show whether they run the saved code: ``with_builds`` adds that, and only it gives
-a service the state ``BUILDING``.
+``unsettle`` does not clear ``FAILED``, so a crash-looping service stays failed between crashes. ``with_builds`` adds
+the state of the builds, and is the only source of ``BUILDING``. This module is pure (it does no I/O).
 """
 
 import re
@@ -25,7 +22,7 @@ from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Delay
 
 STARTUP_S = 30.0
-"""How long a service may stay unready without a failed container."""
+"""How long a service may take to become ready before that is treated as a problem."""
 STABLE_S = 5.0
 """How long a container must run after a restart to count as ready."""
 CHECK_S = 2.0
@@ -35,7 +32,7 @@ _COUNTS_AND_TIMES = re.compile(r"\d+\w*( restarts?)?")
 
 
 class State(StrEnum):
-    """The values are shown to users, and stored for the web UI."""
+    """The state of a service, as shown in the terminal and the web UI."""
 
     BUILDING = "building"
     STARTING = "starting"
@@ -43,38 +40,38 @@ class State(StrEnum):
     COMPLETED = "completed"
     FAILED = "failed"
     LOCAL = "local"
-    """Only shown, in place of ``READY`` or ``STARTING``: a program of the host serves it."""
+    """A display-only state for a service that runs as a host program through ``--local``."""
 
 
 @dataclass
 class ServiceStatus:
-    """A workload, a service on the engine, or an image that neither uses."""
+    """The status of a workload, a Compose service, or a built image that nothing runs directly."""
 
     name: str
     state: State = State.STARTING
     images: Sequence[str] = ()
-    """The services of the project that it is built from."""
+    """The names of the project's services that provide the images for this workload."""
     error: str = ""
-    """Why it has failed, or what it waits for."""
+    """The reason why the service has failed or is waiting."""
     urls: Sequence[str] = ()
     untrusted_urls: Sequence[str] = ()
-    """Those of ``urls`` whose certificates a browser would reject."""
+    """The URLs whose certificates a browser would reject."""
     pods: Sequence[str] = ()
     build: Build = field(default_factory=Build)
     has_build: bool = False
     workload: Key | None = None
     containers: Sequence[Mapping[str, str]] = ()
-    """On the engine: the ``id`` and ``name`` of each."""
+    """The ``id`` and ``name`` of each container, if the service runs on the Compose engine."""
     caveat: str = ""
-    """What its readiness does not prove. It follows "is ready" in the printed line."""
+    """A note to print after "is ready", for example that no readiness check was possible."""
     announced: State | None = None
-    """The settled state that has been printed, unless the service has left it since."""
+    """The ready or completed state that was last printed, or None if the state has changed since then."""
     reported: frozenset[str] = frozenset()
-    """The problems that were printed since it was last settled, without their counts and times."""
+    """The problems printed since the service was last ready, with numbers removed to detect repeats."""
 
     @property
     def url(self) -> str:
-        """The URL that a user most likely wants: one for a browser, preferably with a hostname."""
+        """The best URL to show, preferring HTTP(S), trusted certificates, and hostnames over IP addresses."""
 
         def rank(url: str) -> tuple[bool, ...]:
             is_for_browser = url.startswith("http")
@@ -86,38 +83,38 @@ class ServiceStatus:
 
     @property
     def is_settled(self) -> bool:
-        """Whether it needs nothing more."""
+        """Whether the service is ready, has completed, or runs on the host."""
         return self.state in (State.READY, State.COMPLETED, State.LOCAL)
 
     def reset(self) -> None:
-        """Start over, because its containers are being changed."""
+        """Return to the starting state, and forget which messages were printed."""
         self.state = State.STARTING
         self.error = ""
         self.announced = None
         self.reported = frozenset()
 
     def wait(self, reason: str) -> None:
-        """Record that it waits for something else, which is not a problem."""
+        """Record that the service is waiting, and why."""
         self.state = State.STARTING
         self.error = reason
 
     def settle(self, state: State, caveat: str = "") -> None:
-        """Record that it is ready, or has completed."""
+        """Record that the service is ready or has completed."""
         self.state = state
         self.caveat = caveat
         self.error = ""
         self.reported = frozenset()
 
     def unsettle(self) -> None:
-        """Record that it is not ready, for no known reason."""
+        """Move a ready or completed service back to the starting state."""
         if self.is_settled:
             self.state = State.STARTING
             self.announced = None
 
     def fail(self, problem: str, identity: str = "") -> bool:
-        """Record a problem, and return whether it is new.
+        """Record a failure, and return whether it has not been reported before.
 
-        ``identity`` replaces it in that comparison.
+        If ``identity`` is given, it is used instead of ``problem`` to detect repeats.
         """
         identity = _COUNTS_AND_TIMES.sub("", identity or problem)
         is_new = identity not in self.reported
@@ -128,10 +125,7 @@ class ServiceStatus:
         return is_new
 
     def announce(self) -> str:
-        """The words to print after the name of a settled service.
-
-        The result is empty if they have been printed.
-        """
+        """Return "is ready" or "has completed" once after each such state change, and an empty string otherwise."""
         if not self.is_settled or self.announced is self.state:
             return ""
         self.announced = self.state
@@ -141,7 +135,10 @@ class ServiceStatus:
 def with_builds(
     workloads: Sequence[ServiceStatus], builds: Mapping[str, Build], delays: Mapping[str, Delay]
 ) -> list[ServiceStatus]:
-    """Copies of the records, and one for each other image of ``builds``, sorted by name."""
+    """Return copies of the statuses with build information added, sorted by name.
+
+    Each built image that no workload uses gets its own entry.
+    """
     used: set[str] = set()
     for workload in workloads:
         used.add(workload.name)
@@ -154,7 +151,7 @@ def with_builds(
 
 
 def _with_build(status: ServiceStatus, builds: Mapping[str, Build], delays: Mapping[str, Delay]) -> ServiceStatus:
-    """A service that lacks a saved change is not ready."""
+    """Return a copy of a status, with its state overridden by a running or failed build or a pending change."""
     own = [builds[name] for name in (*status.images, status.name) if name in builds]
     build = max(own, key=_rank_build, default=Build())
     delay = next((delays[name] for name in status.images if name in delays), None)
@@ -170,5 +167,5 @@ def _with_build(status: ServiceStatus, builds: Mapping[str, Build], delays: Mapp
 
 
 def _rank_build(build: Build) -> tuple[bool, bool, float]:
-    """A running or failed build must not be hidden by another image that was built later."""
+    """Return a sort key that ranks running builds highest, then failed builds, and then the most recent."""
     return build.is_running, bool(build.error), build.finished_at

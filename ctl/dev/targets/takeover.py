@@ -1,4 +1,4 @@
-"""Applies the decisions of ``ownership.py``, before a command changes anything else."""
+"""Resolves the ownership of existing resources before ``ctl dev`` changes anything else."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,10 +19,10 @@ async def settle_ownership(
     requested: Path | None = None,
     deploys: bool = True,
 ) -> None:
-    """Give the project's label to what is its own, or raise CtlError if the user has to decide.
+    """Relabel the resources that belong to this project, or raise CtlError if their owner is unclear.
 
-    ``requested`` is the directory of ``--take-over``. A command that ``deploys`` nothing only
-    mentions a namesake.
+    ``requested`` is the value of ``--take-over``. If ``deploys`` is False, a similarly named project causes only a
+    note.
     """
     found = await objects.find_marked()
     present = [(obj, mark) for obj, mark in found if not obj.metadata.HasField("deletionTimestamp")]
@@ -57,7 +57,7 @@ def _check_unproven(plan: Plan, origin: Origin, arguments: Sequence[str], deploy
 
 
 def _require_one_name(engine: Resources, plan: Plan, origin: Origin, requested: Path) -> None:
-    """Raise CtlError if the takeover would give the project two names on the engine."""
+    """Raise CtlError if a takeover would combine resources from two different Compose project names."""
     names = engine.find_names(plan.adopted)
     if len(names) > 1:
         fail(

@@ -1,4 +1,4 @@
-"""The contract of a place where ``ctl dev`` runs an application: ``pods/`` or ``engine/``."""
+"""Defines the interface of a deployment target, which is either pods or the Compose engine."""
 
 from collections.abc import Collection
 from typing import Protocol
@@ -10,38 +10,34 @@ from knarr.ctl.projects.watch.extension import Extension
 
 
 class Target(loop.Target, Protocol):
-    """Executes plans.
+    """A place where ``ctl dev`` runs an application, either on pods or on the Compose engine.
 
-    Its ``load`` makes a plan, and the loop's other calls bring the containers up to date with it.
-    All methods are called in the loop's thread. The session and the dashboard use nothing else of a
-    target.
+    ``load`` creates a plan, and the other methods bring the containers in line with that plan. All methods are called
+    from the edit loop's thread.
     """
 
     logs: ServiceLogs
     extension: Extension
-    """What it adds to the steps of the loop."""
+    """The target's hooks into the build, sync and deploy steps of the edit loop."""
 
     @property
     def is_deployed(self) -> bool:
         """Whether this run has deployed anything."""
 
     def statuses(self) -> list[ServiceStatus]:
-        """The record of each service, without its build. The caller must not change them."""
+        """Return each service's status, without build information. The caller must not modify the results."""
 
     def intercept_arguments(self, name: str) -> list[str]:
-        """The arguments that name a service for ``ctl intercept``.
-
-        They are empty until the current plan has given the service containers.
-        """
+        """Return the ``ctl intercept`` arguments for a service, or an empty list if it is not deployed yet."""
 
     def restart(self, overlays: loop.Overlays, names: Collection[str]) -> None:
         """Restart these services. Raises NeedsRebuild."""
 
     def retry(self, names: Collection[str]) -> None:
-        """Start those of these services again that have failed, unless that happens by itself."""
+        """Start the named services again if they have failed and are not retried automatically."""
 
     def remove_unused_images(self) -> None:
-        """Remove the unused images of earlier builds. If their use is not known, keep them."""
+        """Remove old image builds that are known to be unused."""
 
     def leave(self, overlays: loop.Overlays) -> None:
         """Finish the steps in progress after the loop has stopped.

@@ -1,4 +1,4 @@
-"""Copies synced files into running containers with ``tar``, and remembers which each one has."""
+"""Copies changed files into running containers with ``tar``, and tracks which files each container has."""
 
 import shlex
 from collections.abc import Iterator, Sequence
@@ -16,7 +16,7 @@ UNPACK = ("tar", "-x", "-f", "-", "-C", "/")
 
 
 class Replica(NamedTuple):
-    """A service's container in one pod. ``id`` is empty unless it is running."""
+    """A service's container in one pod. ``id`` is the container ID, or empty if the container is not running."""
 
     pod: Pod
     slot: Slot
@@ -31,12 +31,12 @@ class _Step(NamedTuple):
 
 
 class Syncer:
-    """Brings the containers of one project up to date with their overlays."""
+    """Keeps the synced files in a project's containers up to date."""
 
     def __init__(self, pods: Pods) -> None:
         self._pods = pods
         self._present: dict[str, Entries] = {}
-        """What each running container has of its service's overlay, by ID."""
+        """The synced files that each container has received, keyed by container ID."""
 
     def find_replicas(self, workloads: Sequence[Workload], name: str) -> Iterator[Replica]:
         """The containers of a service in the current pods."""
@@ -49,7 +49,7 @@ class Syncer:
                     yield Replica(pod, slot, _running_id(pod, slot.container))
 
     def is_new(self, replica: Replica) -> bool:
-        """Whether a container runs, and has not been brought up to date yet."""
+        """Return whether a running container has not been synced yet."""
         return bool(replica.id) and replica.id not in self._present
 
     def synced_paths(self, replicas: Sequence[Replica]) -> set[str]:
@@ -74,10 +74,10 @@ class Syncer:
         snapshot: Entries,
         hooks: Sequence[Hook],
     ) -> str:
-        """Bring running containers up to date, and run ``hooks`` in them.
+        """Sync files into running containers, and run ``hooks`` there.
 
-        Their image has the files of ``snapshot``. Returns the reason if their pods must be replaced
-        instead.
+        ``snapshot`` lists the synced files that the image already contains. Return the reason if the pods must be
+        replaced instead, or an empty string.
         """
         synced = 0
         for replica in replicas:
@@ -102,14 +102,14 @@ class Syncer:
         return ""
 
     def _find_missing(self, replica: Replica, overlay: Overlay, snapshot: Entries) -> Entries:
-        """The entries that a container lacks, except where it mounts the host's own files."""
+        """Return the file changes that a container has not received, excluding paths mounted from the host."""
         in_image = _outside(snapshot, replica.slot.mounts)
         present = self._present.get(replica.id, in_image)
         missing = overlay.missing_from(present)
         return _outside(missing, replica.slot.host_mounts)
 
     def _copy(self, replica: Replica, entries: Entries) -> str:
-        """Apply ``entries`` to a running container. Returns the problem, if there is one."""
+        """Copy and delete files in a running container. Return an error message or an empty string."""
         steps = [_Step(command) for command in removal_commands(entries)]
         sources = {target: entry.source for target, entry in copied(entries).items()}
         if sources:
@@ -138,7 +138,7 @@ class Syncer:
 
 
 def _running_id(pod: Pod, container: str) -> str:
-    """The ID of a container; empty unless it is running."""
+    """Return a container's ID, or an empty string if the container is not running."""
     for status in pod.status.containerStatuses:
         if status.name == container:
             return status.containerID if status.state.HasField("running") else ""
@@ -150,7 +150,7 @@ def _outside(entries: Entries, mounts: Sequence[str]) -> Entries:
 
 
 def _any_fits_in_image(entries: Entries, slot: Slot) -> bool:
-    """Whether a new image would apply one of the entries."""
+    """Return whether any of the file changes could be delivered through a new image, outside the volumes."""
     for target, entry in entries.items():
         changes_image = entry.stamp or entry.is_in_image
         if changes_image and not is_below(target, slot.mounts):
@@ -159,7 +159,10 @@ def _any_fits_in_image(entries: Entries, slot: Slot) -> bool:
 
 
 def _command_of(hook: Hook) -> list[str]:
-    """The exec API of pods has no working directory or environment, so a shell sets them."""
+    """Return a hook's command, wrapped in a shell if it needs a working directory or environment variables.
+
+    The pod exec API cannot set either.
+    """
     steps = []
     for name, value in hook.get("environment", {}).items():
         if value is not None:

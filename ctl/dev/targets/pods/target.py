@@ -1,9 +1,8 @@
-"""The pods of the cluster as the target of ``ctl dev``.
+"""Deploys a ``ctl dev`` project to pods in the local cluster.
 
-Files reach a container in one of two ways. A running container gets them through ``tar``, which is
-fastest. Otherwise its pods are replaced, with an image that has the files (``snapshot.py``). That
-happens for a restart, if ``tar`` fails, and if a container has started without files that were
-synced earlier.
+Changed files are normally copied into running containers with ``tar``, which is fastest. Alternatively, the pods are
+replaced using an image that contains the files (see ``snapshot.py``). That happens when a restart is requested, when
+``tar`` fails, or when a new container lacks previously synced files.
 """
 
 from collections.abc import Collection, Sequence
@@ -46,7 +45,7 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 class PodTarget:
-    """A ``Target``."""
+    """The deployment target that runs a project as Kubernetes pods."""
 
     def __init__(self, context: Context, objects: Objects, request: Request, loop: Loop) -> None:
         self._context = context
@@ -66,11 +65,11 @@ class PodTarget:
 
     @property
     def is_deployed(self) -> bool:
-        """See ``Target``."""
+        """Whether a plan has been applied during this run."""
         return self._deployer.applied is not None
 
     def load(self, sources: set[Path]) -> Project:
-        """See ``Target``."""
+        """Load the project, create a new plan, and warn about missing dependencies."""
         with KindDiscovery(self._context):
             self._plan = self._make_plan(sources)
             report_apis(self._plan)
@@ -82,7 +81,7 @@ class PodTarget:
         return application.project
 
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
-        """See ``Target``."""
+        """Deploy the current plan with the latest images. Services in ``held`` are still waiting for a build."""
         project = self._plan.project
         if rebuilt is None:
             run_blocking(admit(self._objects, self._plan, self._request))
@@ -100,7 +99,7 @@ class PodTarget:
         self._apply()
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
-        """See ``Target``."""
+        """Copy changed files into a service's containers, or replace its pods if necessary."""
         if name not in self._versions.current():
             return  # the deployment has failed, and is tried again next
         replicas = self._replicas(name)
@@ -113,7 +112,7 @@ class PodTarget:
             self._update_references(name, overlay)
 
     def poll(self, overlays: Overlays) -> None:
-        """See ``Target``."""
+        """Sync newly started containers, continue pending deployments, and report status changes."""
         if self._pods.error:
             raise self._pods.error.with_traceback(None)
         self._syncer.forget_removed()
@@ -133,7 +132,7 @@ class PodTarget:
         self._reporter.poll(outdated)
 
     def statuses(self) -> list[ServiceStatus]:
-        """See ``Target``. It includes the workloads that are not deployed yet."""
+        """Return the status of each workload, including workloads that are not deployed yet."""
         application = self._plan.application
         reported = {service.key: service for service in self._reporter.statuses()}
         is_behind = self._is_behind()
@@ -156,7 +155,7 @@ class PodTarget:
         return statuses
 
     def intercept_arguments(self, name: str) -> list[str]:
-        """See ``Target``."""
+        """Return the ``ctl intercept`` arguments for a workload, or an empty list if it has no current pod."""
         if self._is_behind():
             return []
         for workload in self._deployer.workloads:
@@ -166,7 +165,7 @@ class PodTarget:
         return []
 
     def restart(self, overlays: Overlays, names: Collection[str]) -> None:
-        """See ``Target``."""
+        """Replace the pods of the named workloads."""
         services = []
         for workload in self._deployer.workloads:
             if workload.key.name not in names:
@@ -180,16 +179,16 @@ class PodTarget:
             self._replace_pods(service, overlays[service])
 
     def retry(self, names: Collection[str]) -> None:
-        """Nothing to do: the kubelet retries pulls and starts."""
+        """Do nothing, because the kubelet already retries image pulls and container starts."""
 
     def remove_unused_images(self) -> None:
-        """See ``Target``."""
+        """Remove old image builds that no workload uses."""
         with suppress(errors.ApiError):  # the cluster is stopped, so what it uses is not known
             used = run_blocking(self._objects.client.workload_images())
             self._versions.remove_unused_images(used)
 
     def leave(self, overlays: Overlays) -> None:
-        """See ``Target``. It names the services that have synced files which their images lack."""
+        """Stop Helm, and warn about synced files that a pod restart would lose."""
         self._deployer.releases.close()
         names = []
         for name in self._versions.current():
@@ -205,7 +204,7 @@ class PodTarget:
         return all(status.is_settled for status in self.statuses())
 
     def running_containers(self, service: str) -> list[PodContainer]:
-        """The current pods and containers of a service; all of them if ``service`` is empty."""
+        """Return a service's running containers, or all running containers if ``service`` is empty."""
         if service:
             running = [replica for replica in self._replicas(service) if replica.id]
             return [PodContainer(replica.pod, replica.slot.container) for replica in running]
@@ -237,7 +236,7 @@ class PodTarget:
         return self._deployer.plan is not self._plan or self._deployer.needs_check
 
     def _will_be_deployed(self, document: Document, images: Collection[str]) -> bool:
-        """Whether a workload that the reporter does not follow yet is expected."""
+        """Return whether a workload that is not tracked yet is still waiting to be deployed."""
         if chart_of(document) and hook_events(document):
             return False
         if self._deployer.needs_check or not self.is_deployed:
@@ -253,7 +252,7 @@ class PodTarget:
         return [*self._syncer.find_replicas(self._deployer.workloads, name)]
 
     def _update_replicas(self, name: str, replicas: Sequence[Replica], overlay: Overlay, hooks: Sequence[Hook]) -> bool:
-        """Returns False if their pods are replaced instead."""
+        """Sync files into a service's containers. Return False if the pods had to be replaced instead."""
         snapshot = self._versions.snapshot_of(name)
         problem = self._syncer.update(replicas, overlay, snapshot, hooks)
         if problem:
@@ -281,7 +280,7 @@ class PodTarget:
         self._versions.update(project, name, overlay, is_synced)
 
     def _apply(self) -> None:
-        """If there is a newer plan, nothing is applied, because its deployment follows."""
+        """Apply the current plan, unless a newer plan is about to be deployed anyway."""
         if self._deployer.plan is not self._plan:
             return
         has_applied = self._deployer.apply()
@@ -307,6 +306,6 @@ class PodTarget:
 
 
 def _require_no_deletion(name: str, overlay: Overlay) -> None:
-    """A layer with the synced files cannot remove any from the image."""
+    """Raise NeedsRebuild if files must be deleted from the image, which a COPY layer cannot do."""
     if any(entry.needs_build for entry in overlay.entries.values()):
         raise NeedsRebuild(name, "files were deleted")

@@ -1,8 +1,7 @@
-"""Prepares the pod templates of an application for the edit loop. Pure.
+"""Inserts the built images, the project label and a revision hash into pod templates.
 
-Each template gets the images that were built, the project's label, and a revision: a hash of
-everything that its pods depend on. A new revision makes the workload's controller replace the pods,
-and tells new pods from old ones.
+The revision is a hash of everything that the pods depend on. When it changes, the workload's controller replaces the
+pods. It also distinguishes new pods from old pods. This module is pure (it does no I/O).
 """
 
 import json
@@ -30,33 +29,33 @@ from knarr.ctl.dev.project.documents import (
 from knarr.ctl.dev.project.references import replace_references
 
 REVISION = "knarr.dev/revision"
-"""An annotation of pods."""
+"""The pod annotation that holds a hash of the pod's template, ConfigMaps and Secrets."""
 
 
 class Version(NamedTuple):
-    """The image that a service runs. ``token`` changes whenever its pods must be replaced."""
+    """The image that a service runs. Changing ``token`` replaces its pods even if the image is the same."""
 
     image: str
     token: str
     synced_image: str = ""
-    """``image`` with the files that were synced since, if any, for the pods that others start."""
+    """A variant of the image that includes the synced files, for pods started by operators or CronJobs."""
 
 
 @dataclass(frozen=True)
 class Slot:
-    """A container of a template that runs the image of a service."""
+    """A container in a pod template, and the service that provides its image."""
 
     container: str
     service: str
     mounts: tuple[str, ...]
-    """Where volumes hide the image's files."""
+    """The mount paths of the container's volumes."""
     host_mounts: tuple[str, ...]
-    """Those of them that are paths of the host."""
+    """The mount paths of the container's hostPath volumes."""
 
 
 @dataclass(frozen=True)
 class Workload:
-    """An object with a pod template. ``replicas`` is 0 if it need not have a pod."""
+    """An object with a pod template. ``replicas`` is the expected number of pods, and is 0 for a CronJob."""
 
     key: Key
     api_version: str
@@ -64,27 +63,27 @@ class Workload:
     replicas: int
     slots: list[Slot] = field(default_factory=list)
     is_parallel_job: bool = False
-    """Whether it is a Job that may need more than one successful pod."""
+    """Whether the workload is a Job that may need more than one successful pod."""
     is_task: bool = False
-    """Whether its pods are meant to exit, so that it is never ready."""
+    """Whether the workload is expected to run to completion instead of becoming ready."""
 
 
 @dataclass
 class _BuiltContainers:
-    """The containers of a template that run the images of services."""
+    """The containers in a pod template whose images are built or synced by ``ctl dev``."""
 
     tokens: list[str] = field(default_factory=list)
-    """The token of each one's version."""
+    """One string per container, which changes when the container must be restarted."""
     slots: list[Slot] = field(default_factory=list)
-    """Those that are not init containers."""
+    """The regular containers, excluding init containers."""
 
 
 def insert_references(
     documents: Sequence[Document], builders: Mapping[str, str], versions: Mapping[str, Version]
 ) -> None:
-    """Put the built images into the places outside containers, in place.
+    """Replace image references in custom resources, variables and similar fields with the built images.
 
-    ``builders`` are services by repository.
+    ``builders`` maps each image repository to the service that builds it.
     """
 
     def build_of(repository: str) -> str | None:
@@ -95,7 +94,8 @@ def insert_references(
         return version.synced_image or version.image
 
     inserted = [replace_references(document, build_of) for document in documents]
-    # Unused images are removed, and only workloads count as users. Any may read a ConfigMap.
+    # The annotation protects the images from being removed as unused. Only workloads are checked for that, and any
+    # workload may read a ConfigMap, so each workload lists the shared images too.
     shared: set[str] = set()
     for document, images in zip(documents, inserted, strict=True):
         if not template_of(document):
@@ -112,7 +112,7 @@ def prepare(
     service_of: Callable[[Document], str | None],
     versions: Mapping[str, Version],
 ) -> list[Workload]:
-    """Change the templates of ``documents`` in place, and describe their workloads."""
+    """Add the built images, project label and revision hash to each pod template, and return the workloads."""
     settings = {key_of(item): item for item in documents if item["kind"] in SETTINGS}
     workloads = []
     for document in documents:
@@ -151,7 +151,7 @@ def _insert_images(
     service_of: Callable[[Document], str | None],
     versions: Mapping[str, Version],
 ) -> _BuiltContainers:
-    """Give the containers of a document's template the images of their services, in place."""
+    """Replace the container images in a pod template with their current builds, in place."""
     built = _BuiltContainers()
     for container in containers_of(template):
         if "name" not in container or "image" not in container:
@@ -173,9 +173,9 @@ def _insert_images(
 
 
 def _run_placeholder(template: Document, container: Document) -> None:
-    """Run the only program of the placeholder image.
+    """Make a container run the placeholder image's idle program.
 
-    An init container is removed, because the image has no files with which it could fill volumes.
+    An init container is removed instead, because the placeholder has no files to copy into volumes.
     """
     container["command"] = [PLACEHOLDER_PROGRAM]
     for field_name in ("args", "lifecycle"):
@@ -200,7 +200,7 @@ def _is_parallel_job(document: Document) -> bool:
 
 
 def _is_task(template: Document) -> bool:
-    """A pod that is not restarted may still be a server, if it has a port or a readiness probe."""
+    """Return whether a pod runs to completion. A bare Pod with a port or readiness probe counts as a server."""
     spec = template["spec"]
     is_server = any(item.get("ports") or item.get("readinessProbe") for item in spec["containers"])
     if is_server and template.get("kind") == "Pod":

@@ -1,4 +1,4 @@
-"""Follows the pods of a project and their logs, and runs commands in them, in another thread."""
+"""Watches a project's pods, streams their logs and runs commands in them, using a background thread."""
 
 import asyncio
 import io
@@ -30,8 +30,6 @@ T = TypeVar("T")
 
 
 class PodContainer(NamedTuple):
-    """A container of a pod."""
-
     pod: Pod
     name: str
 
@@ -44,7 +42,7 @@ class ExecResult(NamedTuple):
 
 
 def workload_name(pod: Pod) -> str:
-    """The name of the object with the pod's template."""
+    """Return the name of the workload that a pod belongs to, or the pod's own name if it has no controller."""
     controllers = [owner for owner in pod.metadata.ownerReferences if owner.controller]
     if not controllers:
         return pod.metadata.name
@@ -57,7 +55,10 @@ def workload_name(pod: Pod) -> str:
 
 
 def main_container(pod: Pod) -> str:
-    """The name of the container that stands for the pod's service."""
+    """Return the name of a pod's main container.
+
+    The default-container annotation takes precedence, then the workload's name, and then the first container.
+    """
     names = [container.name for container in pod.spec.containers]
     annotated = pod.metadata.annotations.get(DEFAULT_CONTAINER, "")
     for name in (annotated, workload_name(pod)):
@@ -67,20 +68,20 @@ def main_container(pod: Pod) -> str:
 
 
 class Pods:
-    """The pods with a project's label. ``on_change`` is called from the other thread."""
+    """A live cache of a project's pods. ``on_change`` is called from a background thread."""
 
     def __init__(self, context: Context, project: str, on_change: Callable[[], object]) -> None:
         self._selector = f"{PROJECT}={project}"
         self._on_change = on_change
         self._pods: dict[str, Pod] = {}
-        """By UID. The mapping is replaced instead of changed, so that other threads can read it."""
+        """The pods, keyed by UID. The dict is replaced on each change, so that other threads can read it safely."""
         self.error: Exception | None = None
-        """Why the pods are not known now."""
+        """The error that currently prevents watching the pods, or None."""
         self.lines = ServiceLogs()
         self._logs: dict[str, asyncio.Task[None]] = {}
-        """By container ID."""
+        """The tasks that stream logs, keyed by container ID."""
         self._old: set[str] | None = None
-        """The containers that were there at the start."""
+        """The IDs of the containers that already existed when watching began."""
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         self._client = self._run(self._start(context))
@@ -90,7 +91,7 @@ class Pods:
         return [pod for pod in self._pods.values() if not is_deleting(pod)]
 
     def terminating(self) -> list[Pod]:
-        """The pods that are being deleted, and whose grace period is not long over."""
+        """Return the terminating pods, except pods that are stuck well past their grace period."""
         # A pod that is stuck in its deletion must not excuse the missing start of its successor
         # forever.
         cutoff = time.time() - KILL_S
@@ -98,11 +99,11 @@ class Pods:
         return [pod for pod in pods if pod.metadata.deletionTimestamp.seconds > cutoff]
 
     def of_revision(self, revision: str) -> list[Pod]:
-        """Those of ``all`` that were created from one version of a template."""
+        """Return the pods with the given template hash that are not being deleted."""
         return [pod for pod in self.all() if pod.metadata.annotations.get(REVISION) == revision]
 
     def call(self, function: Callable[[Client], Coroutine[object, object, None]]) -> None:
-        """Run a function with the client of the other thread, and wait for it."""
+        """Run an async function with the API client in the background thread, and wait for it to finish."""
         self._run(function(self._client))
 
     def execute(self, pod: Pod, container: str, command: Sequence[str], stdin: bytes | None = None) -> ExecResult:
@@ -118,7 +119,7 @@ class Pods:
         return ExecResult(code, output.strip())
 
     def _run(self, work: Coroutine[object, object, T]) -> T:
-        """Run a coroutine in the other thread, and wait for its result."""
+        """Run a coroutine in the background thread, and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     async def _start(self, context: Context) -> Client:
@@ -172,10 +173,7 @@ class Pods:
         self._on_change()
 
     async def _print_log(self, client: Client, container: PodContainer, container_id: str, is_old: bool) -> None:
-        """Print one container's log until it exits.
-
-        After a lost connection, it continues after the last line.
-        """
+        """Stream a container's log until the container exits, resuming after a lost connection."""
         pod = container.pod
         name = workload_name(pod)
         if container.name != main_container(pod):

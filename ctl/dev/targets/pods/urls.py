@@ -34,19 +34,16 @@ class Health(NamedTuple):
     has_failed: bool
     is_outdated: bool
     is_settled: bool
-    """Whether no server will become ready by itself."""
+    """Whether no long-running workload is still expected to become ready."""
 
     @property
     def explains_failure(self) -> bool:
-        """Whether it is already known why a URL may not work."""
+        """Whether a failed or outdated workload already explains why a URL might not work."""
         return self.is_outdated or self.has_failed
 
 
 class Urls:
-    """The URLs of the exposed objects, and the HTTPS names of all Services.
-
-    ``announce`` raises ApiError.
-    """
+    """Finds and prints the URLs of an application's Services and routes. ``announce`` raises ApiError."""
 
     def __init__(self, context: Context, client: Client) -> None:
         self._context = context
@@ -55,17 +52,20 @@ class Urls:
         self._services: dict[Key, Document] = {}
         self._exposed: dict[Key, Document] = {}
         self._unannounced: dict[Key, float | None] = {}
-        """The objects whose URLs are still to be printed, and when to stop waiting for them."""
+        """Maps each object whose URLs have not been printed to the deadline for a warning.
+
+        None means that the wait has not started. Infinity means that the warning was already printed.
+        """
         self._urls: dict[Key, list[str]] = {}
         self._next_check = 0.0
 
     @property
     def is_due(self) -> bool:
-        """Whether it is time to call ``announce``."""
+        """Whether it is time to check the pending URLs again."""
         return bool(self._unannounced) and time.monotonic() >= self._next_check
 
     def expect(self, documents: Sequence[Document]) -> None:
-        """Follow the objects that have just been applied."""
+        """Start tracking the URLs of the objects that were just applied."""
         exposed = {key_of(document): document for document in exposed_objects(documents)}
         unannounced: dict[Key, float | None] = {}
         for key, document in exposed.items():
@@ -78,8 +78,9 @@ class Urls:
         self._https.expect(ports)
 
     def add_to(self, workload: ServiceStatus, pods: Sequence[Pod]) -> None:
-        """Give a workload the printed URLs that lead to it."""
+        """Add the known URLs of a workload to its status."""
         services = _find_services(self._exposed, pods)
+        # This assumes that the Service is named after its workload, as is usual.
         routes = [key for key, item in self._exposed.items() if _routes_to(item, workload.name)]
         plain_urls: list[str] = []
         for key in services + routes:
@@ -88,7 +89,7 @@ class Urls:
         self._https.add_urls(workload, plain_urls, named_services)
 
     def announce_https(self, ready_pods: Sequence[Pod]) -> None:
-        """Print the HTTPS URLs that have begun to work, each after the plain one of its Service."""
+        """Print newly working HTTPS URLs. A Service's plain HTTP URL is printed first."""
         due = {}
         for key in _find_services(self._services, ready_pods):
             awaits_plain_url = key in self._unannounced and self._unannounced[key] != math.inf
@@ -162,7 +163,7 @@ class Urls:
 
 
 def _explain_others(urls: Sequence[Url]) -> list[str]:
-    """What the URLs need that do not work as they are, unless an alias of their host does."""
+    """Return usage notes for URLs that need extra setup, unless a ``.localhost`` alias already works."""
     working = {(url.target.hostname, url.target.path) for url in urls if url.is_sufficient}
     notes = []
     for url in urls:
@@ -173,7 +174,7 @@ def _explain_others(urls: Sequence[Url]) -> list[str]:
 
 
 def _find_services(documents: Mapping[Key, Document], pods: Sequence[Pod]) -> list[Key]:
-    """Those of ``documents`` that are Services for one of the pods."""
+    """Return the keys of the Services in ``documents`` that select any of the pods."""
     return [key for key, document in documents.items() if _serves(document, pods)]
 
 
@@ -189,10 +190,7 @@ def _serves(document: Document, pods: Sequence[Pod]) -> bool:
 
 
 def _routes_to(value: object, service: str) -> bool:
-    """Whether a backend of an Ingress or a route has this name.
-
-    A Service usually has the name of its workload.
-    """
+    """Return whether an Ingress or Gateway API route has a backend named ``service``."""
     if isinstance(value, list):
         return any(_routes_to(item, service) for item in value)
     if not isinstance(value, dict):

@@ -1,4 +1,4 @@
-"""Decides which image the pods of a service run, and when they are replaced without a new one."""
+"""Tracks which image each service's pods should run, and when the pods must be restarted."""
 
 import os
 from collections import defaultdict
@@ -21,21 +21,21 @@ from knarr.ctl.projects.watch.overlay import Entries, Overlay, copied
 @dataclass
 class _Service:
     version: Version | None = None
-    """None until its first deployment."""
+    """The version to run, or None if the service has not been deployed yet."""
     snapshot: Entries = field(default_factory=dict)
-    """What the image of that version has of its overlay."""
+    """The synced file changes that the current image already contains."""
     restarts: int = 0
 
 
 class _Image(NamedTuple):
-    """An image, and the entries of an overlay that it has."""
+    """An image name, and the synced file changes that the image contains."""
 
     name: str
     entries: Entries
 
 
 class Versions:
-    """The version of each service that is built or synced."""
+    """Tracks the current image and restart count of each built or synced service."""
 
     def __init__(self, context: Context, loop: Loop, project_id: str) -> None:
         self._context = context
@@ -46,7 +46,7 @@ class Versions:
         self._services: dict[str, _Service] = defaultdict(_Service)
 
     def current(self) -> dict[str, Version]:
-        """The version of each service that has one, by name."""
+        """Return the current version of each deployed service, keyed by name."""
         versions = {}
         for name, service in self._services.items():
             if service.version:
@@ -54,11 +54,11 @@ class Versions:
         return versions
 
     def snapshot_of(self, name: str) -> Entries:
-        """What the image of a service has of its overlay."""
+        """Return the synced file changes that a service's image already contains."""
         return self._services[name].snapshot
 
     def keep_only(self, names: Collection[str]) -> None:
-        """Forget the versions of all other services."""
+        """Forget the version of every service that is not in ``names``."""
         for name, service in self._services.items():
             if name not in names:
                 service.version = None
@@ -68,10 +68,7 @@ class Versions:
         self._services[name].restarts += 1
 
     def update(self, project: Project, name: str, overlay: Overlay, is_synced: bool) -> None:
-        """Give a service its latest build, with the files of ``overlay``.
-
-        Raises CtlError and OSError.
-        """
+        """Switch a service to its latest build plus the synced files in ``overlay``. Raises CtlError and OSError."""
         image = self._build_image(project, name, overlay)
         service = self._services[name]
         run_id = self._run_id if is_synced else ""  # pods may have the files of an earlier run
@@ -97,7 +94,7 @@ class Versions:
         self._images.remove_pinned(kept)
 
     def _build_image(self, project: Project, name: str, overlay: Overlay) -> _Image:
-        """The latest build of a service, with the files of ``overlay``."""
+        """Return a service's latest image, adding layers for the synced files in ``overlay`` if necessary."""
         reference = project.image_of(name)
         pinned = self._pinned.get(full_name(reference))
         entries = {}
