@@ -58,8 +58,10 @@ def _parents(facts: Facts) -> set[str]:
 
 
 def _removes_a_parent(step: Step) -> bool:
-    keys = [f"image {parent} Parent" for parent in _parents(step.before)]
-    return any((key in step.actual) != (key in step.expected) for key in keys)
+    def is_removed(parent: str, facts: Facts) -> bool:
+        return f"image {parent} Parent" not in facts or f"Deleted: sha256:<{parent}:64>" in facts["stdout"]
+
+    return any(is_removed(name, step.actual) != is_removed(name, step.expected) for name in _parents(step.before))
 
 
 def _shows_a_parent(step: Step, key: str) -> bool:
