@@ -15,9 +15,10 @@ from knarr.cri_runtime.engine.volumes import METADATA_FILE, Volumes
 
 
 class Engine:
-    """The components that the API uses. The runtime starts ``program`` when a container exits.
+    """Holds the components behind the Docker API: containers, volumes, networks, streams and events.
 
-    ``socket`` is the Unix socket of the API, which containers may mount.
+    ``program`` is the command with which the runtime starts the engine when a container exits. ``socket`` is the path
+    of the API socket.
     """
 
     def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...], socket: Path) -> None:

@@ -65,14 +65,17 @@ _BY_CODE: dict[str, type[EngineError]] = {
 }
 
 _UNKNOWN_SERVICE = "unknown service knarr."
-"""How gRPC for Go, and so containerd, rejects knarr's services. An older knarr responds with the same status code."""
+"""The error text with which Go runtimes such as containerd reject calls to knarr's own gRPC services.
+
+The status code alone does not distinguish these runtimes from an older version of knarr.
+"""
 
 EXPECTED_ERRORS = (EngineError, CallFailed, OSError)
 """Errors that callers are expected to handle."""
 
 
 def to_engine_error(err: Exception) -> EngineError:
-    """Convert one of EXPECTED_ERRORS to the error that the client receives."""
+    """Convert an engine, gRPC or OS error to the error that the API client receives."""
     if isinstance(err, CallFailed) and _UNKNOWN_SERVICE in err.details:
         return Unsupported(
             "the runtime is not knarr's, so only 'ctl cri' works with it. This command requires knarr's runtime, which "

@@ -45,7 +45,7 @@ class Events:
     """Publishes events, without waiting for slow clients."""
 
     def __init__(self, path: Path) -> None:
-        """Raises UnsupportedVersion."""
+        """Load the event history from ``path``. Raises UnsupportedVersion."""
         self._path = path
         self._history: deque[str] = deque(maxlen=HISTORY_MAX)
         self._lines = 0  # in the file
@@ -63,7 +63,7 @@ class Events:
             return False
 
     def publish(self, kind: str, action: str, id: str, attributes: Mapping[str, str], at_ns: int = 0) -> None:
-        """Record that ``action`` has happened to the object ``id`` of a ``kind``, now or ``at_ns``."""
+        """Record an event and send it to all subscribers. ``at_ns`` defaults to the current time."""
         at_ns = at_ns or time.time_ns()
         legacy: LegacyEventFields = {"status": action, "id": id} if kind in ("container", "image") else {}
         if kind == "container":
@@ -99,9 +99,10 @@ class Events:
             log.warning("cannot write an event", extra={"cause": str(err)})
 
     async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncGenerator[Event | None, None]:
-        """Yield None once subscribed, then past events from ``since_ns`` if set, then new events until ``until_ns``.
+        """Yield past events since ``since_ns`` (if given), and then live events until ``until_ns``.
 
-        Raises Unavailable if the client does not keep up.
+        The first item is None, which signals that the subscription is active. Raises Unavailable if the client reads
+        too slowly.
         """
         queue: asyncio.Queue[Event | None] = asyncio.Queue()
         past = [] if since_ns is None else list(self._history)
@@ -127,7 +128,6 @@ class Events:
 
 
 def matches_filters(event: Event, filters: Filters) -> bool:
-    """Pure: whether an event matches the filters."""
     actor = event["Actor"]
     kind = event["Type"]
     name = actor["Attributes"].get("name", "")

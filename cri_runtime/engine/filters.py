@@ -1,4 +1,4 @@
-"""The ``filters`` parameter of list, prune and event requests, and time parameters. Pure, except for the clock."""
+"""Parse and evaluate the filters and timestamps in list, prune and event requests."""
 
 import json
 import re
@@ -11,7 +11,7 @@ from knarr.formats.units import parse_duration
 
 
 class Filters:
-    """The values of each filter. An object must match every filter, and at least one value of each."""
+    """The filters of a Docker API request. An object must match at least one value of each filter."""
 
     def __init__(self, values: Mapping[str, list[str]]) -> None:
         self._values = {name: items for name, items in values.items() if items}
@@ -38,7 +38,7 @@ class Filters:
         return name in self._values
 
     def get(self, name: str) -> list[str]:
-        """The values of a filter; empty if it is not given."""
+        """Return the values of a filter, or an empty list if the filter is not set."""
         return self._values.get(name, [])
 
     def passes(self, name: str, test: Callable[[str], object]) -> bool:
@@ -46,20 +46,20 @@ class Filters:
         return name not in self._values or any(map(test, self._values[name]))
 
     def matches(self, name: str, *values: str) -> bool:
-        """Whether the filter is not given, or names one of ``values``."""
+        """Return True if the filter is not set, or if it contains any of ``values``."""
         return self.passes(name, lambda value: value in values)
 
     def matches_regex(self, name: str, *texts: str) -> bool:
-        """Whether the filter is not given, or has a regular expression that is found in one of ``texts``."""
+        """Return True if the filter is not set, or if any of its regular expressions matches any of ``texts``."""
         return self.passes(name, lambda pattern: any(regex_search(pattern, text) for text in texts))
 
     def has_labels(self, labels: Mapping[str, str] | None) -> bool:
-        """Whether ``labels`` has all of the filter ``label``, and not all of ``label!``."""
+        """Return whether ``labels`` passes the ``label`` filter and the negated ``label!`` filter."""
         known = {word for name, value in (labels or {}).items() for word in (name, f"{name}={value}")}
         return known.issuperset(self.get("label")) and not ("label!" in self and known.issuperset(self.get("label!")))
 
     def flag(self, name: str) -> bool | None:
-        """The value of a filter that is true or false; None if it is not given. Raises BadRequest."""
+        """Return the value of a boolean filter, or None if the filter is not set. Raises BadRequest."""
         values = {{"1": "true", "0": "false"}.get(value, value.lower()) for value in self.get(name)}
         if values not in (set(), {"true"}, {"false"}):
             raise BadRequest(f"invalid filter '{name}=[{' '.join(self.get(name))}]'")
@@ -71,7 +71,7 @@ class Filters:
 
 
 def regex_search(pattern: str, text: str) -> bool:
-    """Pure: whether a regular expression matches in ``text``. An invalid expression must equal ``text``."""
+    """Return whether a regular expression matches in ``text``. An invalid expression is compared literally."""
     if re.fullmatch(r"[\w/-]*", pattern):
         return pattern in text
     import re2  # runs in linear time for any pattern
@@ -85,8 +85,10 @@ def regex_search(pattern: str, text: str) -> bool:
 
 
 def parse_time(text: str) -> int:
-    """Nanoseconds since the epoch, from ``SECONDS[.NANOSECONDS]``, RFC 3339, or a duration before now. Raises
-    BadRequest."""
+    """Parse a Unix timestamp, an RFC 3339 time or a duration before now, and return Unix nanoseconds.
+
+    Raises BadRequest.
+    """
     if match := re.fullmatch(r"(\d{1,18})(?:\.(\d{1,9})\d*)?", text):
         return int(match[1]) * 10**9 + int((match[2] or "").ljust(9, "0"))
     try:

@@ -26,22 +26,22 @@ class Map:
 
 @dataclass(frozen=True)
 class Pointer:
-    """A value for which absent and zero mean different things."""
+    """The schema of an optional field, which decodes to None when absent, like a pointer in Go."""
 
     shape: Any
 
 
 class StringOrList:
-    """A list of strings, or one string that stands for a list of one."""
+    """The schema of a list of strings that may also be given as a single string."""
 
 
 class NoAction:
-    """A field that clients send and that requests nothing from this engine. It is dropped without a warning."""
+    """The schema of a request field that the engine can safely ignore without a warning."""
 
 
 @cache
 def schema_of(hint: object) -> Any:
-    """The schema for a type, such as those of ``model/docker_types.py``."""
+    """Convert a type annotation, such as a TypedDict, to a schema for decoding JSON."""
     origin = get_origin(hint)
     args = get_args(hint)
     if is_typeddict(hint):
@@ -61,7 +61,7 @@ def schema_of(hint: object) -> Any:
 
 
 def conform(value: Any, schema: Any, path: str = "the body") -> Any:
-    """Return ``value`` with exactly the fields of ``schema``. Raises BadRequest, which names the field."""
+    """Validate JSON against a schema, dropping unknown fields and filling in missing fields. Raises BadRequest."""
     if isinstance(schema, dict):
         values = {
             name.lower(): item for name, item in _require_type({} if value is None else value, dict, path).items()
@@ -82,23 +82,23 @@ def conform(value: Any, schema: Any, path: str = "the body") -> Any:
 
 
 def decode(value: object, kind: type[T], path: str = "the body") -> T:
-    """:func:`conform` with the schema of a type."""
+    """Validate and normalize parsed JSON as the type ``kind``. Raises BadRequest."""
     decoded: T = conform(value, schema_of(cast(Hashable, kind)), path)
     return decoded
 
 
 def discarded_fields(value: object, kind: type) -> Iterator[str]:
-    """:func:`unknown_fields` with the schema of a type."""
+    """Yield the paths of the non-empty fields in ``value`` that the type ``kind`` does not declare."""
     return unknown_fields(value, schema_of(kind))
 
 
 def zero_value(kind: type[T]) -> T:
-    """The object of a type in which no field is set."""
+    """Return an instance of ``kind`` in which every field has its zero value, as in Go."""
     return decode(None, kind)
 
 
 def unknown_fields(value: Any, schema: Any, path: str = "") -> Iterator[str]:
-    """The paths of the fields that :func:`conform` drops from a valid ``value``, unless they are empty."""
+    """Yield the paths of the non-empty fields in ``value`` that are not in the schema."""
     if isinstance(schema, Pointer):
         yield from unknown_fields(value, schema.shape, path)
     elif isinstance(schema, list):

@@ -31,7 +31,10 @@ from knarr.storage.files import make_directory, replace_file
 
 
 class Attempts:
-    """Operations on attempts. The caller holds the container's lock. All raise EngineError, CallFailed, OSError."""
+    """Manages the pod sandbox and CRI container (together an "attempt") for each start of a Docker container.
+
+    The caller must hold the container's lock. Methods raise EngineError, CallFailed, OSError.
+    """
 
     def __init__(
         self,
@@ -51,10 +54,10 @@ class Attempts:
         self._activation_metadata = [(extensions.EXIT_HANDLER, json.dumps(program))]
 
     async def create_first(self, container: Container) -> None:
-        """Create the first attempt of a new container, which holds its image and its files.
+        """Create the first pod sandbox and CRI container for a new Docker container.
 
-        Other containers and mount sources need to exist only when the container starts. If it depends on them, the
-        first attempt is a placeholder without network and mounts.
+        Some dependencies, such as other containers, need not exist until the container starts. A container with such
+        dependencies first gets a placeholder without networks or mounts.
         """
         host = container.host
         await container.on_disk(make_directory, container.directory, 0o700)
@@ -77,14 +80,14 @@ class Attempts:
         )
 
     async def repair(self, container: Container) -> None:
-        """Replace the last attempt of a stopped container if the runtime cannot read its record or spec."""
+        """Recreate a stopped container's CRI container if the runtime cannot read its record or spec."""
         if not (container.cri_id and await self._runtime.find_layout(container.cri_id)):
             await self._create_placeholder(container)
             await self.hand_over(container)
             await self.release(container)
 
     async def prepare(self, container: Container) -> None:
-        """Ensure that a stopped container has a startable attempt that is connected to its networks."""
+        """Prepare a stopped container to start, by creating a new CRI container if needed and attaching its networks."""
         if not container.is_prepared:
             await self._renew(container)
         await systemd.check_cgroups(self._runtime, container)
@@ -103,7 +106,7 @@ class Attempts:
         await self.hand_over(container)
 
     async def _connections(self, container: Container) -> SandboxConnections:
-        """Return the network of the next attempt, and the namespaces of other containers that it joins."""
+        """Return the network settings and shared namespaces for the container's next pod sandbox."""
         ipc = pid_target = ""
         if name := container.donor("PidMode"):
             pid_target = self.networks.require_running(name, "failed to join PID namespace").cri_id
@@ -117,10 +120,9 @@ class Attempts:
         return replace(await self.networks.sandbox_connections(container), ipc=ipc, pid_target=pid_target)
 
     async def hand_over(self, container: Container) -> None:
-        """Move the writable layer to the newest complete attempt, and remove all other attempts. Idempotent.
+        """Move the writable layer to the newest CRI container, and remove the container's other sandboxes. Idempotent.
 
-        The move is atomic, and durable before the old attempt is removed. The layer therefore always
-        belongs to exactly one attempt, even if the engine is killed or the power fails.
+        The move is atomic and is synced before the old sandbox is removed, so a crash cannot lose the layer.
         """
         while len(attempts := container.attempts) > 1:
             if not attempts[0].cri_id:
@@ -177,7 +179,7 @@ class Attempts:
             await self._unmount_volumes(container)
 
     async def start(self, container: Container) -> None:
-        """Start the prepared attempt."""
+        """Start the CRI container that :meth:`prepare` has set up."""
         height, width = [*container.host["ConsoleSize"], 0, 0][:2]
         size = [(extensions.TERMINAL_SIZE, f"{width}x{height}")] if container.config["Tty"] and width else []
         self.volumes.announce(container, "mount")
@@ -207,7 +209,7 @@ class Attempts:
         container.attempts += [Attempt(pod.metadata.attempt, pod.id) for pod in sandboxes if pod.id not in known]
 
     async def remove_all(self, container: Container) -> None:
-        """Remove all attempts of a stopped container."""
+        """Remove all pod sandboxes of a stopped container, and release its networks and volumes."""
         await self.networks.detach(container)
         for attempt in reversed(list(container.attempts)):
             await self._remove(container, attempt)

@@ -61,7 +61,7 @@ class Containers(Lifecycle):
         self._directory = directory
         self._interrupted: dict[str, JournalEntry] = {}
         self.unreadable: list[str] = []
-        """The damaged records of containers that are missing from the table."""
+        """The paths of container records that could not be loaded."""
 
     def all(self) -> list[Container]:
         """All containers, newest first."""
@@ -81,10 +81,8 @@ class Containers(Lifecycle):
 
     @property
     def is_needed(self) -> bool:
-        """Whether the engine must keep running for its containers.
-
-        The runtime starts an engine when a container exits, but an automatic restart should not wait for that.
-        """
+        """Whether the engine must keep running, because work is pending or a running container has a restart policy."""
+        # The runtime starts an engine when a container exits, but an automatic restart should not wait for that.
         return self.has_work or any(
             container.is_running and has_policy(container.host) for container in self._table.values()
         )
@@ -272,7 +270,7 @@ class Containers(Lifecycle):
         return record.read(row, directory)
 
     async def converge(self) -> None:
-        """Perform the work that became due while no engine was running."""
+        """Catch up on the container exits, restarts and removals that were missed while the engine was not running."""
         for container in list(self._table.values()):
             self.spawn(container, self._converge(container))
         await asyncio.gather(*self._tasks)
@@ -309,7 +307,7 @@ class Containers(Lifecycle):
         return "the runtime has stopped"
 
     def _on_start(self, event: cri.ContainerEventResponse) -> None:
-        """The runtime also sends this event when an interception begins or ends."""
+        """Refresh a container's status when ``ctl intercept`` starts or stops, which also causes a CRI start event."""
         is_intercepted = any(status.reason == interception.REASON for status in event.containers_statuses)
         for container in self._table.values():
             if event.container_id == container.cri_id and (is_intercepted or container.interceptor):
@@ -327,7 +325,7 @@ class Containers(Lifecycle):
 
 
 def _with_volume_name(request: MountRequest) -> MountRequest:
-    """Choose the name of a new anonymous volume, so that the journal has it before the volume exists."""
+    """Generate a name for an anonymous volume, so that the name can be journaled before the volume is created."""
     if request.mount.kind != "volume" or request.mount.name:
         return request
     mount = replace(request.mount, name=secrets.token_hex(32))
@@ -335,7 +333,7 @@ def _with_volume_name(request: MountRequest) -> MountRequest:
 
 
 def matches_platform(image: OciImage, platform: str) -> bool:
-    """Pure: whether an image's config matches ``[OS/]ARCH[/VARIANT]``. An empty platform matches every image."""
+    """Return whether an image matches ``[OS/]ARCH[/VARIANT]``. An empty platform matches every image."""
     requested = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
     actual = (image.get(name, "") for name in ("os", "architecture", "variant"))
     return all(part in (value, "") or not value for part, value in zip(requested, actual, strict=False))

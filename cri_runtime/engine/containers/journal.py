@@ -23,13 +23,20 @@ class JournalEntry:
     """The information that is needed to remove a container."""
 
     volumes: list[str]
-    """The anonymous volumes that are removed with it."""
+    """The anonymous volumes to remove together with the container."""
     started_at: int = 0
-    """Its last start. A later start means that an older release, which ignores the journal, has kept using it."""
+    """The container's start time when this entry was written.
+
+    If the container started again later, an older release that ignores the journal kept using it, so the container must
+    not be removed.
+    """
 
 
 class Journal:
-    """One file per entry in ``directory``. Methods block, and raise OSError."""
+    """Records unfinished container creations and removals, with one file per container.
+
+    Methods do blocking I/O and may raise OSError.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -51,7 +58,7 @@ class Journal:
         self._path(id).unlink(missing_ok=True)
 
     def load(self) -> dict[str, JournalEntry]:
-        """All entries by container id. Removes incomplete ones. Raises UnsupportedVersion."""
+        """Return all journal entries by container ID, and delete damaged entries. Raises UnsupportedVersion."""
         entries = {}
         for path in list(self._directory.glob("*")):
             try:

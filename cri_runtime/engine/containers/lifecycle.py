@@ -81,7 +81,7 @@ class Observer(Protocol):
     """An engine component that is notified of container transitions. The container's lock is held during each call."""
 
     async def before_start(self, container: Container) -> None:
-        """Called when the attempt is prepared and about to start."""
+        """Called just before the container starts."""
 
     def started(self, container: Container) -> None:
         """Called when the container has started, or a new engine has found it running."""
@@ -94,9 +94,9 @@ class Observer(Protocol):
 
 
 class Lifecycle:
-    """Operations on existing containers.
+    """Starts, stops, pauses and removes existing containers.
 
-    Each runs to completion even if its client disconnects. All raise EngineError, CallFailed, OSError.
+    An operation runs to completion even if the client disconnects. Methods raise EngineError, CallFailed, OSError.
     """
 
     def __init__(
@@ -215,7 +215,7 @@ class Lifecycle:
                 await self._after_exit(container)
 
     async def _status(self, container: Container) -> tuple[cri.ContainerStatus, Process]:
-        """The runtime's status. A container that another client has removed counts as killed."""
+        """Get the container's status from the runtime. A container that no longer exists is reported as killed."""
         try:
             if container.cri_id:
                 status, process = await self._runtime.status(container.cri_id)
@@ -311,9 +311,10 @@ class Lifecycle:
     # --- stop and signals
 
     async def stop(self, container: Container, timeout_s: int | None = None, number: int = 0) -> None:
-        """Send the stop signal (or ``number``), then SIGKILL after the timeout. A negative timeout never expires.
+        """Send the stop signal, and then SIGKILL if the container is still running after the timeout.
 
-        Raises NotModified if the container is neither running nor restarting.
+        ``number`` overrides the stop signal, and a negative timeout waits forever. Raises NotModified if the container
+        is neither running nor restarting.
         """
         await shielded(self._stop(container, timeout_s, number))
 
@@ -441,7 +442,7 @@ class Lifecycle:
                 future.set_result(None)
 
     async def remove(self, container: Container, force: bool = False, with_volumes: bool = False) -> None:
-        """Remove a container, and with ``with_volumes`` its anonymous volumes."""
+        """Remove a container. If ``with_volumes`` is true, remove its anonymous volumes too."""
         if container.is_removing:
             raise Conflict(f"removal of container {container.name} is already in progress")
         if (container.is_running or container.is_restarting) and not force:
@@ -478,7 +479,7 @@ class Lifecycle:
         self._wake(container, "removed", "next-exit", "not-running")
 
     async def discard(self, container: Container, with_volumes: bool) -> None:
-        """Remove attempts, files and record of a container. The caller holds its lock."""
+        """Delete a container's sandboxes, files and record. The caller must hold the container's lock."""
         entry = JournalEntry(anonymous_volumes(container.mounts) if with_volumes else [], container.state.started_at)
         with suppress(OSError):  # a full disk must not prevent the removal that frees it
             await container.on_disk(self._pending.add, container.id, entry)
@@ -492,7 +493,7 @@ class Lifecycle:
 
     async def _finish_removal(self, id: str, entry: JournalEntry) -> None:
         for name in entry.volumes:
-            with suppress(Conflict, NotFound):  # another container has it, too
+            with suppress(Conflict, NotFound):  # another container uses the volume, or it is already gone
                 await self._attempts.volumes.remove(name)
         self._pending.clear(id)
 

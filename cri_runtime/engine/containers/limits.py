@@ -1,4 +1,4 @@
-"""Finds out which resource limits this node can enforce, and warns about the others that a container requests."""
+"""Detect which resource limits this node can enforce, and warn when a container requests an unsupported limit."""
 
 import resource
 from collections.abc import Mapping
@@ -33,7 +33,7 @@ def available_controllers(cgroup_version: str) -> set[str]:
 
 @dataclass(frozen=True)
 class NodeLimits:
-    """What this node can enforce. The engine inherits its own limits from the runtime, just as containers do."""
+    """The cgroup controllers and process limits that are available to containers on this node."""
 
     controllers: set[str]
     is_rootless: bool
@@ -43,12 +43,13 @@ class NodeLimits:
 
     @classmethod
     def read(cls, cgroup_version: str) -> Self:
+        # The engine inherits its limits from the runtime, just as containers do.
         hard = {name.removeprefix("RLIMIT_").lower(): resource.getrlimit(number)[1] for name, number in RLIMITS.items()}
         score = int(procfs.read("self", "oom_score_adj"))
         return cls(available_controllers(cgroup_version), PRIVILEGES.is_confined, hard, score)
 
     def warnings(self, host: Mapping[str, Any]) -> list[str]:
-        """Pure: return a warning for each limit in a HostConfig, or in a part of one, that will not take effect."""
+        """Return a warning for each limit in a full or partial HostConfig that this node cannot enforce."""
         warnings = [
             f"{option} ({field}) has no effect, because the cgroup controller {controller} is not available. "
             "Run 'ctl doctor' for a fix."

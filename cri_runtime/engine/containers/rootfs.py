@@ -13,7 +13,10 @@ _DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 @asynccontextmanager
 async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | None]:
-    """Open the root as the container's processes see it; None if it is not running. Raises CallFailed."""
+    """Yield a file descriptor for a running container's root directory, or None if the container is not running.
+
+    Raises CallFailed.
+    """
     with ExitStack() as stack:
         root = None
         if pid := (await runtime.status(cri_id))[1].pid:

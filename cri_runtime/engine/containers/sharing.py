@@ -1,4 +1,4 @@
-"""Tells the runtime which volumes a container shares with which others, so that keep-id gives them one mapping."""
+"""Tell the runtime which containers share volumes, so that it can give them the same user ID mapping."""
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -15,7 +15,10 @@ from knarr.protos.cri import runtime_pb2 as cri
 
 
 class VolumeSharing:
-    """``table`` holds the containers by ID. The methods do nothing on a node where keep-id has no effect."""
+    """Coordinates the user ID mappings of rootless containers that share volumes.
+
+    The methods do nothing on nodes that do not use subordinate IDs.
+    """
 
     def __init__(self, volumes: Volumes, table: Mapping[str, Container]) -> None:
         self._volumes = volumes
@@ -24,7 +27,7 @@ class VolumeSharing:
 
     @asynccontextmanager
     async def locked(self, container: Container) -> AsyncIterator[None]:
-        """Keep other containers from changing the mapping of its volumes, which may still need the image's files."""
+        """Lock a container's volumes, so that no other container changes their file owners while they are populated."""
         names = keep_id.volume_names(container) if PRIVILEGES.has_subordinate_ids else ()
         async with AsyncExitStack() as stack:
             for name in sorted(names):
@@ -32,7 +35,7 @@ class VolumeSharing:
             yield
 
     def annotate(self, config: cri.ContainerConfig, container: Container) -> None:
-        """Add the volumes and the peers of a container to the config of its next attempt. Raises BadRequest."""
+        """Annotate a CRI config with the container's volumes and the containers that share them. Raises BadRequest."""
         if not PRIVILEGES.has_subordinate_ids:
             return
         try:
@@ -46,10 +49,11 @@ class VolumeSharing:
             config.annotations[id_sharing.ANNOTATION] = Sharing(volumes, peers).encode()
 
     def _describe(self, mount: Mount) -> SharedVolume:
-        """A volume with options is another filesystem or a directory of the user, so its owners are left alone."""
+        """Describe a volume for the runtime, including whether the runtime may change its file owners."""
         try:
             volume = self._volumes.get(mount.name)
         except NotFound:
             return SharedVolume(mount.name, mount.source, mount.readonly)
+        # A volume with options is another file system or one of the user's directories, so its owners are left alone.
         is_owned = not volume.options and not volume.is_damaged
         return SharedVolume(mount.name, str(volume.data), mount.readonly, is_owned)

@@ -1,4 +1,7 @@
-"""Refuses to start systemd where it would exit at once, with status 255 and, without a terminal, with no message."""
+"""Report a clear error when a container tries to boot systemd without cgroups.
+
+systemd itself would exit immediately with status 255, and would print no message unless it has a terminal.
+"""
 
 from pathlib import PurePosixPath
 

@@ -33,16 +33,15 @@ FLAGS = (
 """Each flag of mount(2), with the options that set and clear it. ``relatime`` is the kernel's default."""
 DEFAULT_MODE = 0o1777
 KERNEL_DIRECTORIES = ("/dev", "/proc", "/sys")
-"""The runtime mounts file systems on these, which hide the image's directories."""
+"""Directories over which the runtime mounts kernel file systems, hiding the image's content."""
 
 
 def has_tmpfs(container: Container) -> bool:
-    """Whether a container needs :func:`mounted` to start."""
     return any(entry.kind == "tmpfs" for entry in with_shm(container))
 
 
 def tmpfs_flags(options: list[str]) -> int:
-    """Pure: the mount flags for the options of a tmpfs. If two options conflict, the last one wins."""
+    """Convert tmpfs options to mount(2) flags. If two options conflict, the later option wins."""
     flags = DEFAULT_FLAGS
     for option in options:
         for flag, setting, clearing in FLAGS:
@@ -54,7 +53,7 @@ def tmpfs_flags(options: list[str]) -> int:
 
 
 def tmpfs_path(container: Container, index: int) -> Path:
-    """The mount point on the node for the mount with this index in ``with_shm``."""
+    """Return the host directory on which to mount a tmpfs. ``index`` is its position among the container's mounts."""
     return container.directory / f"tmpfs-{index}"
 
 
@@ -68,7 +67,7 @@ def unmount_tmpfs(directory: Path) -> None:
 
 @contextmanager
 def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[None]:
-    """Mount each tmpfs on the node during the block. ``layout``: that of the attempt to start. Raises EngineError."""
+    """Mount the container's tmpfs file systems on the host until the ``with`` block exits. Raises EngineError."""
     swap = IdSwap(layout.swapped_uid, layout.swapped_gid)
     with ExitStack() as stack:
         for index, entry in enumerate(with_shm(container)):
@@ -88,7 +87,7 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
 
 
 def _covered_mode(target: str, layout: pods_pb2.ContainerLayout) -> int:
-    """The mode of the directory that a tmpfs on ``target`` covers, which runc gives to the tmpfs."""
+    """Return the mode of the directory at ``target``. As in runc, a tmpfs mounted there inherits this mode."""
     layers_by_top: dict[str, Sequence[str]] = {"": layout.lower_dirs, **dict.fromkeys(KERNEL_DIRECTORIES, ())}
     for other in layout.mounts:
         layers_by_top[other.target] = [other.source] if Path(other.source).is_dir() else []
