@@ -1,7 +1,6 @@
-"""Stands in for the parts of pods.proto that the runtimes of earlier releases lack.
+"""Fallbacks for RPCs that older versions of the runtime do not provide.
 
-Between the installation of a new release and ``ctl upgrade``, an old runtime starts the new engine. Only then does the
-engine read the runtime's spec, move layers in its directory, and parse its error messages.
+They are needed after a new release is installed and before ``ctl upgrade``, when the old runtime runs the new engine.
 """
 
 import errno
@@ -20,19 +19,19 @@ _ERRNOS = {os.strerror(number): number for number in errno.errorcode}
 
 
 def parse_layout(response: cri.ContainerStatusResponse) -> ContainerLayout:
-    """InspectContainer, from a verbose ContainerStatus. Raises CallFailed."""
+    """Extract a container's file system layout from a verbose CRI ContainerStatus response. Raises CallFailed."""
     if not (spec := json.loads(response.info.get("info", "{}")).get("spec")):
         raise CallFailed("FAILED_PRECONDITION", f'cannot read the spec of container "{response.status.id[:13]}"')
     return layout_of(spec)
 
 
 async def move_writable_layer(root: str, from_id: str, to_id: str) -> None:
-    """MoveWritableLayer, in the runtime's directory ``root``. Raises OSError."""
+    """Move the writable layer between two containers in the runtime's directory ``root``. Raises OSError."""
     await in_thread(move_layer, Path(root, "containers", from_id), Path(root, "containers", to_id))
 
 
 def parse_start_failure(message: str) -> StartFailure:
-    """Pure: the cause that such a runtime's message about a failed start or exec names."""
+    """Determine why a start or exec failed, by parsing an older runtime's error message."""
     if match := re.search(r'has no user "([^"]+)', message):
         return StartFailure(cause=StartFailure.UNKNOWN_USER, user=match[1])
     if match := re.search(r"the working directory: ([^:]+)", message):

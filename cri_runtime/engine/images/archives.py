@@ -79,7 +79,7 @@ async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIt
 
 
 async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[JsonMessage]:
-    """Add the images of an archive, and yield a line for each name, or for the id of an image without one."""
+    """Load the images in an archive, and yield the messages that ``docker load`` prints."""
     loaded = (await engine.images.Load(pb.Chunk(data=data) async for data in archive)).images
     names = [name for name in loaded if not name.startswith("sha256:")]
     await replicate(engine, names)

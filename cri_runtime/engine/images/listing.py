@@ -107,7 +107,7 @@ async def history(engine: Engine, name: str) -> list[JsonObject]:
 
 
 async def require_platform(engine: Engine, name: str, platform: str) -> None:
-    """Raises NotFound unless the image is for ``platform``, which is OCI's JSON. A name has one platform here."""
+    """Raise NotFound unless the image matches ``platform``, an OCI platform object encoded as JSON."""
     try:
         requested = json.loads(platform)
         parts = [str(requested["os"]), str(requested["architecture"])]

@@ -21,7 +21,7 @@ _ID = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{64}")
 
 
 def reference_of(name: str, tag: str = "") -> Reference:
-    """Pure: parse a name. ``tag``, which may be a digest, replaces its own tag or digest. Raises BadRequest."""
+    """Parse an image name, replacing its tag or digest with ``tag`` if given. Raises BadRequest."""
     try:
         reference = parse(name)
         return parse(f"{reference.name}{'@' if ':' in tag else ':'}{tag}") if tag else reference
@@ -30,7 +30,7 @@ def reference_of(name: str, tag: str = "") -> Reference:
 
 
 def new_name(name: str, tag: str) -> str:
-    """Pure: the full name that the parameters ``repo`` and ``tag`` give to an image. Raises BadRequest."""
+    """Combine a repository and a tag into a fully qualified image name. Raises BadRequest."""
     reference = reference_of(name, tag)
     if reference.digest or reference_of(name).digest:
         raise BadRequest("refusing to create a tag with a digest reference")
@@ -54,12 +54,12 @@ async def inspect(engine: Engine, name: str) -> pb.InspectResponse:
 
 
 async def find(engine: Engine, name: str) -> pb.Image:
-    """Like :func:`inspect`, but without the config and manifest."""
+    """Look up an image's summary by name, ID or ID prefix. Raises NotFound, BadRequest, CallFailed."""
     return (await inspect(engine, name)).image
 
 
 def publish(engine: Engine, action: str, image: pb.Image, name: str = "") -> None:
-    """Publish an image event. As in Docker, that of a deleted image has no labels."""
+    """Publish an image event. As in Docker, delete events do not include the image's labels."""
     labels = {} if action == "delete" else dict(image.labels)
     engine.events.publish("image", action, image.id, {**labels, "name": name or image.id})
 
@@ -73,7 +73,7 @@ async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
 
 
 async def replicate(engine: Engine, names: list[str]) -> None:
-    """Copy images to the cluster's other nodes. A node that fails gets them at the next ``ctl up``."""
+    """Copy images to the cluster's other nodes. A failure is logged, and the next ``ctl up`` retries the copy."""
     from knarr.containers.image_replication import replica_endpoints, replicate_images
 
     endpoint = engine.runtime.endpoint
@@ -93,9 +93,9 @@ async def tag(engine: Engine, source: str, name: str) -> None:
 
 
 async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]:
-    """Remove a name, and the image with its last tag; or an image by its id. Returns what was untagged and deleted.
+    """Untag or delete an image as ``docker rmi`` does, and return the Untagged and Deleted entries.
 
-    Raises Conflict, and the errors of :func:`inspect`.
+    Raises Conflict, NotFound, BadRequest, CallFailed.
     """
     image = await find(engine, name)
     if names := plan_removal(image, name, engine.containers.all(), force):
@@ -110,7 +110,7 @@ async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]
 
 
 def plan_removal(image: pb.Image, name: str, containers: Iterable[Container], force: bool) -> list[str]:
-    """Pure: the names that ``docker rmi`` removes while the image stays; none if it deletes the image.
+    """Return the names that ``docker rmi`` should untag, or an empty list if the image should be deleted.
 
     An image that a running container uses is never deleted. Raises Conflict.
     """
@@ -145,7 +145,10 @@ def _short_id(image: pb.Image) -> str:
 
 
 def _names_to_remove(image: pb.Image, name: str) -> list[str]:
-    """Pure: the full names to remove with ``name``; none for an ID. A repository's last tag takes its digests along."""
+    """Return the image references to remove for ``docker rmi NAME``, or an empty list if ``name`` is an ID.
+
+    Removing an image's last tag in a repository also removes its digest references in that repository.
+    """
     if _ID.fullmatch(name):
         return []
     reference = reference_of(name).with_default_tag()

@@ -24,7 +24,7 @@ _ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "3
 
 
 def decode_auth_header(header: str) -> dict[str, object]:
-    """Pure: decode ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, an invalid header counts as empty."""
+    """Decode ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, an invalid header counts as empty."""
     with suppress(ValueError):
         document = json.loads(base64.urlsafe_b64decode(header + "=="))
         return document if isinstance(document, dict) else {}
@@ -32,7 +32,7 @@ def decode_auth_header(header: str) -> dict[str, object]:
 
 
 def login_of(config: Mapping[str, object]) -> pb.Auth | None:
-    """Pure: the credentials in Docker's AuthConfig, or None, which lets the runtime choose them."""
+    """Extract the credentials from a Docker AuthConfig, or return None if there are no credentials."""
     fields = {name.lower(): value for name, value in config.items() if isinstance(value, str)}
     if not fields.get("username"):
         with suppress(ValueError):
@@ -48,12 +48,13 @@ def login_of(config: Mapping[str, object]) -> pb.Auth | None:
 
 
 def logins_of(configs: Mapping[str, object]) -> dict[str, pb.Auth]:
-    """Pure: the logins by registry, from AuthConfigs by address. Of several for a registry, the shortest address wins.
+    """Convert Docker's AuthConfigs, keyed by server address, to credentials keyed by registry.
 
-    Docker Hub's browser login stores its OAuth tokens as two more entries, which are not logins of the registry.
+    If a registry has several entries, Docker Hub's standard address or else the shortest address wins.
     """
     logins: dict[str, pb.Auth] = {}
     for address in sorted(configs, key=lambda address: (address != HUB_LOGIN_KEY, len(address))):
+        # Docker Hub's browser login stores its OAuth tokens as two more entries, which are not registry credentials.
         is_token = address in HUB_SESSION_KEYS
         if not is_token and isinstance(config := configs[address], dict) and (login := login_of(config)):
             logins.setdefault(registry_of(address), login)
@@ -61,13 +62,13 @@ def logins_of(configs: Mapping[str, object]) -> dict[str, pb.Auth]:
 
 
 def registry_of(address: str) -> str:
-    """Pure: the registry, as in names of images, of a ``serveraddress``, which may be a URL."""
+    """Convert a login's server address, which may be a URL, to the registry host used in image names."""
     host = address.rpartition("://")[2].partition("/")[0]
     return login_host(host or DOCKER_HUB)
 
 
 def platform_of(text: str) -> str:
-    """Pure: normalize the ``platform`` parameter. Docker also accepts only an OS or architecture. Raises BadRequest."""
+    """Normalize the ``platform`` parameter, which may be just an OS or an architecture. Raises BadRequest."""
     parts = [_ALIASES.get(part, part) for part in text.lower().split("/")]
     if len(parts) > 1:
         return "/".join(parts)
@@ -77,7 +78,7 @@ def platform_of(text: str) -> str:
 
 
 async def check_login(engine: Engine, address: str, login: pb.Auth | None) -> None:
-    """Raises Unauthorized if the registry refuses the login, and CallFailed."""
+    """Verify credentials with a registry. Raises Unauthorized if they are rejected, and CallFailed on other errors."""
     try:
         await engine.images.CheckLogin(pb.CheckLoginRequest(registry=registry_of(address), auth=login))
     except CallFailed as err:
@@ -103,7 +104,7 @@ def _registry_errors(reference: Reference) -> Iterator[None]:
 
 
 async def distribution(engine: Engine, reference: Reference, login: pb.Auth | None) -> JsonObject:
-    """The descriptor and the platforms that a name has in its registry. Raises NotFound, CallFailed."""
+    """Fetch an image's manifest descriptor and platforms from its registry. Raises NotFound, CallFailed."""
     with _registry_errors(reference):
         response = await engine.images.Resolve(pb.RemoteRequest(image=str(reference), auth=login))
     keys = ("os", "architecture", "variant")

@@ -12,13 +12,13 @@ from knarr.cri_runtime.engine.go_json import NoAction, StringOrList
 Strings = list[str] | None
 StringMap = dict[str, str] | None
 Words = Annotated[Strings, StringOrList]
-"""A list of strings, for which a request may also have one string."""
+"""A list of strings that a request may also give as a single string."""
 Dropped = Annotated[object, NoAction]
-"""A field that clients send, and that decoding removes."""
+"""The type of request fields that are accepted but silently ignored."""
 
 
 class Empty(TypedDict):
-    """The value in a map that stands for a set."""
+    """An empty JSON object. Docker encodes a set as a map with empty objects as values."""
 
 
 class HealthConfig(TypedDict):
@@ -81,14 +81,14 @@ class Resources(TypedDict):
 
 
 class RestartPolicy(TypedDict):
-    """``--restart``."""
+    """A container's restart policy (``docker run --restart``)."""
 
     Name: str
     MaximumRetryCount: int
 
 
 class LogConfig(TypedDict):
-    """``--log-driver`` and ``--log-opt``. ``settings.with_defaults`` replaces an absent ``Config``."""
+    """A container's log driver and its options (``--log-driver`` and ``--log-opt``)."""
 
     Type: str
     Config: dict[str, str]
@@ -128,7 +128,7 @@ class VolumeOptions(TypedDict):
 
 
 class TmpfsOptions(TypedDict):
-    """The options of ``--mount type=tmpfs``. Each of ``Options`` is a flag, or a name and a value."""
+    """The options of ``--mount type=tmpfs``. Each item of ``Options`` is ``[flag]`` or ``[name, value]``."""
 
     SizeBytes: int
     Mode: int
@@ -136,7 +136,7 @@ class TmpfsOptions(TypedDict):
 
 
 class MountSpec(TypedDict):
-    """``--mount``."""
+    """A mount requested with ``docker run --mount``."""
 
     Type: str
     Source: str
@@ -149,7 +149,7 @@ class MountSpec(TypedDict):
 
 
 class Ulimit(TypedDict):
-    """``--ulimit``."""
+    """A process resource limit (``docker run --ulimit``)."""
 
     Name: str
     Soft: int
@@ -157,7 +157,7 @@ class Ulimit(TypedDict):
 
 
 class DeviceMapping(TypedDict):
-    """``--device``."""
+    """A host device to expose in a container (``docker run --device``)."""
 
     PathOnHost: str
     PathInContainer: str
@@ -165,7 +165,7 @@ class DeviceMapping(TypedDict):
 
 
 class DeviceRequest(TypedDict):
-    """``--gpus``, or ``--device`` with a CDI name."""
+    """A request for GPUs (``--gpus``) or for CDI devices (``--device``)."""
 
     Driver: str
     Count: int
@@ -175,8 +175,7 @@ class DeviceRequest(TypedDict):
 
 
 class HostConfig(Resources):
-    """The settings of a container that depend on its host. ``settings.with_defaults`` replaces absent
-    ``PortBindings`` and ``ConsoleSize``."""
+    """The host-specific settings of a container, such as its mounts, ports and resource limits."""
 
     NetworkMode: str
     IpcMode: str
@@ -237,7 +236,7 @@ class HostConfig(Resources):
 
 
 class EndpointIPAMConfig(TypedDict):
-    """``--ip``, ``--ip6`` and ``--link-local-ip``."""
+    """A container's static IP addresses on a network (``--ip``, ``--ip6`` and ``--link-local-ip``)."""
 
     IPv4Address: str
     IPv6Address: str
@@ -300,7 +299,7 @@ class Health(TypedDict):
 
 
 class OciImage(TypedDict, total=False):
-    """The fields of an image's OCI config that the engine reads. It is not decoded, so any may be absent."""
+    """The fields of an OCI image config that the engine reads. Any field may be missing."""
 
     os: str
     architecture: str

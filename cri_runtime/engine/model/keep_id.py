@@ -1,6 +1,7 @@
-"""The settings of a container that concern keep-id (``cri_runtime/pod/keep_id``). Pure.
+"""Container settings for ``--userns=keep-id``, which maps the host user to a chosen user in the container.
 
-Source: podman-run(1), ``--userns``; the Dev Containers specification, "Image Metadata".
+Sources: podman-run(1), ``--userns``, and the Dev Containers specification, "Image Metadata". This module is pure (it
+does no I/O).
 """
 
 import json
@@ -19,18 +20,18 @@ PROJECT_LABEL = "com.docker.compose.project"
 
 
 def is_requested(host: HostConfig) -> bool:
-    """Whether the container itself requests keep-id."""
+    """Return whether the container was created with ``--userns=keep-id``."""
     return host["UsernsMode"].startswith("keep-id")
 
 
 def requested_user(host: HostConfig, default: tuple[int | str, int | str] = ("", "")) -> str:
-    """``UID:GID`` of the mode ``keep-id:uid=UID,gid=GID``."""
+    """Extract ``UID:GID`` from ``--userns=keep-id:uid=UID,gid=GID``, using ``default`` for missing IDs."""
     options = dict(re.findall(r"([ug]id)=(\d+)", host["UsernsMode"]))
     return f"{options.get('uid', default[0])}:{options.get('gid', default[1])}"
 
 
 def annotations(container: Container) -> dict[str, str]:
-    """The annotations from which the runtime decides on keep-id. A placeholder without mounts gets the same."""
+    """Return the CRI annotations that the runtime uses to choose the container's user ID mapping."""
     binds = _bind_sources(container)
     values = {
         extensions.KEEP_ID: _request(container.host) or "",
@@ -56,7 +57,7 @@ def volume_names(container: Container) -> set[str]:
 
 
 def peers(container: Container, containers: Iterable[Container]) -> list[Member]:
-    """The other containers of its Compose project that share a volume with it, directly or through further ones."""
+    """Return the other containers in the same Compose project that share volumes with ``container``, transitively."""
     project = container.labels.get(PROJECT_LABEL)
     if not project:
         return []
@@ -80,7 +81,7 @@ def _to_member(container: Container, is_adjacent: bool) -> Member:
 
 
 def remote_user(labels: Mapping[str, str]) -> str:
-    """The ``remoteUser`` of a dev container; empty if there is none. The last entry that has one wins."""
+    """Return the last ``remoteUser`` in a dev container's metadata label, or an empty string if there is none."""
     try:
         metadata = json.loads(labels.get(DEV_CONTAINER_LABEL, "[]"))
     except ValueError:
@@ -91,12 +92,12 @@ def remote_user(labels: Mapping[str, str]) -> str:
 
 
 def has_limited_capabilities(host: HostConfig) -> bool:
-    """Whether the container requests privileges over namespaces that it does not own with keep-id."""
+    """Return whether the container requests privileges that do not fully work with ``--userns=keep-id``."""
     return id_sharing.needs_capabilities(host["Privileged"], host["CapAdd"] or ())
 
 
 def tmpfs_options(options: list[str], swap: IdSwap) -> list[str]:
-    """The ``NAME=VALUE`` options of a tmpfs, with the owner as the node sees it."""
+    """Return the ``NAME=VALUE`` options of a tmpfs, with ``uid`` and ``gid`` translated to the node's IDs."""
     values = dict(option.split("=", 1) for option in options if "=" in option)
     uid, gid = values.get("uid", "0"), values.get("gid", "0")
     if uid.isdecimal() and gid.isdecimal():  # the kernel reports other values

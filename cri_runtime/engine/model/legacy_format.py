@@ -61,7 +61,7 @@ _HOST = {
 
 
 def convert(old: Document, image: Document, directory: Path) -> None:
-    """Write the engine's files for an old container. ``image``: the config of its image. Raises OSError, ValueError."""
+    """Migrate a container from the legacy format. ``image`` is the image's config. Raises OSError, ValueError."""
     old = {**old, **json.loads(_text(directory / "changes") or "{}"), "name": _text(directory / "name") or old["name"]}
     ports = [from_stored(Port, port) for port in old.get("ports", [])]
     mounts = [from_stored(Mount, {**mount, "target": mount["target"].rstrip("/")}) for mount in old.get("mounts", [])]
@@ -77,7 +77,7 @@ def convert(old: Document, image: Document, directory: Path) -> None:
 
 
 def annotation(container: Container) -> str:
-    """The container's settings as JSON, in both formats. Pure."""
+    """Encode a container's settings as JSON that both the current and the legacy format can read."""
     config = container.config
     host = container.host
     old = {field: config.get(name) for name, field in _CONFIG.items()} | {
@@ -103,7 +103,7 @@ def annotation(container: Container) -> str:
 
 
 def _single_ports(host: HostConfig) -> Iterator[Port]:
-    """The bindings that the old format can express: it has no ranges."""
+    """Yield the container's port bindings, except for port ranges, which the legacy format cannot store."""
     for key, bindings in host["PortBindings"].items():
         number, _, protocol = key.partition("/")
         for binding in bindings or ():

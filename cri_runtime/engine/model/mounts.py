@@ -1,4 +1,4 @@
-"""Collects a container's mounts from the five request fields that define them. Pure, except to check bind sources."""
+"""Parse and validate the mounts in a request to create a container."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -20,10 +20,10 @@ from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.model.settings import SHM_BYTES, clean_path
 
 ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
-"""As with Docker Desktop, these bind sources stand for the engine's own socket, wherever that is."""
+"""Bind mount sources that are redirected to the engine's actual socket, as in Docker Desktop."""
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 MODE_GROUPS = (("ro", "rw"), ("z", "Z"), ("nocopy",), ("cached", "delegated", "consistent"), PROPAGATIONS)
-"""The modes of ``--volume``. It takes at most one of each group."""
+"""The options of ``--volume``, in groups of mutually exclusive options."""
 TMPFS_VALUES = ("size", "mode", "uid", "gid", "nr_inodes", "nr_blocks")
 TMPFS_FLAGS = (
     *("rw", "ro", "exec", "noexec", "suid", "nosuid", "dev", "nodev", "sync", "async", "private", "rprivate"),
@@ -31,7 +31,7 @@ TMPFS_FLAGS = (
     "defaults",
 )
 VOLUME_MODE = "z"
-"""What Docker shows as the mode of a volume that has none. It would relabel the volume for SELinux."""
+"""The default mode that ``docker inspect`` shows for volume mounts. In Docker, "z" requests SELinux relabeling."""
 
 
 @dataclass(frozen=True)
@@ -151,7 +151,7 @@ def _check_bind_source(source: str, context: str) -> None:
 
 
 def is_engine_socket(source: str) -> bool:
-    """Whether the source of a bind mount stands for the engine's socket."""
+    """Return whether a bind mount's source is one of the standard paths of the Docker socket."""
     return clean_path(source) in ENGINE_SOCKETS  # Git Bash users write //var/run/docker.sock
 
 

@@ -1,8 +1,8 @@
-"""The record of a container: its settings, its state, and the attempts in which the runtime runs it.
+"""The engine's record of a container: its settings, its state and its pod sandboxes.
 
-The settings are stored in an annotation of each attempt's sandbox, which the runtime persists. Once they change,
-``settings.json`` in the container's directory overrides the annotation. ``state.json`` holds the state that the runtime
-does not track. Both files are replaced durably.
+The settings are stored in a sandbox annotation, which the runtime persists. If they change later, ``settings.json`` in
+the container's directory overrides the annotation. ``state.json`` holds the state that the runtime does not track. Both
+files are replaced durably.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ Document = dict[str, Any]
 NamespaceMode = Literal["NetworkMode", "PidMode", "IpcMode"]
 _SETTINGS_FIELDS = ("id", "name", "created_ns", "image_id", "config", "host", "endpoints")
 _WRITERS = [ThreadPoolExecutor(1, f"state-{number}") for number in range(4)]
-"""Each container uses one of these threads, so its writes happen in order."""
+"""Single-threaded executors for disk writes. A container always uses the same executor, so its writes stay in order."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,7 @@ class Mount:
     name: str = ""
     propagation: str = "rprivate"
     options: str = ""
-    """The options of a tmpfs; for the other kinds, the text after the second colon."""
+    """The comma-separated mount options, such as ``ro,z`` or ``size=64m``."""
     nocopy: bool = False
     """Whether a new volume stays empty instead of being populated from the image."""
     subpath: str = ""
@@ -75,7 +75,10 @@ class Mount:
 
 @dataclass(frozen=True)
 class Attempt:
-    """A pod sandbox and its CRI container, which is missing after a crash between the two."""
+    """The pod sandbox and CRI container for one start of a Docker container.
+
+    ``cri_id`` is empty if the CRI container does not exist, for example after a crash during creation.
+    """
 
     number: int
     sandbox_id: str
@@ -87,27 +90,27 @@ class State:
     """The state of a container. Times are in nanoseconds."""
 
     status: str = "created"
-    """created, running, paused, restarting or exited."""
+    """One of "created", "running", "paused", "restarting" or "exited"."""
     started_at: int = 0
     finished_at: int = 0
     exit_code: int = 0
     error: str = ""
     is_oom_killed: bool = False
     stopped_at: int = 0
-    """When its user stopped it; 0 once the user has started it again."""
+    """The time at which the user stopped the container. Starting the container resets the value to 0."""
     restarts: int = 0
     delay_ms: int = 0
-    """The delay of the last restart."""
+    """The backoff delay before the most recent automatic restart."""
     ports: list[Port] = field(default_factory=list)
-    """The ports of the last start."""
+    """The ports that were published when the container last started."""
     health: Health | None = None
     cri_id: str = ""
-    """The CRI container of the last start. It locates the writable layer if the runtime's record is damaged."""
+    """The ID of the last CRI container started. It is used to find the writable layer if a record is damaged."""
 
 
 @dataclass(eq=False)
 class Container:
-    """A container."""
+    """The settings and current state of a Docker container."""
 
     id: str
     name: str
@@ -116,32 +119,32 @@ class Container:
     config: Config
     host: HostConfig
     endpoints: dict[str, Endpoint]
-    """Its settings by the name of the network."""
+    """The container's endpoint settings, by network name."""
     mounts: list[Mount]
     directory: Path
     state: State = field(default_factory=State)
     attempts: list[Attempt] = field(default_factory=list)
-    """Newest first. There are several only while the writable layer is being moved."""
+    """The container's pod sandboxes, newest first. Several exist only while an old sandbox is being replaced."""
     pid: int = 0
     cgroup: str = ""
     interceptor: str = ""
-    """Describes the program of the host that has its place, if there is one (``ctl intercept``)."""
+    """A description of the host program that ``ctl intercept`` runs in place of the container, if any."""
     is_prepared: bool = False
-    """Whether the newest attempt is ready to start."""
+    """Whether a CRI container with the current settings has been created and is ready to start."""
     is_removing: bool = False
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while an attempt is created, started, cleaned up or removed."""
+    """Serializes the creation, start, cleanup and removal of the container."""
     saved_state: str = ""
-    """The content of its state file."""
+    """The last content written to the state file, used to skip redundant writes."""
 
     def set_paused(self, is_paused: bool) -> None:
-        """Record whether it is paused or running. As in Docker, a pause makes it unhealthy until a check succeeds."""
+        """Set the status to paused or running. As in Docker, a paused container with a health check is unhealthy."""
         self.state.status = "paused" if is_paused else "running"
         if is_paused and self.state.health:
             self.state.health["Status"] = "unhealthy"
 
     def set_process(self, status: cri.ContainerStatus, pid: int, cgroup: str) -> None:
-        """Record the first process of the running attempt."""
+        """Record the PID, cgroup and start time of the container's main process."""
         self.pid = pid
         self.cgroup = cgroup
         self.state.started_at = status.started_at
@@ -149,32 +152,31 @@ class Container:
 
     @property
     def sandbox_id(self) -> str:
-        """The newest attempt's pod sandbox."""
+        """The ID of the container's current pod sandbox, or an empty string if there is none."""
         return self.attempts[0].sandbox_id if self.attempts else ""
 
     @property
     def cri_id(self) -> str:
-        """The newest attempt's CRI container; empty if it was never created."""
+        """The ID of the current CRI container, or an empty string if there is none."""
         return self.attempts[0].cri_id if self.attempts else ""
 
     @property
     def is_running(self) -> bool:
-        """Whether it has processes, including paused ones."""
+        """Whether the container is running or paused."""
         return self.state.status in ("running", "paused")
 
     @property
     def is_paused(self) -> bool:
-        """Whether its processes are frozen."""
         return self.state.status == "paused"
 
     @property
     def is_restarting(self) -> bool:
-        """Whether it has exited and its restart policy will start it again."""
+        """Whether the container has exited and is waiting for an automatic restart."""
         return self.state.status == "restarting"
 
     @property
     def labels(self) -> dict[str, str]:
-        """Its own labels and those of its image."""
+        """The container's labels, including labels inherited from the image."""
         return self.config["Labels"] or {}
 
     @property
@@ -184,17 +186,17 @@ class Container:
 
     @property
     def joined(self) -> str:
-        """The container whose network it shares; empty if there is none."""
+        """The ID or name in ``--network container:X``, or an empty string for other network modes."""
         return self.donor("NetworkMode")
 
     def donor(self, field: NamespaceMode) -> str:
-        """The container whose namespace it shares by NetworkMode, PidMode or IpcMode; empty if there is none."""
+        """Return X if the given HostConfig field is ``container:X``, and otherwise an empty string."""
         mode = self.host[field]
         return mode.removeprefix("container:") if mode.startswith("container:") else ""
 
     @property
     def log_path(self) -> Path:
-        """The log of all its runs, in CRI's format."""
+        """The path of the container's log file, which uses the CRI log format and persists across restarts."""
         return self.directory / LOG_NAME
 
     def encode(self) -> str:
@@ -204,7 +206,7 @@ class Container:
         )
 
     def save_settings(self) -> None:
-        """Save changed settings durably. The next start creates a new attempt from them. Raises OSError."""
+        """Save changed settings durably, so that they apply when the container next starts. Raises OSError."""
         self.is_prepared = False
         replace_file(self.directory / SETTINGS, self.encode(), 0o600, durable=True)
 
@@ -217,7 +219,7 @@ class Container:
         await self.on_disk(self._write_state, stored.encode(asdict(self.state)))
 
     async def on_disk(self, work: Callable[..., None], *args: object) -> None:
-        """Run blocking disk work in a thread, after the container's earlier work."""
+        """Run a blocking disk operation in a thread. Operations for the same container run in order."""
         await asyncio.wrap_future(self._submit(work, *args))
 
     def _submit(self, work: Callable[..., None], *args: object) -> Future[None]:

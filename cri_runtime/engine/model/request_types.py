@@ -1,4 +1,4 @@
-"""The bodies of the Docker API's requests, as types. The rules of ``docker_types.py`` apply. Pure."""
+"""Types for the request bodies of the Docker API. This module is pure (it does no I/O)."""
 
 from typing import NotRequired, TypedDict
 
@@ -20,20 +20,20 @@ class NetworkingConfig(TypedDict):
 
 
 class ContainerCreate(Config):
-    """``POST /containers/create``."""
+    """The request body of ``POST /containers/create``."""
 
     HostConfig: HostConfig
     NetworkingConfig: NetworkingConfig
 
 
 class ContainerUpdate(Resources):
-    """``POST /containers/ID/update``."""
+    """The request body of ``POST /containers/ID/update``."""
 
     RestartPolicy: RestartPolicy
 
 
 class ExecStart(TypedDict):
-    """``POST /exec/ID/start``."""
+    """The request body of ``POST /exec/ID/start``."""
 
     Detach: bool
     Tty: bool
@@ -58,13 +58,13 @@ class IPAM(TypedDict):
 
 
 class ConfigReference(TypedDict):
-    """``--config-from``."""
+    """The network to copy the configuration from (``docker network create --config-from``)."""
 
     Network: str
 
 
 class NetworkCreate(TypedDict):
-    """``POST /networks/create``."""
+    """The request body of ``POST /networks/create``."""
 
     Name: str
     Driver: str
@@ -83,21 +83,21 @@ class NetworkCreate(TypedDict):
 
 
 class NetworkConnect(TypedDict):
-    """``POST /networks/ID/connect``."""
+    """The request body of ``POST /networks/ID/connect``."""
 
     Container: str
     EndpointConfig: Endpoint
 
 
 class NetworkDisconnect(TypedDict):
-    """``POST /networks/ID/disconnect``."""
+    """The request body of ``POST /networks/ID/disconnect``."""
 
     Container: str
     Force: bool
 
 
 class VolumeCreate(TypedDict):
-    """``POST /volumes/create``."""
+    """The request body of ``POST /volumes/create``."""
 
     Name: str
     Driver: str
@@ -107,7 +107,7 @@ class VolumeCreate(TypedDict):
 
 
 class AuthConfig(TypedDict):
-    """``POST /auth``."""
+    """Registry credentials, as sent to ``POST /auth``."""
 
     username: str
     password: str

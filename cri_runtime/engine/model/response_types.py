@@ -1,6 +1,6 @@
-"""The responses that the engine reads again, to filter them or to derive others. Pure.
+"""Types for the Docker API responses that the engine also filters or processes internally.
 
-Those that it shares with ctl are in ``knarr/containers/docker_responses.py``.
+Types shared with ctl are in ``knarr/containers/docker_responses.py``. This module is pure (it does no I/O).
 """
 
 from typing import TypedDict
@@ -9,7 +9,7 @@ from knarr.containers.docker_responses import Port
 from knarr.cri_runtime.engine.model.docker_types import PortBinding, StringMap, Strings
 
 JsonObject = dict[str, object]
-"""A response that is only sent. mypy rejects code that relies on the type of one of its values."""
+"""An untyped JSON object, for responses that the engine sends without reading their fields."""
 
 
 class Addresses(TypedDict):
@@ -44,7 +44,7 @@ class NetworkSummary(TypedDict):
 
 
 class NetworkSettings(Addresses, NetworkSummary):
-    """The networks of an inspected container. Its own addresses are those in the default bridge network."""
+    """The NetworkSettings in ``docker inspect``. The top-level addresses refer to the default bridge network."""
 
     Bridge: str
     SandboxID: str

@@ -11,7 +11,7 @@ POLICIES = ("no", "always", "on-failure", "unless-stopped")
 DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000
 """The delay of the first restart, and the maximum. Each further restart waits twice as long as the last."""
 BACKOFF_RESET_S = 10
-"""A run of this many seconds resets the delay."""
+"""The restart backoff is reset after a container has run for this many seconds."""
 NEVER = 1 << 62
 """A value of ``stopped_at`` that prevents all automatic restarts."""
 
@@ -37,8 +37,8 @@ def has_policy(host: HostConfig) -> bool:
 def next_start(policy: RestartPolicy, state: State, runtime_started_at: int) -> int | None:
     """Return the time in nanoseconds at which to restart an exited container, or None for no automatic restart.
 
-    A restart of the runtime counts as a restart of Docker's daemon: it restarts what was running, and with ``always``
-    also what the user had stopped.
+    Restarting the runtime has the same effect as restarting dockerd. For example, a container with the policy
+    ``always`` then starts even if the user had stopped it.
     """
     name = policy["Name"]
     if name in ("", "no") or not state.finished_at:
