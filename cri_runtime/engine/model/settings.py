@@ -25,7 +25,7 @@ MEMORY_MIN = 6 << 20
 SHM_BYTES = 64 << 20
 CPU_TIME_MIN_US, CPU_PERIOD_MAX_US = 1000, 1_000_000
 LOG_SIZE, LOG_FILES = "20m", "5"
-"""The limits of Docker's log driver ``local``. Here they also apply to ``json-file``, which has none in Docker."""
+"""The default log file size and count, from Docker's ``local`` driver. knarr also applies them to ``json-file``."""
 LOG_DRIVERS = ("json-file", "local", "none")
 _LOCAL_OPTIONS = ("max-size", "max-file", "compress", "mode", "max-buffer-size")
 DRIVER_OPTIONS = {
@@ -189,7 +189,7 @@ def check_resources(host: HostConfig) -> None:
 
 
 def with_log_defaults(host: HostConfig, size: str, files: str) -> HostConfig:
-    """A HostConfig with the node's log options, which may be empty, unless the container sets its own size."""
+    """Apply the node's default log size and file count to a HostConfig, unless it already sets ``max-size``."""
     log = host["LogConfig"]
     if log["Type"] == "none" or "max-size" in log["Config"] or not (size or files):
         return host
@@ -219,7 +219,7 @@ def _check_log_options(host: HostConfig) -> None:
 
 
 def log_limits(host: HostConfig) -> tuple[int, int]:
-    """The size at which the log is rotated (0: never), and how many files are kept. Raises BadRequest."""
+    """Return the log rotation size in bytes (0 to disable rotation) and the number of log files. Raises BadRequest."""
     driver = host["LogConfig"]["Type"]
     options = host["LogConfig"]["Config"]
     if driver not in LOG_DRIVERS:
@@ -238,7 +238,7 @@ def log_limits(host: HostConfig) -> tuple[int, int]:
 
 
 def security_options(host: HostConfig) -> dict[str, str]:
-    """SecurityOpt by name; a switch without a value is ``true``. Raises BadRequest."""
+    """Parse ``--security-opt`` values into a dict. A flag without a value maps to "true". Raises BadRequest."""
     options = {}
     for text in host["SecurityOpt"] or ():
         name, value = [*re.split("[=:]", text, maxsplit=1), "true"][:2]
@@ -268,7 +268,7 @@ def parse_port(text: str) -> tuple[int, str]:
 
 
 def parse_signal(text: str) -> int:
-    """``KILL``, ``SIGKILL`` or ``9`` as a number. Raises BadRequest."""
+    """Convert a signal such as ``KILL``, ``SIGKILL`` or ``9`` to its number. Raises BadRequest."""
     try:
         return number_of(text)
     except (InvalidConfig, ValueError):

@@ -13,7 +13,7 @@ _EXEC_FAILED = "OCI runtime exec failed: exec failed"
 
 
 def container_error(failure: StartFailure, message: str, program: str) -> tuple[str, int]:
-    """The message and exit code of a container. ``message`` is that of the runtime."""
+    """Return Docker's error message and exit code for a container that failed to start."""
     match failure.cause:
         case StartFailure.WORKING_DIRECTORY if failure.errno != errno.ENOTDIR:
             return f"{message}: permission denied or no such directory", CANNOT_INVOKE
@@ -27,7 +27,7 @@ def container_error(failure: StartFailure, message: str, program: str) -> tuple[
 
 
 def exec_error(failure: StartFailure, message: str, program: str, cwd: str) -> tuple[str, int]:
-    """The message and exit code of a command in a running container. ``message`` is that of the runtime."""
+    """Return Docker's error message and exit code for a ``docker exec`` command that failed to start."""
     code = CANNOT_INVOKE
     if cwd and not cwd.startswith("/"):
         return f"{_EXEC_FAILED}: Cwd must be an absolute path", CANNOT_START

@@ -18,23 +18,26 @@ SUPPORTED = (
     *("RestartPolicy", "LogConfig", "ConsoleSize", "PortBindings", "PublishAllPorts", "Dns", "DnsOptions"),
     *("DnsSearch", "ExtraHosts", "Links", "DeviceCgroupRules", "Isolation"),
 )
-"""The fields of HostConfig that are implemented, or whose values are refused."""
+"""The HostConfig fields that the engine either implements or rejects explicitly."""
 FOR_CLIENTS = ("ContainerIDFile", "AttachStdin", "AttachStdout", "AttachStderr", "Consistency")
-"""The fields that Docker on Linux also only stores."""
+"""Fields that the engine stores without acting on them, just as dockerd does on Linux."""
 WITHOUT_EFFECT = tuple(name for name in HOST_CONFIG if name not in (*SUPPORTED, *FOR_CLIENTS))
-"""Docker discards limits that the kernel does not support, with a warning. The engine treats these fields likewise."""
+"""The HostConfig fields that the engine ignores with a warning, as Docker does for unsupported limits."""
 LOG_OPTIONS = ("max-size", "max-file", "labels", "labels-regex", "env", "env-regex", "tag")
 GPU_CAPABILITIES = ("gpu", "nvidia", "amd", "compute", "compat32", "graphics", "utility", "video", "display")
-"""A CDI device for a GPU provides all of these."""
+"""The capabilities that ``--gpus`` may request. A CDI GPU device provides all of them."""
 UNCONFINED_LABELS = ("disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t")
-"""The SELinux options that lift a confinement. Containers have no SELinux labels, so there is nothing to lift."""
+"""SELinux label options that remove confinement. They are accepted because knarr applies no SELinux labels."""
 _DEFAULTS = {"MemorySwappiness": (None, -1)}
 """The values that mean "unset", for fields where a test for an empty value is not enough."""
 _LOG_DEFAULTS = {"mode": "blocking", "compress": "false"}
 
 
 def check(config: Config, host: HostConfig) -> list[str]:
-    """The warnings for a valid Config and HostConfig. Raises Unsupported for a restriction that is not enforced."""
+    """Return warnings for the container settings that the engine ignores.
+
+    Raises Unsupported for SELinux labels or device capabilities that the engine cannot provide.
+    """
     for text in host["SecurityOpt"] or ():
         if security_options({**host, "SecurityOpt": [text]}).get("label", "disable") not in UNCONFINED_LABELS:
             raise Unsupported(f'--security-opt "{text}" cannot be enforced: SELinux labels are not supported')
@@ -46,7 +49,7 @@ def check(config: Config, host: HostConfig) -> list[str]:
 
 
 def discard_warnings(host: Mapping[str, object]) -> list[str]:
-    """A warning for each field of a HostConfig, or of a part of one, that is set and has no effect."""
+    """Return a warning for each unsupported field that is set in a full or partial HostConfig."""
     return [
         discard_warning(name)
         for name in WITHOUT_EFFECT
@@ -55,7 +58,7 @@ def discard_warnings(host: Mapping[str, object]) -> list[str]:
 
 
 def _unsupported_values(config: Config, host: HostConfig) -> Iterator[str]:
-    """The values without an effect in fields that are otherwise supported."""
+    """Yield a description of each ignored value in a field that is otherwise supported."""
     log = host["LogConfig"]
     for name, value in log["Config"].items():
         if log["Type"] == "none" or (name not in LOG_OPTIONS and value != _LOG_DEFAULTS.get(name)):

@@ -23,36 +23,37 @@ NAME_LABEL = "dev.knarr/container-name"
 NAMESPACE = "ctl-container"
 CPU_PERIOD_US = 100_000
 PROTOCOLS = ("tcp", "udp", "sctp")
-"""In the order of CRI's Protocol."""
+"""The protocol names, indexed by the values of CRI's Protocol enum."""
 SECCOMP_FILE = "seccomp.json"
 TUN_RULE = "c 10:200 rwm"
-"""runc allows this device in every container, so images of VPN clients create /dev/net/tun themselves."""
+"""The device cgroup rule for /dev/net/tun. runc allows it in every container, and VPN images rely on that."""
 PROPAGATION = {"slave": cri.PROPAGATION_HOST_TO_CONTAINER, "shared": cri.PROPAGATION_BIDIRECTIONAL}
 GPU_KINDS = {"": "nvidia.com/gpu", "nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu"}
-"""The CDI devices that ``--gpus`` means, by driver."""
+"""Maps each ``--gpus`` driver name to a CDI device kind."""
 
 
 @dataclass(frozen=True)
 class SandboxConnections:
-    """The network of one attempt's sandbox, and the other namespaces that it shares."""
+    """The network settings and shared namespaces for a container's pod sandbox."""
 
     network: str = ""
-    """Empty for the pod network, ``host``, ``none``, or the id of the sandbox whose network it shares."""
+    """The network to use: "host", "none", the ID of a sandbox to join, or an empty string for the pod network."""
     ports: Sequence[Port] = ()
     """The ports that the runtime publishes."""
     files: Mapping[str, str] = field(default_factory=dict)
-    """Files on the node that replace the runtime's, keyed by their path in the container, such as /etc/hosts."""
+    """Host files to mount in the container, keyed by container path, such as /etc/hosts."""
     env: Sequence[str] = ()
     """Additional environment variables. The container's own take precedence."""
     ipc: str = ""
-    """``host``, or the id of the sandbox whose IPC namespace it shares; empty leaves it to IpcMode."""
+    """The IPC namespace to join, as "host" or a sandbox ID. If empty, the container's IpcMode applies."""
     pid_target: str = ""
-    """The CRI container whose PID namespace it shares."""
+    """The ID of the CRI container whose PID namespace to join, if any."""
 
 
 def sandbox_config(container: Container, attempt: int, wiring: SandboxConnections) -> cri.PodSandboxConfig:
-    """The sandbox of one attempt. Its uid is the container's id, so the runtime refuses a second for the attempt."""
+    """Build the CRI pod sandbox config for one start of a Docker container."""
     config = cri.PodSandboxConfig(
+        # Using the container's ID as the UID makes the runtime reject a duplicate sandbox for the same attempt.
         metadata=cri.PodSandboxMetadata(name=container.name, namespace=NAMESPACE, uid=container.id, attempt=attempt),
         hostname=container.config["Hostname"] if wiring.network in ("", "none", "host") else "",
         log_directory=str(container.directory),
@@ -80,7 +81,6 @@ def sandbox_config(container: Container, attempt: int, wiring: SandboxConnection
 
 
 def port_mapping(port: Port) -> cri.PortMapping:
-    """A published port."""
     protocol: Any = PROTOCOLS.index(port.protocol)
     numbers = {"container_port": port.container_port, "host_port": port.host_port}
     return cri.PortMapping(protocol=protocol, host_ip=port.host_ip, **numbers)
@@ -89,7 +89,10 @@ def port_mapping(port: Port) -> cri.PortMapping:
 def container_config(
     container: Container, attempt: int, wiring: SandboxConnections, mounts: Sequence[Mount], groups: Sequence[int]
 ) -> cri.ContainerConfig:
-    """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
+    """Build the CRI container config for one start of a Docker container. Raises BadRequest.
+
+    The sources of ``mounts`` must already be resolved to host paths.
+    """
     settings = container.config
     host = container.host
     pairs = (entry.partition("=") for entry in (*wiring.env, *(settings["Env"] or ())))
@@ -151,7 +154,7 @@ def _namespaces(host: HostConfig, wiring: SandboxConnections) -> cri.NamespaceOp
 
 
 def stop_timeout_s(container: Container) -> int:
-    """The time between the stop signal and SIGKILL; negative for no limit."""
+    """Return the seconds to wait between the stop signal and SIGKILL. A negative value means no limit."""
     return STOP_TIMEOUT_S if container.config["StopTimeout"] is None else container.config["StopTimeout"]
 
 
@@ -178,7 +181,10 @@ def _annotations(host: HostConfig, mounts: Sequence[Mount], unset: Sequence[str]
 
 
 def _submounts(host: HostConfig, mounts: Sequence[Mount]) -> dict[str, str]:
-    """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
+    """Return how to treat the submounts of each mount target, as "readonly" or "disabled".
+
+    Read-only mounts are recursively read-only unless their BindOptions say otherwise.
+    """
     modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
     for mount in host["Mounts"] or ():
         options = mount["BindOptions"]
@@ -258,14 +264,17 @@ def _security(
 
 
 def _capabilities(host: HostConfig) -> cri.Capability:
-    """A capability that is both added and dropped stays in Docker, but not in CRI. The same holds for ``ALL``."""
+    """Convert ``--cap-add`` and ``--cap-drop`` to CRI. As in Docker, a capability in both lists is added."""
     added = {name.upper().removeprefix("CAP_") for name in host["CapAdd"] or ()}
     dropped = [name for name in host["CapDrop"] or () if name.upper().removeprefix("CAP_") not in added]
     return cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=dropped)
 
 
 def _paths(paths: list[str] | None) -> list[str] | None:
-    """Convert an empty list to a nonexistent path: it means no paths in Docker, but the default paths in CRI."""
+    """Convert masked or read-only paths for CRI, replacing an empty list with a nonexistent path.
+
+    An empty list means "no paths" in Docker, but "the default paths" in CRI.
+    """
     return ["/proc/none"] if paths == [] else paths
 
 

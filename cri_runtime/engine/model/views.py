@@ -1,4 +1,4 @@
-"""Docker's representations of a container (inspect and list), and the list filters. Pure, except for the clock."""
+"""Format containers for ``docker inspect`` and ``docker ps``, and apply the filters of ``docker ps``."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -28,13 +28,13 @@ FILTERS = (
 OMITTED = ("MacAddress", "StopSignal", "StopTimeout", "Healthcheck", "ExposedPorts", "Shell", "NetworkDisabled")
 """The fields of Config that Docker omits when they are empty."""
 HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
-"""The same for HostConfig."""
+"""The fields of HostConfig that Docker omits when they are empty."""
 
 
 def to_inspect_response(
     container: Container, layout: ContainerLayout, network: NetworkSettings, exec_ids: list[str]
 ) -> JsonObject:
-    """Return the inspect response. ``network`` is the NetworkSettings."""
+    """Build the ``docker inspect`` response for a container."""
     state = container.state
     pid = container.pid
     files = {mount.target: mount.source for mount in layout.mounts}
@@ -119,7 +119,7 @@ def _host_config(host: HostConfig) -> JsonObject:
 
 
 def _links(container: Container) -> list[str] | None:
-    """The links in the default network, as ``/TARGET:/CONTAINER/ALIAS``. Other networks show them in the endpoint."""
+    """Format a container's links as ``/TARGET:/CONTAINER/ALIAS``. Only the default bridge network lists them here."""
     if container.host["NetworkMode"] != "bridge":
         return None
     links = []
@@ -130,7 +130,7 @@ def _links(container: Container) -> list[str] | None:
 
 
 def _omit_empty(struct: Mapping[str, object]) -> JsonObject:
-    """Go's ``omitempty`` on all fields of a struct and of the structs in it. A pointer to an empty struct stays."""
+    """Recursively remove empty fields, like Go's ``omitempty``. Nested structs are kept even if they are empty."""
     fields: JsonObject = {}
     for name, value in struct.items():
         if isinstance(value, dict) and name not in ("Labels", "Options"):  # these are maps
@@ -145,7 +145,7 @@ def _is_set(value: object) -> bool:
 
 
 def to_list_entry(container: Container, network: NetworkSettings) -> ListEntry:
-    """Return the entry for ``docker ps``. ``network`` is the NetworkSettings."""
+    """Build the ``docker ps`` entry for a container."""
     ports: list[Port] = []
     for text, bindings in (network.get("Ports") or {}).items():
         number, protocol = parse_port(text)
@@ -173,12 +173,12 @@ def to_list_entry(container: Container, network: NetworkSettings) -> ListEntry:
 
 
 def status_of(container: Container) -> str:
-    """One of STATES."""
+    """Return the container state that clients see, such as "running" or "removing"."""
     return "removing" if container.is_removing and not container.is_running else container.state.status
 
 
 def status_text(container: Container) -> str:
-    """``Up 5 minutes (healthy)``, ``Exited (0) 2 hours ago``, ``Created``."""
+    """Return the STATUS column of ``docker ps``, such as ``Up 5 minutes (healthy)``."""
     state = container.state
     if container.is_running:
         if container.is_paused:
@@ -218,14 +218,14 @@ def _mount_point(mount: Mount) -> JsonObject:
 
 
 def timestamp(time_ns: int) -> str:
-    """RFC 3339 in UTC with nanoseconds; Go's zero time for 0."""
+    """Format Unix nanoseconds as RFC 3339 in UTC. As in Docker, 0 becomes ``0001-01-01T00:00:00Z``."""
     seconds, nanoseconds = divmod(time_ns, 10**9)
     text = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09d}Z"
     return text if time_ns else "0001-01-01T00:00:00Z"
 
 
 def check_filters(filters: Filters) -> None:
-    """Raises BadRequest for a value that no container can have."""
+    """Raise BadRequest if a ``status``, ``health`` or ``exited`` filter has an invalid value."""
     for name, known in (("status", STATES), ("health", ("starting", "healthy", "unhealthy", "none"))):
         for value in set(filters.get(name)) - set(known):
             raise BadRequest(f"invalid filter '{name}={value}': must be one of {', '.join(known)}")

@@ -23,7 +23,7 @@ from knarr.linux.netlink import Netlink
 
 
 class Bridges:
-    """The bridges that are set up, by the id of their network. ``cluster``: the ranges of pods and services."""
+    """Manages the Linux bridges of user-defined networks. ``cluster`` lists the pod and service CIDRs."""
 
     def __init__(self, directory: Path, cluster: list[str]) -> None:
         self._directory = directory
@@ -45,9 +45,9 @@ class Bridges:
         return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
     def place(self, network: Network, others: Iterable[Network]) -> None:
-        """Validate the subnets of a network without a bridge, and allocate automatic ones that are missing or in use.
+        """Check a network's explicit subnets for conflicts, and allocate its automatic subnets.
 
-        Call it inside :func:`allocation_lock`. Raises EngineError.
+        The bridge must not exist yet, and the caller must hold :func:`allocation_lock`. Raises EngineError.
         """
         others = [other for other in others if other is not network]
         if _exists(network.bridge) or any(other.bridge == network.bridge for other in others):
@@ -75,7 +75,7 @@ class Bridges:
         network.pools = [pools[version] for version in sorted(pools)]
 
     async def set_up(self, network: Network) -> BridgeNetwork:
-        """Create or adopt the bridge, and keep repairing it. Raises NetworkError, OSError."""
+        """Create or adopt a network's bridge, and monitor it for changes to repair. Raises NetworkError, OSError."""
         directory = self._directory / network.bridge
         directory.mkdir(parents=True, exist_ok=True)
         bridge = BridgeNetwork(

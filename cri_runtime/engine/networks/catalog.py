@@ -60,11 +60,11 @@ class Catalog:
         set_up_at = Path(config["root"]).stat().st_mtime_ns  # these networks exist since the runtime was set up
         self._by_name = {name: replace(predefined(name), created_at=set_up_at) for name in PREDEFINED}
         self.unreadable: list[str] = []
-        """The files of damaged records."""
+        """The paths of network records that could not be loaded."""
         self._lock = asyncio.Lock()  # held while a bridge is created or removed
 
     async def load(self) -> None:
-        """Read the records, and remove the bridges that have none. Raises UnsupportedVersion."""
+        """Load the stored networks, and remove bridges that belong to no network. Raises UnsupportedVersion."""
         for temporary in self._directory.glob(f"*{TEMP_SUFFIX}"):
             temporary.unlink(missing_ok=True)
         for path in self._directory.glob("*.json"):

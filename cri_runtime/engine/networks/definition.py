@@ -20,7 +20,7 @@ NONE = "none"
 PREDEFINED = {BRIDGE: "bridge", CLUSTER: "bridge", HOST: "host", NONE: "null"}
 """The networks that always exist, and their drivers."""
 POD_NETWORKS = (BRIDGE, CLUSTER)
-"""Both are the runtime's pod network. The second also resolves the names of containers and of cluster services."""
+"""The Docker network names that refer to the pod network. The "knarr" network adds DNS for containers and Services."""
 
 NAME = "com.docker.network.bridge.name"
 MTU = "com.docker.network.driver.mtu"
@@ -34,7 +34,7 @@ RESTRICTIONS = {
     **dict.fromkeys(_GATEWAY_MODES, ("nat", "nat-unprotected")),
     "com.docker.network.bridge.inhibit_ipv4": ("0", "f", "false"),
 }
-"""Unimplemented driver options that can restrict access, each with the values that do not restrict it."""
+"""Maps unsupported driver options that can restrict access to the values that are safe to ignore."""
 BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 SWARM_ONLY = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
@@ -43,7 +43,7 @@ SWARM_ONLY = (
 
 
 class Pool(TypedDict, total=False):
-    """An IPAMConfig without its empty fields. A stored one has at least Subnet and Gateway."""
+    """A network's address pool. After the network is created, Subnet and Gateway are always set."""
 
     Subnet: str
     IPRange: str
@@ -61,7 +61,7 @@ class Network:
     pools: list[Pool] = field(default_factory=list)
     """The IPv4 subnet, optionally followed by an IPv6 subnet."""
     automatic: list[int] = field(default_factory=list)
-    """The IP versions whose subnet the engine chooses. It may choose again while no container uses the network."""
+    """The IP versions (4 or 6) for which the engine picks the subnet. The subnet of an unused network may change."""
     is_internal: bool = False
     is_attachable: bool = False
     options: dict[str, str] = field(default_factory=dict)
@@ -70,22 +70,22 @@ class Network:
 
     @property
     def is_predefined(self) -> bool:
-        """Whether it always exists."""
+        """Whether this is a built-in network, such as "bridge" or "host"."""
         return self.name in PREDEFINED
 
     @property
     def driver(self) -> str:
-        """Docker's name for its kind."""
+        """The name of the Docker network driver."""
         return PREDEFINED.get(self.name, "bridge")
 
     @property
     def bridge(self) -> str:
-        """The name of its device."""
+        """The name of the network's Linux bridge device."""
         return self.options.get(NAME) or f"br-{self.id[:12]}"
 
     @property
     def mtu(self) -> int:
-        """The MTU of its devices; 0 means the MTU of the host's default route."""
+        """The network's MTU, or 0 to use the MTU of the host's default route."""
         return int(self.options.get(MTU, 0))
 
     @property
@@ -95,7 +95,7 @@ class Network:
 
     @property
     def kernel(self) -> UserNetwork:
-        """The configuration of its bridge."""
+        """The subnets and firewall settings for the network's bridge."""
         subnets = (
             Subnet(pool["Subnet"], pool["Gateway"], pool.get("IPRange", ""), tuple(_auxiliary(pool)))
             for pool in self.pools
@@ -107,7 +107,7 @@ class Network:
 
 
 def predefined(name: str) -> Network:
-    """One of PREDEFINED, without its subnet."""
+    """Return the built-in network with the given name. Its subnet is not filled in."""
     return Network(hashlib.sha256(name.encode()).hexdigest(), name)
 
 
@@ -143,7 +143,7 @@ def from_request(request: NetworkCreate, id: str, now_ns: int) -> Network:
 
 
 def unsupported_settings(request: NetworkCreate) -> Iterator[str]:
-    """The settings of a valid request that have no effect, named for a warning."""
+    """Yield a description of each network setting that the engine ignores, for use in warnings."""
     for name, value in (request["Options"] or {}).items():
         if name not in OPTIONS and not (name in _GATEWAY_MODES and value == "nat"):
             yield f"The option {name}"
@@ -182,7 +182,7 @@ def _check_kind(request: NetworkCreate) -> None:
 
 
 def _is_valid_option(name: str, value: str) -> bool:
-    """As in Docker, an unknown option is stored with any value."""
+    """Return whether a driver option has a valid value. As in Docker, unknown options accept any value."""
     if name == NAME:
         return re.fullmatch(r"(\w[\w.-]{0,14})?", value, re.ASCII) is not None
     if name == MTU:
@@ -193,7 +193,7 @@ def _is_valid_option(name: str, value: str) -> bool:
 
 
 def try_parse(parse: Callable[..., Any], text: str, **options: bool) -> Any:
-    """The result of ``ip_address`` or ``ip_network``; None if the text is invalid."""
+    """Parse ``text`` with ``ip_address`` or ``ip_network``, and return None if it is invalid."""
     try:
         return None if "%" in text else parse(text, **options)
     except ValueError:
@@ -226,7 +226,7 @@ def _auxiliary(pool: Pool) -> list[str]:
 
 
 def with_gateway(pool: Pool) -> Pool:
-    """The pool with a gateway: by default its first address that is not reserved."""
+    """Return the pool with its gateway set, defaulting to the subnet's first unreserved address."""
     subnet = ip_network(pool["Subnet"])
     reserved = set(map(ip_address, _auxiliary(pool)))
     first = next((address for address in subnet.hosts() if address not in reserved), subnet[1])

@@ -32,7 +32,7 @@ ZONE = "cluster.local"
 
 @dataclass(frozen=True)
 class Host:
-    """A running container in one network. The first of its ``names`` is the container's."""
+    """The DNS names and IP addresses of a container on one network. The container's own name comes first."""
 
     names: Sequence[str]
     ips: Sequence[str]
@@ -44,19 +44,22 @@ class View:
 
     networks: Mapping[str, Callable[[], Iterable[Host]]]
     servers: Sequence[str] = ()
-    """The servers from ``--dns``, which are queried from the container's namespace. If empty, the host's are used."""
+    """The DNS servers given with ``--dns``. If empty, the host's DNS servers are used."""
     is_internal: bool = False
-    """Whether all its networks are internal, so that its queries must not leave through the host."""
+    """Whether the container is only on internal networks, in which case the host must not forward its queries."""
     cluster_dns: str = ""
-    """The address of the cluster DNS, if the container uses the cluster's names."""
+    """The address of the cluster's DNS server, or an empty string if the container cannot look up Services."""
     host_address: str = ""
     """The address of the host, if the container can reach it."""
     localhost_dns: str = ""
-    """The address of the cluster DNS for the names below .localhost, such as those of ``ctl dev``."""
+    """The address of the DNS server for ``*.localhost`` names, which ``ctl dev`` uses."""
 
 
 def find(name: str, kind: int, view: View) -> server.LookupResult | None:
-    """Resolve ``NAME``, ``NAME.NETWORK`` or a reverse name in the first network that has it, else the host. Pure."""
+    """Answer a DNS query for a container or for the host, or return None if the name is unknown.
+
+    Containers are found by ``NAME``, ``NAME.NETWORK`` or reverse lookup. The first network with a match wins.
+    """
     for network, members in view.networks.items():
         if name.endswith(".arpa"):
             for member in members():
@@ -73,10 +76,9 @@ def find(name: str, kind: int, view: View) -> server.LookupResult | None:
 
 
 def to_cluster_name(name: str) -> str:
-    """Qualify ``name`` as a pod in the default namespace would; empty if it cannot be a cluster name. Pure.
+    """Expand a name such as ``web`` to ``web.default.svc.cluster.local``. Return "" for non-cluster names.
 
-    The server qualifies names itself, because search domains in resolv.conf would give services precedence over
-    containers with the same name.
+    Search domains in resolv.conf are not used for this, because Services would then shadow containers of the same name.
     """
     if name.endswith((f".{ZONE}", ".arpa")):
         return name
@@ -86,7 +88,8 @@ def to_cluster_name(name: str) -> str:
 
 
 def _is_for_local_cluster(query: bytes, cluster_dns: str) -> bool:
-    """Whether a query is for a name below .localhost, and the cluster runs: only then is its address local."""
+    """Return whether the query is for a ``*.localhost`` name and the local cluster is running."""
+    # The address of the cluster DNS is local only while the cluster runs.
     return b"\x09localhost\x00" in query.lower() and source_address(cluster_dns) == cluster_dns
 
 
@@ -107,7 +110,7 @@ class _NamespaceUpstream(Upstream):
 
 
 class _Forwarder(Upstream):
-    """Forwards possible cluster names to the cluster DNS first, then queries the container's or the host's servers."""
+    """Forwards DNS queries to upstream servers, trying the cluster's DNS first for names that may be Services."""
 
     def __init__(self, netns: Path, view: Callable[[], View]) -> None:
         super().__init__(resolver.NODE)
@@ -128,7 +131,7 @@ class _Forwarder(Upstream):
         return await super().resolve(query, tcp)
 
     async def _query_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
-        """Return the cluster's response under the queried name; empty if it is not a cluster name."""
+        """Look up a possibly unqualified name in the cluster's DNS. Return empty bytes if it is not a cluster name."""
         question = query.q
         name = str(query.q.qname).rstrip(".").lower()
         if not (full := to_cluster_name(name)):
@@ -168,7 +171,7 @@ async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
 
 
 def _redirection() -> list[Request]:
-    """``ip daddr 127.0.0.11 udp dport 53 dnat to :61053``, and the same for TCP."""
+    """Build the nftables rules that redirect DNS traffic for 127.0.0.11:53 to the engine's listening port."""
     address = nft.ipv4(DNS_ADDRESS)
     matches = [*nft.match_ipv4(), *nft.match_network("destination", address, b"\xff" * 4), *nft.match_ports(PORT, PORT)]
     redirect = [nft.load(address, nft.R0), nft.load(nft.port(DNS_LISTEN_PORT), nft.R1), nft.dnat(nft.R0, nft.R1)]

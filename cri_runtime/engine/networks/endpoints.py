@@ -31,7 +31,7 @@ IS_SHARED = (
 
 
 def normalize(container: Container) -> dict[str, Endpoint]:
-    """Normalize a container's endpoints, with the network mode's first. Raises BadRequest."""
+    """Return a container's endpoints with defaults applied and the primary network first. Raises BadRequest."""
     if container.joined or container.config["NetworkDisabled"]:
         return {}
     requested = {BRIDGE if name == "default" else name: endpoint for name, endpoint in container.endpoints.items()}
@@ -53,7 +53,7 @@ def check_combination(names: Sequence[str]) -> None:
 
 
 def check_settings(container: Container) -> None:
-    """Raises BadRequest for names and addresses that are invalid, or that the network mode rules out."""
+    """Raise BadRequest if a container's network settings are invalid or conflict with its network mode."""
     config = container.config
     host = container.host
     _check_lines(config, host)
@@ -99,13 +99,13 @@ def _check_lines(config: Config, host: HostConfig) -> None:
 
 
 def check(endpoint: Endpoint, network: Network | None) -> None:
-    """Raises BadRequest if the endpoint is invalid or does not fit ``network``, which is None if it does not exist."""
+    """Raise BadRequest if an endpoint's settings are invalid, or incompatible with ``network`` (when given)."""
     if errors := [*_endpoint_errors(endpoint), *(_network_errors(endpoint, network) if network else ())]:
         raise BadRequest(f"invalid endpoint settings:\n{join_errors(errors)}")
 
 
 def unsupported_options(endpoint: Endpoint) -> list[str]:
-    """The driver options of an endpoint that have no effect, named for a warning."""
+    """Return a description of each endpoint driver option that the engine ignores, for use in warnings."""
     return [f"The endpoint option {name}" for name in endpoint["DriverOpts"] or () if name not in (IFNAME, SYSCTLS)]
 
 
@@ -156,7 +156,7 @@ def static_addresses(endpoint: Endpoint) -> list[Address]:
 
 
 def sysctls(endpoint: Endpoint) -> list[str]:
-    """The settings of the endpoint's device, each in the form SYSCTL."""
+    """Return the sysctls for the endpoint's interface, such as ``net.ipv4.conf.IFNAME.forwarding=1``."""
     return [text.strip() for text in (endpoint["DriverOpts"] or {}).get(SYSCTLS, "").split(",") if text]
 
 
@@ -167,7 +167,7 @@ def extra_hosts(container: Container) -> list[tuple[str, str]]:
 
 
 def links(texts: Sequence[str] | None) -> list[tuple[str, str]]:
-    """The container and the alias of each ``NAME[:ALIAS]``, or ``/NAME:/OWNER/ALIAS`` as inspect shows it."""
+    """Parse links of the form ``NAME[:ALIAS]`` or ``/NAME:/OWNER/ALIAS`` into (container, alias) pairs."""
     pairs = (text.partition(":") for text in texts or ())
     return [(name.lstrip("/"), (alias or name).rpartition("/")[2]) for name, _, alias in pairs]
 
@@ -179,7 +179,7 @@ def dns_names(container: Container, endpoint: Endpoint) -> list[str]:
 
 
 def id_of(sandbox_id: str, network: Network) -> str:
-    """The id of an endpoint. It names the endpoint's device and owns its addresses."""
+    """Derive an endpoint's ID, which is used to name its interface and to track its IP addresses."""
     return hashlib.sha256(f"{sandbox_id} {network.id}".encode()).hexdigest()
 
 
@@ -213,7 +213,7 @@ def endpoint_settings(
 def network_settings(
     endpoints: dict[str, EndpointSettings], exposed: list[Port], ports: list[Port], key: str
 ) -> NetworkSettings:
-    """Docker's NetworkSettings. ``endpoints`` come from :func:`endpoint_settings`; ``key`` is the namespace's path."""
+    """Build the NetworkSettings for ``docker inspect``. ``key`` is the path of the network namespace."""
     bindings: dict[str, list[PortBinding]] = {}
     for port in ports:
         binding: PortBinding = {"HostIp": port.host_ip or "0.0.0.0", "HostPort": str(port.host_port)}
