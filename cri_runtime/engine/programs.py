@@ -12,7 +12,10 @@ SYSTEM_PATH = ("/usr/sbin", "/usr/bin", "/sbin", "/bin")
 
 
 async def find_program(runtime: Runtime, container: Container, command: str) -> str:
-    """The name of the file to which a command's links lead; empty if there is none. Raises CallFailed, OSError."""
+    """Find a command in a container's files, and return its file name after resolving symlinks.
+
+    Return an empty string if the command is not found. Raises CallFailed, OSError.
+    """
     layout = await runtime.layout(container.cri_id)
     layers = [Path(layer) for layer in (layout.upper_dir, *layout.lower_dirs)]
     variables = dict(entry.partition("=")[::2] for entry in container.config["Env"] or ())

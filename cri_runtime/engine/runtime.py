@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 
 class Process(NamedTuple):
-    """The first process of a container. ``pid`` is 0 unless it is running."""
+    """The main process of a container. ``pid`` is 0 if the container is not running."""
 
     pid: int = 0
     cgroup: str = ""
 
 
 class Runtime:
-    """The node's runtime, with the extensions of ``pods.proto`` and ``cri_runtime/pod/extensions.py``."""
+    """A gRPC client for the node's container runtime, covering both CRI and knarr's extensions."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -70,7 +70,7 @@ class Runtime:
 
     @property
     def started_at(self) -> int:
-        """When the runtime's daemon started, in nanoseconds; 0 if it is too old to report that."""
+        """The runtime's start time in Unix nanoseconds, or 0 if the runtime's version does not report it."""
         return int(self.config.get("started_at", 0))
 
     async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, Process]:
@@ -90,7 +90,7 @@ class Runtime:
         return layout
 
     async def find_layout(self, cri_id: str) -> pods_pb2.ContainerLayout | None:
-        """Like :meth:`layout`, but None if the runtime has no such container or has lost its layout."""
+        """Return a container's layers and mounts, or None if the container or its spec is missing."""
         try:
             return await self.layout(cri_id)
         except CallFailed as err:
@@ -104,7 +104,7 @@ class Runtime:
         return IdSwap(layout.swapped_uid, layout.swapped_gid) if layout else NO_SWAP
 
     async def id_warnings(self, cri_id: str) -> list[str]:
-        """The runtime's warnings about keep-id and the volumes of a CRI container. Raises CallFailed."""
+        """Return the runtime's warnings about the user ID mapping of a container's volumes. Raises CallFailed."""
         response = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
         warnings: list[str] = json.loads(response.info.get(id_sharing.WARNINGS, "[]"))
         return warnings
@@ -117,7 +117,7 @@ class Runtime:
         await self.pods.MoveWritableLayer(request)
 
     def start_failure(self, err: Exception) -> pods_pb2.StartFailure:
-        """Why a container or a command could not start, from the error of that operation."""
+        """Extract the structured cause from the error of a failed container start or exec."""
         if not isinstance(err, CallFailed):
             return pods_pb2.StartFailure()
         if self._is_legacy:
@@ -136,10 +136,10 @@ def runtime_paths(layout: pods_pb2.ContainerLayout, container: Container) -> lis
 
 
 class Stub:
-    """The rpcs of a service, as ``await stub.Method(request)``, or ``async for`` with a stream of responses.
+    """An async gRPC stub whose methods raise CallFailed on errors.
 
-    An rpc with a stream of requests takes an async iterable. The options are ``metadata`` and ``timeout``. Every rpc
-    raises CallFailed.
+    Use ``await stub.Method(request)``, or ``async for`` with streaming responses. Client-streaming methods take an
+    async iterable. All methods accept ``metadata`` and ``timeout``.
     """
 
     def __init__(self, endpoint: str, channel: Channel, service: ServiceDescriptor) -> None:

@@ -87,7 +87,7 @@ async def _listen(
 
 
 async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext | None) -> None:
-    """Report to clients why the engine cannot serve, until none is left. The next client starts a new engine."""
+    """Answer every request with the error ``reason``, and return once there are no more clients."""
     log.error("cannot serve", extra={"cause": reason})
     async with AsyncExitStack() as stack:
         server = await _listen(stack, unavailable_application(reason), sockets, tls)
@@ -99,10 +99,9 @@ async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext
 
 
 def _drain_activations() -> None:
-    """Discard the runtime's activation requests (``pod/engine_activation.py``), which would otherwise start another
-    engine.
+    """Discard the wake-up messages that the runtime writes to stdin when containers exit.
 
-    The runtime's events carry the same information.
+    Unread messages would make the runtime start the engine again. The engine learns of the exits from CRI events.
     """
     if not os.isatty(0) and not os.get_blocking(0):
         with suppress(OSError):

@@ -29,7 +29,7 @@ def listen(path: Path) -> socket.socket:
 
 
 def listen_tcp(address: str) -> socket.socket:
-    """A socket at ``HOST:PORT``. Raises OSError."""
+    """Listen on the TCP address ``HOST:PORT``. Raises OSError."""
     host, _, port = address.rpartition(":")
     family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
     return socket.create_server((host.strip("[]"), int(port)), family=family, backlog=BACKLOG)

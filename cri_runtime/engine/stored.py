@@ -13,13 +13,13 @@ from knarr.cri_runtime.engine.errors import EngineError
 from knarr.storage.stored_records import NewerFormat, check_version
 
 VERSION = 1
-"""Also the version of records without the field, which earlier releases wrote."""
+"""The current version of the record format. Older records without a version field count as version 1."""
 DAMAGED = (ValueError, KeyError, TypeError, AttributeError)
 """The exceptions that reading a damaged record can raise."""
 
 
 class UnsupportedVersion(EngineError):
-    """A later release has written a record in a format that this one cannot read."""
+    """A record was written by a newer release, in a format that this release cannot read."""
 
 
 def encode(record: Mapping[str, Any]) -> str:
@@ -28,7 +28,10 @@ def encode(record: Mapping[str, Any]) -> str:
 
 
 def decode(text: str | bytes, source: object) -> dict[str, Any]:
-    """The record in ``text``, without its version. Raises UnsupportedVersion, which names ``source``, and DAMAGED."""
+    """Parse a JSON record, and check and remove its version field.
+
+    Raises UnsupportedVersion (mentioning ``source``), or one of the ``DAMAGED`` exceptions if the record is malformed.
+    """
     record: dict[str, Any] = json.loads(text)
     try:
         check_version(record, VERSION, source)

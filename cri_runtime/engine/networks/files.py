@@ -13,14 +13,14 @@ from knarr.linux import resolver
 from knarr.protos.cri import runtime_pb2 as cri
 
 NAMES = ("hosts", "resolv.conf")
-"""The files in /etc. The container's copies are stored in its directory."""
+"""The files in a container's /etc that the engine generates."""
 DNS_ADDRESS = "127.0.0.11"
 DNS_LISTEN_PORT = 61053
 """The port to which queries are redirected. It is above the ephemeral port range."""
 
 
 def hosts(container: Container, base: str, ips: Iterable[str], extra: Iterable[tuple[str, str]]) -> str:
-    """Pure: ``base``, a line for each name and address in ``extra``, and the container's own name for its ``ips``."""
+    """Render /etc/hosts from ``base``, the ``extra`` (name, address) pairs, and the container's own addresses."""
     name = container.config["Hostname"]
     domain = container.config["Domainname"]
     full = f"{name}.{domain}" if domain else name
@@ -30,7 +30,10 @@ def hosts(container: Container, base: str, ips: Iterable[str], extra: Iterable[t
 
 
 def resolv_conf(host: HostConfig, node: str, has_names: bool) -> str:
-    """Pure: the ``node``'s resolv.conf with the ``--dns*`` options applied. ``has_names``: the engine serves DNS."""
+    """Render a container's resolv.conf from the node's resolv.conf and the ``--dns*`` options.
+
+    If ``has_names`` is true, the result points to the engine's embedded DNS server.
+    """
     if not (has_names or host["Dns"] or host["DnsSearch"] or host["DnsOptions"]):
         return node
     servers = [DNS_ADDRESS] if has_names else host["Dns"] or resolver.servers(node)
@@ -42,9 +45,9 @@ def resolv_conf(host: HostConfig, node: str, has_names: bool) -> str:
 
 
 def update(path: Path, before: str | None, after: str) -> None:
-    """Write ``after``, preserving the changes that the container has made to ``before``. Raises OSError.
+    """Change a file's content from ``before`` to ``after``, keeping any edits that the container has made.
 
-    The file is mounted, so it is written in place.
+    The file is written in place because it is bind-mounted. Raises OSError.
     """
     if before == after:
         return
@@ -58,7 +61,7 @@ def update(path: Path, before: str | None, after: str) -> None:
 
 
 def link_variables(owner: Container, alias: str, target: Container, ip: str) -> Sequence[str]:
-    """Pure: the environment that describes a linked container, as ``NAME=VALUE``."""
+    """Return the ``NAME=VALUE`` environment variables that ``--link`` sets for a linked container."""
     prefix = alias.upper().replace("-", "_")
     variables = {"NAME": f"/{owner.name}/{alias}"}
     for port in sorted(exposed(target.config["ExposedPorts"]), key=lambda port: port.protocol != "tcp"):

@@ -43,15 +43,18 @@ def _chains() -> dict[str, list[Rule]]:
 
 
 def can_read_rules(container: Container) -> bool:
-    """Whether the container has the capability that iptables needs. Pure."""
+    """Return whether the container has NET_ADMIN, which iptables requires."""
     added = {name.upper().removeprefix("CAP_") for name in container.host["CapAdd"] or ()}
     return container.host["Privileged"] or not added.isdisjoint(("NET_ADMIN", "ALL"))
 
 
 def add_dns_rules(container: Container, netns: Path, program: str) -> None:
-    """Add the rules, unless they exist. ``program`` is the file that its ``iptables`` links to. Raises OSError."""
+    """Add Docker's iptables rules for DNS to a network namespace, if they are missing. Raises OSError.
+
+    ``program`` is the name of the executable that the container's ``iptables`` symlink resolves to.
+    """
     writers = [xtables.add_nftables_rules]
-    # Only if necessary: programs that can use both variants take a legacy table as a request to use that one.
+    # Add legacy rules only if needed, because programs that support both backends choose legacy if it has a table.
     if program in LEGACY_PROGRAMS:
         writers.append(xtables.add_legacy_rules)
     with netns.open("rb") as namespace, entered(namespace.fileno()):

@@ -40,13 +40,13 @@ class Member:
         self._catalog = catalog
         self._runtime = runtime
         self.networks: list[Network] = []
-        """Its networks, including those that it is joining or leaving. None of them may be removed."""
+        """The container's networks, including networks that it is joining or leaving."""
         self.dns: AsyncExitStack | None = None
-        """Its DNS server, which runs until the container exits because programs may have cached resolv.conf."""
+        """The container's embedded DNS server. It runs until the container exits, as programs may cache resolv.conf."""
         self.is_announced = False
-        """Whether its connect events have been published."""
+        """Whether the network "connect" events for the container have been published."""
         self.files: dict[str, str] = {}
-        """What the engine has last written to the files of ``files.NAMES``."""
+        """The content that the engine last generated for the container's hosts and resolv.conf files, by file name."""
         self._sandbox_id = container.sandbox_id
         self._pod_ips = list(pod_ips)
         self._ips: dict[str, list[str]] = {}  # by the ID of a user-defined network
@@ -54,15 +54,15 @@ class Member:
         self._routed: dict[int, tuple[Network, str]] = {}
 
     def ips(self, network: Network) -> list[str]:
-        """Its addresses in a network: the IPv4 address, optionally followed by an IPv6 address."""
+        """Return the container's IP addresses on a network, with IPv4 first."""
         return self._pod_ips if network.name in POD_NETWORKS else self._ips.get(network.id, [])
 
     def owner(self, network: Network) -> str:
-        """The ID under which it is attached to the network's bridge."""
+        """Return the ID under which the container is attached to a network's bridge."""
         return self._sandbox_id if network.name in POD_NETWORKS else endpoints.id_of(self._sandbox_id, network)
 
     def adopt(self, networks: list[Network]) -> None:
-        """Take over the connections of a previous engine. The bridges must be set up."""
+        """Recover the container's network state after an engine restart. The bridges must already be set up."""
         self.networks = networks
         for network in networks:
             if (bridge := self._catalog.bridges.get(network)) and (ips := bridge.addresses_of(self.owner(network))):
@@ -83,13 +83,13 @@ class Member:
 
     @property
     def gateway(self) -> Network | None:
-        """The network of its default route and its published ports."""
+        """The network that carries the container's default route and published ports."""
         return next(iter(self.gateways), None)
 
     async def move_to(self, desired: list[Network]) -> None:
-        """Join and leave networks until it is in exactly ``desired``, and set its routes.
+        """Connect the container to exactly the ``desired`` networks, and update its routes.
 
-        Raises EngineError, CallFailed, OSError. After an error, another call converges.
+        It is safe to retry after an error. Raises EngineError, CallFailed, OSError.
         """
         new = [network for network in desired if network not in self.networks]
         had_pods = bool(self._pod_ips)
@@ -134,7 +134,10 @@ class Member:
         self._ips[network.id] = joined.ips
 
     async def leave(self, network: Network) -> bool:
-        """Release its addresses and ports in a user-defined network; return whether it had any. Raises EngineError."""
+        """Release the container's addresses and ports on a user-defined network.
+
+        Return whether the container had an address there. Raises EngineError.
+        """
         if bridge := self._catalog.bridges.get(network):
             with translate_network_errors():
                 await bridge.detach(self.owner(network))
@@ -164,7 +167,8 @@ class Member:
         return {ip_address(gateway).version: (network, gateway) for network, gateway in pools}
 
     def _route(self, netns: Path, replaces: bool = True) -> None:
-        """Set the default routes. Cluster traffic keeps using the pod network, whose packets must fit into a tunnel."""
+        """Set the container's default routes, while keeping cluster traffic on the pod network."""
+        # Packets on the pod network must leave room for the tunnel's headers.
         mtu = uplink_mtu() - TUNNEL_BYTES
         self._routed = self._default_routes()
         routes = [
@@ -180,7 +184,7 @@ class Member:
                 kernel.request(*routes)
 
     async def publish(self, ports: Sequence[Port]) -> None:
-        """Forward ``ports`` to its address in the gateway network. Raises EngineError, CallFailed."""
+        """Forward the given host ports to the container. Raises EngineError, CallFailed."""
         if self.netns is None:
             return
         previous, self._publisher = self._publisher, self.gateway
@@ -198,6 +202,6 @@ class Member:
 
 
 def _delete(owner: str) -> None:
-    """Delete a device immediately. The bridge would delete it later, possibly after the client has checked."""
+    """Delete an endpoint's network interface right away, so that it is gone when the API request returns."""
     with Netlink() as kernel:
         kernel.request(links.delete_link(device_of(owner), GONE))

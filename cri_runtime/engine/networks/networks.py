@@ -51,7 +51,10 @@ log = logging.getLogger(__name__)
 
 
 class Networks:
-    """The caller holds the lock of the container that it passes. All raise EngineError, CallFailed, OSError."""
+    """Connects containers to networks, and manages their published ports and DNS.
+
+    Callers must hold the lock of any container that they pass. Methods raise EngineError, CallFailed, OSError.
+    """
 
     def __init__(self, runtime: Runtime, state_dir: Path, table: dict[str, Container], events: Events) -> None:
         self._runtime = runtime
@@ -110,7 +113,7 @@ class Networks:
         raise Unsupported(f"{feature} requires the runtime's built-in bridge, but this runtime uses CNI plugins")
 
     def defers_sandbox(self, container: Container) -> bool:
-        """Whether its sandbox depends on other containers or on free ports, and so must be created at start time."""
+        """Return whether the container's sandbox must wait until start, because it needs other containers or ports."""
         has_ports = container.host["PortBindings"] or container.host["PublishAllPorts"]
         return bool(container.joined or self._links(container) or (self._uses_cni and has_ports))
 
@@ -194,7 +197,7 @@ class Networks:
 
     @property
     def is_needed(self) -> bool:
-        """Whether the engine is the DNS server of a container, or listens on one of its ports."""
+        """Whether the engine must keep running to serve DNS or to hold published ports."""
         return self._reserved.is_listening or any(member.dns for member in self._members.values())
 
     async def _member(self, container: Container) -> Member:
@@ -266,7 +269,7 @@ class Networks:
         return matches[0] if len(matches) == 1 else None
 
     def require_running(self, name: str, message: str) -> Container:
-        """Return the container whose namespace another one joins. Raises NotFound, or Conflict with ``message``."""
+        """Look up a running container. Raises NotFound, or Conflict with ``message`` if the container is stopped."""
         if (container := self._find(name)) is None:
             raise NotFound(f"No such container: {name}")
         if not container.is_running:
@@ -279,7 +282,10 @@ class Networks:
         return endpoints.links(container.host["Links"]) if BRIDGE in container.endpoints else []
 
     def _resolve_links(self, container: Container, is_strict: bool = True) -> Iterator[tuple[str, Container, str]]:
-        """Yield the alias, container and address of each link. ``is_strict``: raise if a link has no address."""
+        """Yield (alias, linked container, IP address) for each ``--link``.
+
+        A link that cannot be resolved raises EngineError if ``is_strict`` is true, and is skipped otherwise.
+        """
         for name, alias in self._links(container):
             target = self._find(name)
             member = self._members.get(target.id) if target else None
@@ -338,7 +344,8 @@ class Networks:
         named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
         gateway = client.gateway
-        # The gateway of its own network: that of the pod network is inside the pod range of a nested cluster.
+        # Use the gateway of the container's own network, because the pod network's gateway is inside the pod range of a
+        # nested cluster.
         host_address = host_access.host_address(gateway.pools[0]["Gateway"]) if gateway else ""
         servers = container.host["Dns"] or ()
         localhost_dns = self._runtime.config.get("cluster_dns", "") if gateway and not servers else ""
@@ -354,7 +361,7 @@ class Networks:
         ]
 
     def is_dangling(self, network: Network) -> bool:
-        """Whether it is an existing user-defined network that no container or node is in, joining or leaving."""
+        """Return whether a network is user-defined and is not used by any running container or cluster node."""
         if self.catalog.clusters_in(network):
             return False
         is_used = any(network in member.networks for member in self._members.values())
@@ -372,7 +379,7 @@ class Networks:
         await self.catalog.remove(network)
 
     async def connect(self, container: Container, name: str, endpoint: Endpoint) -> None:
-        """Connect a running or stopped container to a network. For a stopped one, the network need not exist yet."""
+        """Connect a container to a network. If the container is stopped, the network need not exist yet."""
         if container.joined:
             raise BadRequest(endpoints.IS_SHARED)
         try:
@@ -393,7 +400,10 @@ class Networks:
         await self._change(container, container.endpoints | {network.name: endpoint}, network, "connect")
 
     async def disconnect(self, container: Container, name: str, force: bool = False) -> None:
-        """Disconnect a container from a network. If it is stopped, or with ``force``, the network need not exist."""
+        """Disconnect a container from a network.
+
+        The network need not exist if the container is stopped or ``force`` is set.
+        """
         try:
             network = self.catalog.get(name) if name in container.endpoints else self.catalog.find(name)
         except NotFound:
@@ -439,7 +449,7 @@ class Networks:
         container.save_settings()
 
     def settings(self, container: Container) -> NetworkSettings:
-        """The NetworkSettings of inspect."""
+        """Return the container's NetworkSettings for ``docker inspect``."""
         member = self._members.get(container.id)
         settings = {}
         for name, endpoint in container.endpoints.items():
@@ -465,13 +475,15 @@ def _etc_mounts(container: Container) -> dict[str, str]:
 
 
 def _file(member: Member, name: str) -> Path:
-    """The path of one of ``files.NAMES``. A container that an older version started uses the runtime's files."""
+    """Return the host path of a container's hosts or resolv.conf file."""
     path = member.container.directory / name
+    # A container that an older version started uses the runtime's files.
     return path if path.exists() or not member.netns else member.netns.parent / SHARED / name
 
 
 def _had_dns(member: Member) -> bool:
-    """Whether the previous engine was its DNS server. A node of kind has replaced the address in its resolv.conf."""
+    """Return whether the container was using the embedded DNS server before the engine restarted."""
+    # Checking resolv.conf is not enough, because kind nodes replace the address in that file.
     if any(map(endpoints.has_dns, member.networks)):
         return True
     return files.DNS_ADDRESS in resolver.servers(resolver.read(_file(member, "resolv.conf")))

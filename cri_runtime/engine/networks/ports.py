@@ -32,11 +32,11 @@ from knarr.linux.port_holder import find_holder, servers
 ANYWHERE = "0.0.0.0"
 IPV6_LOOPBACK = "::1"
 TRIES = 100
-"""How many times to request a free port from the kernel, which does not know which ports are published."""
+"""The maximum number of attempts to get a random host port, since the kernel may pick an already published port."""
 
 
 def to_host_port(port: Port) -> HostPort:
-    """Convert a port to its entry in the kernel's maps, without the target. Pure."""
+    """Convert a published port to a ``HostPort`` without a destination, for conflict checks."""
     return HostPort(hostports.PROTOCOLS[PROTOCOLS.index(port.protocol)], port.host_port, 0, port.host_ip, "")
 
 
@@ -49,12 +49,12 @@ class PortAllocated(EngineError):
 
 
 def exposed(names: Iterable[str] | None) -> list[Port]:
-    """Parse ports such as ``80`` or ``53/udp``, and sort them. Pure. Raises BadRequest."""
+    """Parse and sort ports such as ``80`` or ``53/udp``. Raises BadRequest."""
     return [Port(number, 0, "", protocol) for number, protocol in sorted(set(map(parse_port, names or ())))]
 
 
 def _numbers(text: str) -> range:
-    """The numbers of ``PORT`` or ``FIRST-LAST``; none for an empty text and for 0."""
+    """Parse ``PORT`` or ``FIRST-LAST`` into a range. An empty string or "0" gives an empty range."""
     match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text or "0")
     if not match or not int(match[1]) <= int(match[2] or match[1]) < 1 << 16:
         raise BadRequest(f'invalid port specification: "{text}"')
@@ -62,9 +62,9 @@ def _numbers(text: str) -> range:
 
 
 def requested_ports(config: Config, host: HostConfig, default_ip: str = "") -> list[tuple[Port, range]]:
-    """The ports that a container publishes, each with its acceptable host ports. An empty range means any port.
+    """Return each port to publish with its range of acceptable host ports. Raises BadRequest.
 
-    Pure. Raises BadRequest.
+    An empty range means that any host port will do.
     """
     requests: list[tuple[Port, range]] = []
     for name, bindings in (host.get("PortBindings") or {}).items():
@@ -94,12 +94,12 @@ def requested_ports(config: Config, host: HostConfig, default_ip: str = "") -> l
 
 
 def nat_ports(ports: Iterable[Port]) -> list[Port]:
-    """The ports whose connections the kernel translates. Pure."""
+    """Return the ports that are published through NAT, which excludes ports bound to ``::1``."""
     return [port for port in ports if port.host_ip != IPV6_LOOPBACK]
 
 
 def shift_warnings(requests: Iterable[tuple[Port, range]], lowest: int) -> list[str]:
-    """A warning if a requested host port is below ``lowest``, which names the first one. Pure."""
+    """Return a warning if a requested host port is below ``lowest`` and will be published on a higher port."""
     if not (number := min((choice[0] for _, choice in requests if choice and choice[0] < lowest), default=0)):
         return []
     return [
@@ -108,9 +108,9 @@ def shift_warnings(requests: Iterable[tuple[Port, range]], lowest: int) -> list[
 
 
 class Reservations:
-    """The sockets of each container's published ports.
+    """Reserves the host ports that containers publish, by holding sockets open on them.
 
-    ``address_of`` returns the current IPv4 address of an owner, and raises OSError if it has none.
+    ``address_of`` maps a container ID to the container's IPv4 address, or raises OSError.
     """
 
     def __init__(self, address_of: Callable[[str], str]) -> None:
@@ -120,13 +120,13 @@ class Reservations:
 
     @property
     def is_listening(self) -> bool:
-        """Whether a port has sockets in this process."""
+        """Whether any host port is currently reserved."""
         return any(self._held.values())
 
     def choose(self, owner: str, requests: list[tuple[Port, range]], lowest: int = 0) -> list[Port]:
-        """Reserve a host port for each request, and shift those below ``lowest``.
+        """Reserve a host port for each request. Ports below ``lowest`` are replaced by unprivileged ports.
 
-        On PortAllocated or EngineError, nothing is reserved.
+        Raises PortAllocated or EngineError, in which case nothing is reserved.
         """
         self.release(owner)
         if not requests:
@@ -161,7 +161,7 @@ class Reservations:
                     held[port] = self._reserve(owner, port)[1]
 
     def holder(self, port: Port) -> str:
-        """The owner of the reservation that collides with ``port``; empty if there is none."""
+        """Return the ID of the container whose published port conflicts with ``port``, or an empty string."""
         owners = (
             owner
             for owner, held in self._held.items()
@@ -175,7 +175,7 @@ class Reservations:
             sockets.close()
 
     def _reserve(self, owner: str, port: Port) -> tuple[Port, ExitStack]:
-        """Open the sockets of a port. The kernel chooses the host port if it is 0. Raises EngineError."""
+        """Bind sockets to a host port, letting the kernel pick the port if ``host_port`` is 0. Raises EngineError."""
         with ExitStack() as sockets:
             if port.host_ip != IPV6_LOOPBACK and not (port.protocol == "sctp" and port.host_port):
                 with _bind_errors(port):
@@ -244,7 +244,7 @@ def _bind(port: Port, sockets: ExitStack) -> int:
 
 
 def _is_lent(protocol: int, number: int) -> bool:
-    """Whether only ``proxy/localhost.py`` has the port. Containers take precedence over it, and share its socket."""
+    """Return whether a port is bound only by knarr's localhost proxy, in which case a container may publish it."""
     if {server.address for server in servers(protocol) if server.port == number} != {"127.0.0.1"}:
         return False
     holder = find_holder(protocol, ANYWHERE, number)

@@ -25,7 +25,7 @@ DRAIN_S = 20.0
 
 
 class Console:
-    """The streams of one run of a container: the current run, or otherwise the next."""
+    """Connects attached clients to a container's stdin, stdout and stderr during its current or next run."""
 
     def __init__(self, runtime: Runtime, container: Container) -> None:
         self._runtime = runtime
@@ -41,7 +41,7 @@ class Console:
     # --- the container's lifecycle
 
     async def before_start(self) -> None:
-        """Open the output for the waiting clients."""
+        """Connect to the container's output before it starts, so that attached clients miss nothing."""
         self._cri_id = self._container.cri_id
         if self._buffers:
             self._open()
@@ -133,11 +133,12 @@ class Console:
             self._feed = asyncio.create_task(self._read(self._opened, self._unused), name="output")
 
     async def _read(self, opened: asyncio.Event, unused: asyncio.Event) -> None:
-        """Copy the output to the buffers. This task always connects, because an unused URL blocks the container."""
+        """Attach to the container, and copy its output to the buffer of each client."""
         request = cri.AttachRequest(container_id=self._cri_id, stdout=True, stderr=not self._tty, tty=self._tty)
         try:
             url = (await self._runtime.cri.Attach(request, metadata=[OPEN_IMMEDIATELY])).url
             opened.set()
+            # Connect even if all clients have left, because an unused attach URL blocks the container.
             async with open_connection(url) as link:
                 await race(self._copy(link.output(), unused), unused.wait())
         except EXPECTED_ERRORS as err:

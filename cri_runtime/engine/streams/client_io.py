@@ -10,7 +10,7 @@ from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.streams.connection import StreamConnection
 
 BACKLOG_BYTES = 256 << 10
-"""The process is blocked while a client lags by more than this."""
+"""The amount of unread output to buffer for a client before applying backpressure to the process."""
 DEFAULT_KEYS = "ctrl-p,ctrl-q"
 
 
@@ -18,7 +18,7 @@ class Client(Protocol):
     """The connection of a client."""
 
     async def read(self) -> bytes:
-        """Return the next input; empty at EOF."""
+        """Read the next chunk of input, or return empty bytes at EOF."""
 
     async def write(self, stream: int, data: bytes) -> None:
         """Send output of STDOUT or STDERR, waiting while the client is slow. Raises ConnectionError."""
@@ -28,7 +28,7 @@ class Client(Protocol):
 
 
 class OutputBuffer:
-    """The output of ``streams`` that one reader has not consumed yet."""
+    """Buffers a process's output for one client, with backpressure."""
 
     def __init__(self, streams: Collection[int]) -> None:
         self._streams = streams
@@ -50,7 +50,7 @@ class OutputBuffer:
                 await self._has_capacity.wait()
 
     def lift_limit(self) -> None:
-        """Never wait for the reader again."""
+        """Remove the buffer's size limit, so that writers no longer block."""
         self._is_limited = False
         self._has_capacity.set()
 
@@ -91,7 +91,7 @@ async def forward_input(client: Client, link: StreamConnection, keys: bytes) -> 
 
 
 def parse_keys(text: str) -> bytes:
-    """Pure: ``ctrl-p,ctrl-q``, which is the default, as the bytes that a terminal sends. Raises BadRequest."""
+    """Convert detach keys such as ``ctrl-p,ctrl-q`` (the default) to terminal input bytes. Raises BadRequest."""
     sequence = b""
     for key in (text or DEFAULT_KEYS).split(","):
         if len(key) == 1:
@@ -106,7 +106,7 @@ def parse_keys(text: str) -> bytes:
 
 
 class DetachKeys:
-    """Detects the detach keys in the input. It holds back bytes that may be a prefix of them. Pure."""
+    """Detects the detach key sequence in terminal input, holding back bytes that may be the start of the sequence."""
 
     def __init__(self, keys: bytes) -> None:
         self._keys = keys

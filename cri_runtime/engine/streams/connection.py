@@ -12,11 +12,11 @@ from knarr.streams.websocket.handshake import UpgradeRefused, connect
 OPEN_IMMEDIATELY = ("knarr-at-once", "true")
 """Metadata that makes knarr's runtime open the streams during the call (``pod/extensions.py``)."""
 KEEP_ALIVE_S = 3600.0
-"""Runtimes close a stream that has been idle for four hours."""
+"""The interval between keep-alive messages. Runtimes close a stream that has been idle for four hours."""
 
 
 class StreamConnection(CommandClient):
-    """The streams of one process. Data sent after the connection closes is dropped; the output reports the close."""
+    """A WebSocket connection to a process's standard streams. Writes to a closed connection are ignored."""
 
     def __init__(self, socket: WebSocket) -> None:
         super().__init__(socket)
