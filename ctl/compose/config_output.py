@@ -17,7 +17,7 @@ _PRINTED_IF_ZERO = (
     *("command", "entrypoint", "attach", "init", "scale", "replicas", "parallelism", "max_attempts", "retries"),
     *("required", "create_host_path", "enable_ipv4", "enable_ipv6", "services"),
 )
-"""The keys for which zero, false or an empty list means something else than a missing value."""
+"""The keys that are printed even when zero, false or empty, because omitting them would change the meaning."""
 _OMITTED_VALUES = {
     "services.volumes.bind.create_host_path": True,
     "services.env_file.required": True,
@@ -30,7 +30,7 @@ _ALWAYS_IN_JSON: dict[str, Data] = {
     "services.develop.watch": {"exec": {"command": None}},
     **{f"services.{kind}": {"command": None} for kind in ("post_start", "pre_start", "pre_stop")},
 }
-"""The fields that JSON has even if they are not set. YAML leaves them out if they have these values."""
+"""The defaults of fields that always appear in JSON output. YAML output omits fields with these values."""
 _DEVICE_REQUESTS = ("services.gpus", "services.deploy.resources.reservations.devices")
 
 
@@ -114,7 +114,7 @@ def printed_template(value: Any) -> Any:
 
 
 def variables_of(template: Data) -> dict[str, Data]:
-    """Describe each variable in the result of ``printed_template``. Raises ValueError if a brace is not closed."""
+    """Describe each variable used in an uninterpolated project. Raises ValueError if a brace is not closed."""
     variables: dict[str, Data] = {}
     for text in _strings(template):
         for name, operator, word in find_variables(text):

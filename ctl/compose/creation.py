@@ -1,4 +1,4 @@
-"""What up, create, scale and run share: their flags, and the steps before containers start."""
+"""The flags and preparation steps shared by ``ctl compose up``, ``create``, ``scale`` and ``run``."""
 
 import os
 from collections.abc import Sequence
@@ -57,7 +57,7 @@ WAITING = cli.options(
 
 @dataclass(frozen=True)
 class Creation:
-    """The values of CREATION. The methods raise CtlError."""
+    """The command-line options that control how containers are created. The methods raise CtlError."""
 
     names: Sequence[str] = ()
     build: bool = False
@@ -82,7 +82,7 @@ class Creation:
 
     @property
     def forcing_flags(self) -> dict[str, bool]:
-        """The flags that recreate unchanged containers."""
+        """Maps each flag that forces containers to be recreated to whether the flag is set."""
         return {
             "--force-recreate": self.force_recreate,
             "--always-recreate-deps": self.always_recreate_deps,
@@ -90,7 +90,7 @@ class Creation:
         }
 
     def select(self, session: Session, sources: set[Path] | None = None) -> Project:
-        """The project with the services to start, scaled."""
+        """Load the project, select the services to start, and apply ``--scale``."""
         whole = session.project(self.names, sources)
         project = whole.choose(self.names, not self.no_deps)
         if not project.services:
@@ -122,7 +122,7 @@ class Creation:
             report_progress(f"Warning: found orphan containers ({names}); --remove-orphans removes them")
 
     def create(self, session: Session, project: Project) -> Up:
-        """Create everything that the project needs, and return the remaining steps."""
+        """Create the project's images, networks, volumes and containers. Return an object that can start them."""
         check_container_names(project)
         self.prepare(session, project)
         steps = Up(session.client, project, self.timeout)

@@ -1,4 +1,4 @@
-"""The ``compose`` group, and what its commands share: the project that its flags select, and the engine."""
+"""Defines the ``ctl compose`` command group, its global flags, and helpers shared by its commands."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ compose = cli.Group(
 
 
 class Session:
-    """The project and the engine that one command uses."""
+    """Gives a Compose command access to its project and to the container engine."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
@@ -114,7 +114,7 @@ class Session:
         return connect(self.context)
 
     def project(self, names: Sequence[str] = (), sources: set[Path] | None = None, **options: Any) -> Project:
-        """Load the project with all active services and those of ``names``. ``options`` are for ``loader.Options``."""
+        """Load the project, also activating the services in ``names``. ``options`` are passed to the loader."""
         from knarr.ctl.projects.compose.loader import Options, load
 
         return load(Options(**self._flags, **options), Path.cwd(), os.environ, self._warn, names, sources)
@@ -126,9 +126,9 @@ class Session:
         return load_uninterpolated(Options(**self._flags, is_for_printing=True), Path.cwd(), os.environ, self._warn)
 
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
-        """The project's name, its files' content, and all its containers. Raises CtlError for unknown ``names``.
+        """Return the project's name, the loaded project, and its containers. Raises CtlError for unknown services.
 
-        As in docker compose, ``-p`` without ``-f`` reads no files and uses only the labels.
+        With ``-p`` but no ``-f``, no files are read and the project is None, as in Docker Compose.
         """
         flags = self.context.of_compose
         project = self.project(names) if flags["files"] or not flags["project_name"] else None
@@ -141,13 +141,16 @@ class Session:
         return name, project, containers
 
     def replicas(self, names: Sequence[str] = ()) -> tuple[Project | None, list[Container]]:
-        """The containers of ``names`` or of all services, without orphans, inactive services and those of ``run``."""
+        """Return the project and the containers of the named services, or of all services by default.
+
+        Orphans, one-off containers and the containers of inactive services are excluded.
+        """
         _, project, containers = self.existing(names)
         containers = of_services(containers, names)
         return project, [c for c in containers if not c.is_one_off and (not project or c.service in project.services)]
 
     def running(self, service: str, index: int) -> Container:
-        """The running container of a service with the number ``index``, or its first one. Raises CtlError."""
+        """Return a service's running replica number ``index``, or the first replica if it is 0. Raises CtlError."""
         for container in self.replicas([service])[1]:
             if container.is_up and index in (0, container.number):
                 return container
@@ -155,7 +158,7 @@ class Session:
 
 
 def of_services(containers: Sequence[Container], names: Sequence[str]) -> list[Container]:
-    """The containers of the services ``names``, or all if there are no names."""
+    """Filter containers by service name. If ``names`` is empty, return all containers."""
     return [container for container in containers if not names or container.service in names]
 
 
@@ -165,7 +168,7 @@ def print_lines(lines: Iterable[str]) -> None:
 
 
 def compose_command(name: str, **attributes: Any) -> Callable[[Callable[..., int | None]], cli.Command]:
-    """Register ``def f(session, ...)`` as a command. Its result is the exit code."""
+    """Return a decorator that turns ``f(session, ...)`` into a command. The function returns the exit code."""
 
     def decorate(function: Callable[..., int | None]) -> cli.Command:
         def run(context: Context, /, **values: object) -> int | None:

@@ -88,7 +88,7 @@ def pull(
 
 
 def _needs_pull(session: Session, image: str, policy: str) -> bool:
-    """As in Docker Compose, the tag ``latest`` is pulled again even with the policy ``missing``."""
+    """Return whether a pull policy requires a pull. As in Compose, ``missing`` still pulls the ``latest`` tag."""
     if policy == "missing":
         return transfers.with_default_tag(image).endswith(":latest") or not find(session.client.inspect_image, image)
     return policy not in ("never", "build")

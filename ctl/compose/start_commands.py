@@ -29,7 +29,7 @@ from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress, warn
 
 _RUN_FLAGS = {"volumes": "--volume", "ports": "--publish", "entrypoint": "--entrypoint"}
-"""The flag of ``run`` that sets each key of a service, for error messages."""
+"""Maps service keys to the ``ctl compose run`` flags that set them, for use in error messages."""
 PROCESS_OPTIONS = cli.options(
     cli.option("-d", "--detach", is_flag=True, help="Run in the background."),
     cli.option("-e", "--env", "variables", multiple=True, metavar="NAME[=VALUE]", help="Set a variable; repeatable."),
@@ -104,7 +104,7 @@ def restart(
 
 
 def _project_of(containers: Sequence[Container], names: Sequence[str] = ()) -> Project | None:
-    """The project that the labels of containers describe, for a command that reads no file."""
+    """Reconstruct a project from its containers' labels, or return None if there are no containers."""
     if not containers:
         return None
     return engine_requests.project_of([c.labels for c in containers]).choose(names, with_dependencies=False)

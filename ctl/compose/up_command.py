@@ -1,4 +1,4 @@
-"""``ctl compose up``: detached, attached to the logs, or with the edit loop."""
+"""Implements ``ctl compose up`` in detached, attached and watch modes."""
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -18,7 +18,7 @@ from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
 
 INTERRUPTED = 130
-"""Shells report a command that SIGINT has stopped as 128 plus the number of that signal."""
+"""The conventional exit code after Ctrl-C (128 + SIGINT)."""
 
 
 @compose_command("up")
@@ -99,7 +99,7 @@ def up(
 
 
 class _Attached:
-    """Prints the logs of the services ``shown``, until the named services have exited, or else the shown ones."""
+    """Runs ``ctl compose up`` in the foreground, streaming logs until the services exit."""
 
     def __init__(
         self,
@@ -119,7 +119,10 @@ class _Attached:
         self._awaited = {*(creation.names or shown or project.services), *filter(None, [exit_code_from])}
 
     def run(self, steps: Up, aborts: Callable[[str, int], bool]) -> int:
-        """Return the exit code. ``aborts`` decides whether the exit of a service with a code stops the others."""
+        """Start the services, wait for them, and return the exit code.
+
+        ``aborts(service, code)`` decides whether a container's exit stops the other services.
+        """
         try:
             steps.start(self._follow)
             code = self._wait(aborts)

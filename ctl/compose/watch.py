@@ -1,4 +1,4 @@
-"""``ctl compose watch``: the edit loop, with the engine's containers as its target."""
+"""Implements ``ctl compose watch``, which updates containers when their source files change."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -40,7 +40,7 @@ def watch(
 def watch_target(
     session: Session, load: Callable[[set[Path]], Project], logs: Logs, timeout: int | None = None
 ) -> Containers:
-    """The target for the project that ``load`` reads. Raises CtlError if that cannot be watched."""
+    """Return the object that applies file changes to the containers. Raises CtlError if watching is impossible."""
     if "-" in session.context.of_compose["files"]:
         fail("a Compose file on stdin cannot be watched: specify a file with -f")
 

@@ -1,6 +1,6 @@
-"""``ctl container``: docker's commands, as a client of the Docker Engine API. Each command is imported when it is used.
+"""Implements ``ctl container``, a Docker-compatible command-line client for the Docker Engine API.
 
-``engine.py`` is the client. The commands turn flags into requests, and responses into docker's output.
+Each command is imported on first use.
 """
 
 from knarr.ctl.container.group import container

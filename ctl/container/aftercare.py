@@ -1,6 +1,8 @@
-"""``python -m knarr.ctl.container.aftercare ENDPOINT STATE_DIR``: starts the engine, which adopts the containers that
-were created before there was an engine. The runtime runs this for such containers
-(``cri_runtime/pod/engine_activation.py``)."""
+"""Starts the container engine, so that it adopts containers created by a knarr version that had no engine.
+
+The runtime runs this module as ``python -m knarr.ctl.container.aftercare ENDPOINT
+STATE_DIR`` (see ``cri_runtime/pod/engine_activation.py``).
+"""
 
 import os
 import sys

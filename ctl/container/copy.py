@@ -1,6 +1,6 @@
-"""``ctl container cp``, ``export``, ``diff`` and ``commit``: the commands on a container's files.
+"""Implements ``ctl container cp``, ``export``, ``diff`` and ``commit``.
 
-The destination follows docker's rules: a copy goes into TARGET if that is an existing directory, otherwise to TARGET.
+As in Docker, ``cp`` copies into TARGET if it is an existing directory, and otherwise names the copy TARGET.
 ``SOURCE/.`` means the contents of a directory.
 """
 
@@ -25,7 +25,7 @@ from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 
 GO_DIRECTORY = 1 << 31
-"""The bit of a directory in the API's file modes, which are Go's."""
+"""The bit that marks a directory in the Docker API's file modes (Go's ``fs.ModeDir``)."""
 
 
 @engine_command("cp", short_help="Copy files between a container and the host.")
@@ -62,13 +62,16 @@ def cp(
 
 
 def split(text: str) -> tuple[str, str]:
-    """Pure: split into (container, path). A host path has no container; it must start with / or . if it has a colon."""
+    """Split ``CONTAINER:PATH`` into its parts. For a host path, the container name is empty.
+
+    A host path that contains a colon must start with "/" or ".".
+    """
     name, colon, path = text.partition(":")
     return (name, path) if colon and not text.startswith(("/", ".")) else ("", text)
 
 
 class _Files:
-    """The files of a container."""
+    """Accesses a container's files through the Docker API's archive endpoint."""
 
     def __init__(self, client: Client, name: str) -> None:
         self.client = client
@@ -89,8 +92,10 @@ class _Files:
 
 
 def destination(source: str, is_directory: bool, target: str, into_directory: bool | None) -> str:
-    """Pure: the path that the copy of ``source`` gets. ``into_directory`` is None if ``target`` does not exist. Raises
-    DaemonError."""
+    """Return the destination path for a copy, following the rules of ``docker cp``. Raises DaemonError.
+
+    ``into_directory`` says whether ``target`` is a directory, and is None if ``target`` does not exist.
+    """
     if into_directory:
         return posixpath.join(target, name) if (name := _name(source)) else target
     if is_directory and into_directory is not None:
@@ -101,7 +106,7 @@ def destination(source: str, is_directory: bool, target: str, into_directory: bo
 
 
 def _name(path: str) -> str:
-    """The last name in a path; empty if the path means the contents of a directory."""
+    """Return the last component of a path, or an empty string for "." and ".."."""
     name = posixpath.basename(path.rstrip("/"))
     return "" if name in (".", "..") else name
 

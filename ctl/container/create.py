@@ -1,4 +1,4 @@
-"""``ctl container create`` and ``update``, and what ``run`` shares with them: docker's flags, and the new container."""
+"""Implements ``ctl container create`` and ``update``, and defines the flags that they share with ``run``."""
 
 from collections.abc import Callable
 from operator import call
@@ -37,7 +37,7 @@ LIMITS = (
     cli.option("--pids-limit", type=int32, metavar="N", help="Maximum number of processes; -1 for unlimited."),
     cli.option("--restart", metavar="POLICY", help="Restart policy: no, on-failure[:RETRIES], always, unless-stopped."),
 )
-"""The flags that ``update`` also accepts."""
+"""The resource limit and restart flags, which are shared by ``create``, ``run`` and ``update``."""
 OPTIONS = (
     cli.option("--name", default="", help="Name of the container; random by default."),
     cli.option("-p", "--publish", **_many, metavar="[[IP:]HOST:]PORT[/PROTO]", help="Publish a port on the host."),
@@ -127,9 +127,9 @@ def create(client: Client, **options: Any) -> None:
 
 
 def create_container(client: Client, values: dict[str, Any], guard: Callable[[Callable[[], str]], str] = call) -> str:
-    """Create the container that the values of OPTIONS describe, and return its ID. Pulls according to ``--pull``.
+    """Create a container from parsed command-line options, pulling its image if needed, and return its ID.
 
-    ``guard`` calls the function that sends the request: see ``removed_if_interrupted``.
+    ``guard`` wraps the create request, so that the caller can remove the container after an interrupt.
     """
     config = config_of(values)
     config["Env"] = with_proxies(config.get("Env"))

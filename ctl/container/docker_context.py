@@ -1,4 +1,4 @@
-"""``ctl container context``: creates a Docker context, for programs that do not get the variables of ``ctl env``."""
+"""Implements ``ctl container context``, which creates a Docker context for programs such as editors."""
 
 import json
 import re
