@@ -1,4 +1,4 @@
-"""The ``container`` group, and what its commands share: the engine connection and docker-style errors."""
+"""Defines the ``ctl container`` command group, and helpers for connecting to the engine and printing errors."""
 
 from __future__ import annotations
 
@@ -62,10 +62,10 @@ names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER..."
 def engine_command(
     name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., None]], cli.Command]:
-    """Register ``def f(client, ...)`` as a command. The engine is started (see ``engine.connect``).
+    """Return a decorator that turns ``f(client, ...)`` into a command that connects to the container engine.
 
-    An error from the engine is printed as docker does. The command then exits with the error's own code, if it has one,
-    or else with ``fails_with``, as it does for an invalid command line.
+    Engine errors are printed in Docker's format. ``fails_with`` is the exit code for usage errors, and for other errors
+    that have no exit code of their own.
     """
 
     def decorate(function: Callable[..., None]) -> cli.Command:
@@ -88,8 +88,7 @@ def engine_command(
 
 
 def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
-    """Call ``work`` for each name, in order. Errors are printed and do not stop the loop. Raises Failure(1) at the end
-    if there was one."""
+    """Call ``work`` for each name, printing engine errors and continuing. Raises Failure(1) if any call failed."""
     failed = False
     for name in names:
         try:
@@ -102,7 +101,7 @@ def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
 
 
 def for_each_named(names: Iterable[str], work: Callable[[str], object]) -> None:
-    """Like :func:`for_each`, and print each name that succeeded."""
+    """Call ``work`` for each name, and print the name on success. Raises Failure(1) if any call failed."""
 
     def run_and_print(name: str) -> None:
         work(name)
@@ -118,8 +117,11 @@ def show_documents(
     struct: str,
     prefix: str = "Error response from daemon",
 ) -> None:
-    """Print the document of each name, as ``inspect`` does: a JSON list, JSON lines, or a template's text. Then print
-    the errors after ``prefix``, and raise Failure(1) if there are any. ``struct`` is the type that a template sees."""
+    """Fetch and print the details of each named object, as ``docker inspect`` does.
+
+    ``struct`` is the Go type that a ``--format`` template is evaluated against. Errors are printed last, and then
+    Failure(1) is raised.
+    """
     from knarr.ctl.lib.printing.docker_structs import format_documents
 
     documents = []

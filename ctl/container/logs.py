@@ -71,7 +71,7 @@ def events(
 
 
 def event_text(event: "Event", form: str) -> str:
-    """Pure, except for the time zone: format an event as one line. Raises CtlError for an invalid template."""
+    """Format an event as one line, using local time. Raises CtlError for an invalid template."""
     if form in ("json", "{{json .}}"):
         return json.dumps(event, ensure_ascii=False, separators=(",", ":"))
     if form:

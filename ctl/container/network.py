@@ -70,7 +70,7 @@ def create(
 
 
 def pools(subnets: Texts, ranges: Texts, gateways: Texts, reserved: dict[str, str]) -> list[dict[str, Any]]:
-    """Pure: each subnet, with the range and the addresses that lie in it. Raises CtlError."""
+    """Build the IPAM configuration by assigning each IP range and address to its subnet. Raises CtlError."""
     by_subnet: dict[str, dict[str, Any]] = {subnet: {"Subnet": subnet} for subnet in subnets}
 
     def pool_of(text: str, flag: str) -> dict[str, Any]:

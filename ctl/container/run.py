@@ -1,5 +1,4 @@
-"""``ctl container run``, ``start``, ``attach`` and ``exec``: the commands that can connect the terminal to a
-container."""
+"""Implements ``ctl container run``, ``start``, ``attach`` and ``exec``."""
 
 from typing import Any
 

@@ -72,7 +72,7 @@ def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, "
 
 
 def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, str]:
-    """Pure: a container's row from two samples, with docker's names for the fields."""
+    """Compute a container's ``docker stats`` row from two consecutive samples."""
     shown_id = now["id"] if full else now["id"][:12]
     memory = now["memory_stats"]
     row = dict.fromkeys(COLUMNS, "--") | dict.fromkeys(("MemUsage", "NetIO", "BlockIO"), UNKNOWN)
@@ -98,7 +98,7 @@ def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, st
 
 
 def binary_size(size: float) -> str:
-    """Pure: ``1.944GiB``, in four digits."""
+    """Format a byte count with binary units and four significant digits, such as ``1.944GiB``."""
     unit = 0
     while size >= 1024 and unit < len(BINARY_UNITS) - 1:
         size = size / 1024

@@ -71,7 +71,7 @@ def _totals(kind: str, usage: DiskUsage) -> dict[str, str]:
 
 
 def _usages(kind: str, usage: DiskUsage) -> list[tuple[int, bool]]:
-    """For each item of a kind: the bytes that only it uses, and whether it is in use."""
+    """Return (unshared bytes, whether in use) for each container, volume, cache record or image."""
     if kind == "Containers":
         active = ("running", "paused", "restarting")
         return [(item.get("SizeRw") or 0, item["State"] in active) for item in usage["Containers"] or ()]
@@ -84,7 +84,7 @@ def _usages(kind: str, usage: DiskUsage) -> list[tuple[int, bool]]:
 
 
 def _details(kind: str, usage: DiskUsage) -> list[list[str]]:
-    """The rows of a kind, for the columns in DETAILS."""
+    """Return the rows for one section of ``system df --verbose``."""
     if kind == "Containers":
         return [*map(_container_cells, usage["Containers"] or ())]
     if kind == "Local Volumes":
@@ -170,7 +170,7 @@ def version(client: Client, form: str) -> None:
 
 
 def _show(document: Mapping[str, object], form: str) -> None:
-    """Print a document as JSON or with a template; without ``form``, print its string and integer fields."""
+    """Print a document as JSON or through a template. By default, print only its string and integer fields."""
     if form:
         cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document))
         return

@@ -65,7 +65,7 @@ def ls(
 
 
 def row_of(document: "Volume") -> dict[str, str]:
-    """Pure: the row of a volume, with docker's names for the fields."""
+    """Return a volume's fields for ``volume ls``, using Docker's field names."""
     usage = document.get("UsageData")
     return {
         **dict.fromkeys(("Availability", "Group", "Status"), "N/A"),

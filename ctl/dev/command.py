@@ -1,4 +1,4 @@
-"""The ``ctl dev`` command: its help, the order of its steps, and the check for a local cluster."""
+"""Defines the ``ctl dev`` command and runs its top-level steps."""
 
 import errno
 import signal
@@ -230,9 +230,10 @@ def _run_action(context: Context, flags: Flags, interview: Interview, objects: O
 
 
 def _prepare(context: Context, interview: Interview) -> None:
-    """The questions come first, so that no cluster is started for a project that cannot run.
+    """Ask the setup questions, and then start the cluster if necessary.
 
-    Only a project with custom resources needs the cluster earlier, to look up their CRDs.
+    This order avoids starting a cluster for a project that cannot run. A project with custom resources starts the
+    cluster earlier, to look up their CRDs.
     """
     is_stopped = needs_start(context)
     if not is_stopped:
@@ -252,10 +253,9 @@ def _prepare(context: Context, interview: Interview) -> None:
 
 
 def _develop(context: Context, flags: Flags, interview: Interview, objects: Objects) -> None:
-    """Run the edit loop, and start it again after each new answer.
+    """Run the edit loop, restarting it whenever loading the project requires another answer from the user.
 
-    Some questions come up only with the cluster, such as those of a chart whose dependencies are
-    then fetched.
+    Some questions arise only at this stage, for example after a chart's dependencies have been fetched.
     """
     from knarr.ctl.dev.session import Display, Local, develop
 
@@ -281,7 +281,7 @@ def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bo
 
 
 def _namespace_of(context: Context) -> str:
-    """The current namespace, also before there is a cluster."""
+    """Return the current namespace, or "default" if no cluster exists yet."""
     try:
         return context.current_namespace()
     except NoCluster:
@@ -310,7 +310,7 @@ def _take_down(
     with_claims: bool,
     place: str | None,
 ) -> None:
-    """Delete the project in one ``place``, or in both."""
+    """Delete the project from pods or from the Compose engine, or from both if ``place`` is None."""
     from knarr.ctl.dev.display.web_status import WebStatus
     from knarr.ctl.dev.plan.placement import ENGINE, PODS
     from knarr.ctl.dev.targets.existing import find_engine, find_project
@@ -343,9 +343,9 @@ def _take_down(
 
 @contextmanager
 def _exclusive(state_dir: Path, project: str, place: str = "this directory") -> Iterator[None]:
-    """Lock a project, because two loops would replace each other's pods.
+    """Hold a lock on a project, so that two ``ctl dev`` processes cannot replace each other's pods.
 
-    The lock is an abstract socket, which leaves no file behind.
+    The lock is an abstract Unix socket, which leaves no file behind.
     """
     with socket.socket(socket.AF_UNIX) as lock:
         path = state_dir.resolve() / project
@@ -360,7 +360,7 @@ def _exclusive(state_dir: Path, project: str, place: str = "this directory") -> 
 
 
 def _require_local_cluster(context: Context) -> None:
-    """The images are built in this host's runtime, so no other cluster could run them."""
+    """Raise CtlError unless the local cluster is selected. Other clusters cannot use locally built images."""
     if not context.is_own_cluster() or context.server:
         context.note_other_state_dir()
         fail(

@@ -1,1 +1,1 @@
-"""Step 4: shows a plan, and the state of the services in the terminal and in the web UI."""
+"""Displays the plan and the services' status in the terminal and in the web UI."""

@@ -1,4 +1,4 @@
-"""Shows the state of the services in the terminal and in the web UI, and handles the keys."""
+"""Shows the services' status in the terminal and the web UI, and handles keyboard shortcuts."""
 
 import os
 import signal
@@ -21,7 +21,7 @@ from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Loop
 
 SECOND_DIGIT_S = 1.0
-"""Keys act without Enter, so only the pause tells service 12 from service 1 and then 2."""
+"""The longest pause between two digit keys that are read as one service number, such as 12."""
 KEYS = """\
   NUMBER, Tab  select a service, and show only its log, with the earlier lines
   a            select all services
@@ -33,9 +33,9 @@ KEYS = """\
 
 
 class Dashboard:
-    """The display of one run. ``project`` describes the project for the web UI.
+    """The live status display of ``ctl dev``. ``project`` holds the project details for the web UI.
 
-    Unless the dashboard ``owns_terminal``, it only prints lines.
+    If ``owns_terminal`` is False, there is no status area and no keyboard input.
     """
 
     def __init__(
@@ -60,13 +60,13 @@ class Dashboard:
         self._build_errors: set[str] = set()
         self._screen = Screen() if owns_terminal and is_interactive() else None
         self.local = ""
-        """The service that a program of the host serves."""
+        """The name of the service that runs on the host through ``--local``, or an empty string."""
 
     @contextmanager
     def attached(self, is_verbose: bool, logs: Collection[str] | None) -> Iterator[None]:
-        """Follow the loop during the block.
+        """Keep the dashboard connected to the edit loop for the duration of the context.
 
-        ``logs`` are the services whose logs are shown at first. None stands for all.
+        ``logs`` lists the services whose logs are shown initially, or is None for all services.
         """
         self._loop.on_change = self.refresh
         self._logs.shown = {object_name(name) for name in logs or ()}
@@ -137,7 +137,7 @@ class Dashboard:
         return f"[{selected}] 1-{len(self._statuses)} select, a all, {keys}"
 
     def _rebuild(self, name: str) -> None:
-        """Rebuild a service, or all for an empty name."""
+        """Rebuild the named service, or all services if ``name`` is empty."""
         selected = [status for status in self._statuses if name in ("", status.name)]
         if any(status.has_build for status in selected):
             report_progress(f"Rebuilding {name or 'the application'}")
@@ -151,10 +151,7 @@ class Dashboard:
         self._loop.rebuild(images)
 
     def _on_key(self, key: str) -> None:
-        """Handle a key.
-
-        This runs in the thread that reads the keys, so changes to the cluster go through the loop.
-        """
+        """Handle a key press. This runs in the keyboard thread, so cluster changes are queued for the edit loop."""
         names = [status.name for status in self._statuses]
         if key in "0123456789":
             self._select_number(key, names)
@@ -178,7 +175,7 @@ class Dashboard:
         self._draw()
 
     def _select_number(self, digit: str, names: list[str]) -> None:
-        """Two digits in quick succession are one number, if a service has it. 0 selects all."""
+        """Select a service by number, combining digits typed in quick succession. 0 selects all services."""
         number = int(digit)
         if time.monotonic() < self._digit_at + SECOND_DIGIT_S:
             combined = int(self._digit + digit)

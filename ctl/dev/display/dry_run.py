@@ -1,7 +1,4 @@
-"""``ctl dev --dry-run``: what would be built, deployed, watched and forwarded.
-
-It needs no cluster, and runs no hook.
-"""
+"""Implements ``ctl dev --dry-run``, which prints the plan without using a cluster or running hooks."""
 
 import io
 import json
@@ -49,7 +46,7 @@ _HOOK = "{phase}| of {service}|: {command}"
 def print_plan(selection: Selection, namespace: str, is_explicit: bool, run_on: str, as_json: bool) -> None:
     """Print the plan for the current directory. Raises CtlError.
 
-    The namespace ``is_explicit`` if it is from ``-n``.
+    ``is_explicit`` says whether the namespace was given with ``-n``.
     """
     release = Release(NO_CLUSTER, namespace)
     required_namespace = namespace if is_explicit else None
@@ -133,7 +130,7 @@ def _list_notes(application: Application, placement: Placement) -> list[str]:
 
 
 def _list_reloads(sources: set[Path]) -> list[str]:
-    """The existing files and directories whose changes make a new plan."""
+    """Return the existing files and directories that cause a project reload when they change."""
     paths = set()
     for path in sources:
         if path.exists():
@@ -168,9 +165,9 @@ def _format_plan(plan: dict[str, Any]) -> Iterator[str]:
 
 
 def _lines(items: list[Step], template: str) -> list[str]:
-    """A line for each item.
+    """Format each item with ``template``.
 
-    ``|`` separates the parts of the template, and a part with an empty field is omitted.
+    The template is split at ``|``, and any part that refers to an empty field is omitted.
     """
     return [_fill_template(template, item) for item in items]
 

@@ -1,7 +1,7 @@
-"""A terminal with scrolling output above a few status lines, and with keys that need no Enter.
+"""Draws status lines below a terminal's scrolling output, and reads single key presses.
 
-The output stays in the terminal's history, as that of any command does. Each write erases the
-status lines, prints its text, and draws them again.
+Each write erases the status lines, prints its text, and redraws them. The output therefore stays in the terminal's
+normal scrollback.
 """
 
 import os
@@ -35,7 +35,7 @@ def is_interactive() -> bool:
 
 
 class Screen:
-    """The terminal. Its methods may be called from any thread."""
+    """A terminal with a status area at the bottom. The methods may be called from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -56,7 +56,7 @@ class Screen:
         self.write(f"{lines}\n".encode(errors="backslashreplace"))
 
     def space(self) -> os.terminal_size:
-        """How much room the status has: half of the terminal."""
+        """Return the maximum size of the status area, which is half the terminal's height."""
         columns, lines = os.get_terminal_size(2)
         half = (lines or 24) // 2
         return os.terminal_size((columns or 80, max(half, 1)))
@@ -70,7 +70,7 @@ class Screen:
 
     @contextmanager
     def attached(self, on_key: Callable[[str], None]) -> Iterator[None]:
-        """During the block, print ``sys.stderr`` here, and call ``on_key`` from another thread."""
+        """Redirect stderr to this screen, and call ``on_key`` from a background thread for each key press."""
         with ExitStack() as stack:
             stack.callback(_restore_terminal, termios.tcgetattr(0))
             tty.setcbreak(0)
@@ -82,14 +82,15 @@ class Screen:
             yield
 
     def _resume(self, *_: object) -> None:
-        """After Ctrl-Z, the shell has reset the terminal and printed below the status."""
+        """Restore single-key input when the process resumes after Ctrl-Z."""
+        # The shell has printed below the status lines, so they can no longer be erased.
         self._drawn = 0
         if is_interactive():
             tty.setcbreak(0)
 
 
 def _erase_lines(count: int) -> str:
-    """The sequence that erases the last lines, up to and including that of the cursor."""
+    """Return the escape sequence that erases ``count`` lines, ending with the cursor's line."""
     if not count:
         return ""
     up = f"\x1b[{count - 1}A" if count > 1 else ""

@@ -14,9 +14,9 @@ ERROR_LINES = 3
 
 
 def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -> list[str]:
-    """Each service with its number, its state, and its problem or URLs.
+    """Format each service's number, state, and error or URLs for the status area.
 
-    If ``lines`` are too few, they share lines. A long problem continues on the spare ones.
+    If there are more services than ``lines``, several services share a line.
     """
     if len(statuses) <= lines:
         return _separate_lines(statuses, columns, lines - len(statuses))
@@ -24,7 +24,7 @@ def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -
 
 
 def error_lines(error: str, directory: Path, columns: int) -> list[str]:
-    """A few lines with the project's error, whose cause often follows a path or a line break."""
+    """Wrap an error message into a few lines, removing the project directory from paths to save space."""
     text = " ".join(error.replace(f"{directory}/", "").split())
     return textwrap.wrap(text, columns, max_lines=ERROR_LINES, placeholder=" ...", break_on_hyphens=False)
 
@@ -48,7 +48,8 @@ def _separate_lines(statuses: Sequence[ServiceStatus], columns: int, spare: int)
 
 
 def _wrap(row: str, columns: int, lines: int) -> list[str]:
-    """The screen cuts a single line, which keeps more of it than a break between words."""
+    """Wrap a status row into at most ``lines`` lines."""
+    # The screen truncates a single line later, which keeps more text than breaking between words.
     if lines == 1 or columns < 20:
         return [row]
     return textwrap.wrap(
@@ -62,7 +63,7 @@ def _wrap(row: str, columns: int, lines: int) -> list[str]:
 
 
 def _whole_urls(urls: Sequence[str], columns: int) -> str:
-    """The URLs that fit, since a part of one would be a link that does not work."""
+    """Join the URLs that fit in ``columns``. URLs are never truncated, because that would break the link."""
     shown: list[str] = []
     for url in urls:
         if len(" ".join([*shown, url])) <= columns:
@@ -84,7 +85,7 @@ def _shared_lines(statuses: Sequence[ServiceStatus], columns: int) -> list[str]:
 
 
 def table(statuses: Sequence[ServiceStatus], now: float) -> str:
-    """All services, numbered for the keys that select one."""
+    """Format the status of all services as a numbered table."""
     rows = []
     for number, status in enumerate(statuses, 1):
         last_build = _last_build(status.build, now)
@@ -98,7 +99,7 @@ def _problem_or_urls(status: ServiceStatus) -> str:
 
 
 def _cause(status: ServiceStatus) -> str:
-    """A build's error comes after its output, and may begin with the path of its Dockerfile."""
+    """Return a one-line cause of a service's build or runtime error."""
     if not status.build.error or not status.error:
         return find_cause(status.error)
     lines = status.error.splitlines()
