@@ -1,4 +1,4 @@
-"""``ctl image login`` and ``logout``: store and remove logins for registries."""
+"""Implements ``ctl image login`` and ``logout``, which manage registry credentials."""
 
 import sys
 from typing import TYPE_CHECKING
@@ -47,8 +47,7 @@ async def login(
 
 
 def _resolve_login(scope: str, username: str, from_stdin: bool) -> Login:
-    """The login to try: from the flags, from the stored logins, or typed by the user. Raises CtlError without a
-    terminal."""
+    """Get credentials from stdin, from the credential store, or by prompting the user. Raises CtlError."""
     if from_stdin:
         if not username:
             raise CtlError("--password-stdin needs --username")

@@ -46,7 +46,7 @@ async def import_(
 
 
 def _open(source: str, opened: ExitStack) -> IO[bytes]:
-    """The archive as a file. Raises CtlError."""
+    """Open an archive from a URL, a file or stdin. Raises CtlError."""
     if remote.is_url(source):
         return remote.download(source, opened)
     if source != "-":

@@ -1,4 +1,4 @@
-"""``ctl image tag``, ``rm`` and ``prune``: add and remove names of images, and remove images."""
+"""Implements ``ctl image tag``, ``rm`` and ``prune``."""
 
 from typing import TYPE_CHECKING
 

@@ -29,7 +29,7 @@ _quiet = cli.option("-q", "--quiet", is_flag=True, help="Print only the name.")
 
 
 def auth_for(name: str, creds: str = "") -> Auth | None:
-    """The login from ``--creds``, else the stored login for the registry. None leaves it to the runtime."""
+    """Return the credentials from ``--creds``, or else the registry's stored credentials, or None."""
     if not creds:
         login = find_login(name)
         return None if login is None else pb.Auth(**vars(login))
@@ -47,7 +47,7 @@ def _repository(name: str) -> str:
 
 
 async def _follow(stream: AsyncIterable[pb.Progress], quiet: bool) -> str:
-    """Show the progress of a transfer until it ends; returns its result."""
+    """Display the progress of a pull or push, and return the resulting image ID or digest."""
     display = Transfer(quiet=quiet)
     result = ""
     async for progress in stream:
@@ -112,7 +112,7 @@ async def push(
 
 
 async def _list_tags(images: ImagesStub, name: str, target: str) -> list[str]:
-    """All names of images with the repository ``name``. Raises CtlError if there are none."""
+    """Return all local tags in the repository ``name``. Raises CtlError if there are none."""
     if target or _repository(name) != familiar(name):
         fail("--all-tags takes the name of a repository, without a tag or TARGET")
     local = (await images.List(pb.ListRequest())).images
@@ -147,7 +147,7 @@ async def referrers(
 
 
 def _document(referrer: Referrer) -> dict[str, Any]:
-    """The referrer as a descriptor of the registry API."""
+    """Convert a referrer to an OCI descriptor."""
     document: dict[str, Any] = {
         "mediaType": referrer.media_type,
         "digest": referrer.digest,

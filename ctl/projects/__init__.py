@@ -1,1 +1,1 @@
-"""A user's project: its Compose model, the build of its images, and the loop that watches its files."""
+"""Code shared by the commands that load Compose projects, build images and watch source files."""

@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 RESPONSE_TIMEOUT_S = 5.0
-"""The timeout for listing the nodes, and for a node's response to whether it has an image."""
+"""The timeout for listing the nodes, and for asking a node whether it has an image."""
 
 
 async def fetch_bases(layout: Layout, images: ImagesStub, start: pb.BuildStart) -> None:
-    """Load the base images that are missing on this node but exist on another. The build pulls all others."""
+    """Copy a build's missing base images from other nodes, where available."""
     for name in list_bases(start):
         try:
             await images.Inspect(pb.InspectRequest(image=name))
@@ -45,7 +45,7 @@ async def fetch_bases(layout: Layout, images: ImagesStub, start: pb.BuildStart) 
 
 
 def list_bases(start: pb.BuildStart) -> list[str]:
-    """The images that a build uses. Pure. Empty if the Dockerfile is invalid: the build reports the error."""
+    """Return the images that a Dockerfile uses, or an empty list if the Dockerfile is invalid."""
     try:
         dockerfile = parser.parse(start.dockerfile)
         planned = plan.plan_build(read(dockerfile), dict(start.build_args), start.target, escape=dockerfile.escape)
@@ -55,7 +55,7 @@ def list_bases(start: pb.BuildStart) -> list[str]:
 
 
 async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
-    """Write the image to ``archive``, from the first node that has it. Returns that node; empty if none has."""
+    """Download an image from another node into ``archive``. Return the node's name, or "" if no node has it."""
     try:
         nodes = await other_nodes(LocalCluster.load(layout), timeout_s=RESPONSE_TIMEOUT_S)
     except (errors.ApiError, OSError) as err:  # the cluster is down, or this user has no access to it

@@ -205,8 +205,10 @@ def _default_style() -> str:
 
 
 async def _images_to_pull(images: "ImagesStub", start: "BuildStart", options: dict[str, Any]) -> list[str] | None:
-    """The images that a build may pull; None if its Dockerfile is in an archive. Credential helpers are slow, or ask
-    for a passphrase, so only those of these images run."""
+    """Return the images that a build may pull, or None if the Dockerfile is inside the context archive.
+
+    The list limits which credential helpers run, because they can be slow or ask for a passphrase.
+    """
     if not start.dockerfile:
         return None
     from knarr.ctl.projects.build.base_images import list_bases
@@ -233,7 +235,7 @@ def named_dockerfile(name: str | None) -> Iterator[None]:
 
 
 async def follow(images: "ImagesStub", start: "BuildStart", chunks: Iterator[bytes], steps: Any) -> str:
-    """Show the progress of a build until it ends; returns the image's id."""
+    """Run a build, display its progress, and return the image ID."""
     result = ""
     try:
         async for progress in images.Build(_requests(start, chunks)):
@@ -248,7 +250,6 @@ async def follow(images: "ImagesStub", start: "BuildStart", chunks: Iterator[byt
 
 
 async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
-    """Push the image to the registry of a name."""
     login = find_login(tag)
     display = Transfer(quiet=quiet)
     async for progress in images.Push(pb.PushRequest(image=tag, auth=pb.Auth(**vars(login)) if login else None)):
@@ -258,7 +259,7 @@ async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
 
 
 async def _metadata(images: "ImagesStub", image_id: str, tags: tuple[str, ...]) -> str:
-    """The content of buildx's metadata file, without the provenance."""
+    """Return the JSON for ``--metadata-file``, in buildx's format but without provenance."""
     from hashlib import sha256
 
     from knarr.cri_runtime.images.oci.reference import normalize
@@ -297,14 +298,13 @@ def _print_result(image_id: str, tags: tuple[str, ...], quiet: bool) -> None:
 
 
 def _build_args(texts: Iterable[str]) -> dict[str, str]:
-    """The values of ``--build-arg``. Like other builders, add the proxies of docker's configuration and the
-    environment's SOURCE_DATE_EPOCH."""
+    """Parse the ``--build-arg`` values, adding Docker's configured proxies and SOURCE_DATE_EPOCH as defaults."""
     epoch = os.environ.get(_EPOCH_ARG)
     return {**default_proxies(), **({_EPOCH_ARG: epoch} if epoch else {}), **dict(map(_build_arg, texts))}
 
 
 def _build_arg(text: str) -> tuple[str, str]:
-    """``NAME=VALUE``; ``NAME`` alone takes the environment's value. Raises CtlError when there is none."""
+    """Parse ``NAME=VALUE``, or read a bare ``NAME`` from the environment. Raises CtlError if it is unset."""
     name, equals, value = text.partition("=")
     if not equals and name not in os.environ:
         raise CtlError(f"--build-arg {name}: {name} is not set in the environment; use {name}=VALUE")
@@ -312,7 +312,10 @@ def _build_arg(text: str) -> tuple[str, str]:
 
 
 def read_secret(text: str) -> tuple[str, bytes]:
-    """Id and content of ``id=NAME,src=FILE`` or ``id=NAME,env=VARIABLE``; by default the variable or file NAME."""
+    """Parse a ``--secret`` value, and return the secret's ID and content.
+
+    Without ``src`` or ``env``, the ID is used as the name of an environment variable or else a file.
+    """
     fields = dict(part.partition("=")[::2] for part in text.split(","))
     name = fields.pop("id", "")
     source = fields.pop("src", fields.pop("source", ""))
@@ -331,7 +334,7 @@ def read_secret(text: str) -> tuple[str, bytes]:
 
 
 def read_agent(text: str) -> tuple[str, str]:
-    """Id and socket of ``ID[=SOCKET]``; the default is the agent of the environment. Raises CtlError."""
+    """Parse an ``--ssh`` value into (ID, socket path). The default socket is $SSH_AUTH_SOCK. Raises CtlError."""
     name, equals, path = text.partition("=")
     path = path if equals else os.environ.get("SSH_AUTH_SOCK", "")
     if not name or not path:
@@ -351,7 +354,10 @@ def _pair(text: str) -> tuple[str, str]:
 
 
 def _open_context(context: str, dockerfile: str | None, start: "BuildStart", opened: ExitStack) -> Iterator[bytes]:
-    """The context as a tar stream, valid until ``opened`` closes. Sets the Dockerfile in ``start``. Raises CtlError."""
+    """Return the build context as a tar stream, and store the Dockerfile in ``start``. Raises CtlError.
+
+    The stream is valid until ``opened`` is closed.
+    """
     if context == "-":
         if dockerfile == "-":
             raise CtlError("stdin cannot be both the Dockerfile and the context")
@@ -374,12 +380,13 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
 
 
 def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
-    """All files of a repository's directory. .dockerignore is ignored, because it is for files in a working directory.
-    The runtime reads the Dockerfile, so that a symbolic link in its place cannot expose a file on this host."""
+    """Return a cloned Git directory as a tar stream, without applying .dockerignore."""
     if dockerfile == "-":
         start.dockerfile = read_stdin()
     else:
+        # Let the runtime read the Dockerfile, so that a symlink in the repository cannot expose a host file.
         start.dockerfile_path = dockerfile or DOCKERFILE
+    # .dockerignore is meant for the files in a working directory, so it does not apply to a clone.
     return tar_directory(path, Ignore())
 
 
@@ -410,7 +417,7 @@ def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRe
 
 
 def _absolute_paths(variable: str) -> str:
-    """The value of a variable in the format of PATH, for a process with another working directory."""
+    """Return a PATH-style environment variable with each entry made absolute."""
     entries = os.environ.get(variable, "").split(":")
     paths = [Path(entry).absolute() for entry in entries if entry]
     return ":".join(map(str, paths))

@@ -10,7 +10,7 @@ DOCKERFILE = "Dockerfile"
 
 
 def find_dockerfile(context: Path, name: str | None) -> Path:
-    """The path of a directory's Dockerfile, or of the file ``name``, which may be relative to the directory, too."""
+    """Return the Dockerfile's path. ``name`` may be relative to the working directory or to ``context``."""
     path = Path(name) if name else context / DOCKERFILE
     if name and not path.exists() and (context / name).exists():
         return context / name
@@ -31,7 +31,7 @@ def read_dockerfile(context: Path, name: str | None) -> bytes:
 
 
 def read_ignore(context: Path, dockerfile: str | None) -> Ignore:
-    """The rules of ``<Dockerfile>.dockerignore``, else of ``.dockerignore``, else none. Raises CtlError, BuildError."""
+    """Read the rules in ``<Dockerfile>.dockerignore`` or else ``.dockerignore``. Raises CtlError, BuildError."""
     dockerfile_path = find_dockerfile(context, dockerfile)
     for path in (dockerfile_path.with_name(dockerfile_path.name + DOCKERIGNORE), context / DOCKERIGNORE):
         try:

@@ -1,4 +1,4 @@
-"""Finds which files of its context a Dockerfile uses, and where it puts them, without building it."""
+"""Analyzes a Dockerfile to find which context files it reads and where they end up in the image."""
 
 import posixpath
 import re
@@ -17,7 +17,7 @@ _VARIABLE = re.compile(r"\$\{?(\w+)")
 
 
 class CopiedPath(NamedTuple):
-    """A path or pattern of the context, and the target of its COPY. A relative one starts at the base's WORKDIR."""
+    """The source and destination of a COPY. A relative destination is based on the base image's WORKDIR."""
 
     source: str
     target: str
@@ -31,7 +31,10 @@ class _Stage:
 
 
 class Inputs(NamedTuple):
-    """``sources`` are what any stage reads of the context; ``copies`` and ``workdir`` describe the resulting image."""
+    """The files and images that a Dockerfile uses.
+
+    ``sources`` lists the context paths read by any stage. ``copies`` and ``workdir`` describe the final image.
+    """
 
     sources: tuple[str, ...] = (".",)
     copies: tuple[CopiedPath, ...] = ()
@@ -40,7 +43,7 @@ class Inputs(NamedTuple):
 
 
 def read_inputs(dockerfile: Path, args: Mapping[str, str], target: str = "") -> Inputs:
-    """The inputs of a Dockerfile. If it is invalid, which its build reports, they are the whole context."""
+    """Analyze a Dockerfile's inputs. If the analysis fails, assume that the whole context is used."""
     sources: list[str] = []
     stages: dict[int | str, _Stage] = {}
     try:
@@ -58,7 +61,7 @@ def read_inputs(dockerfile: Path, args: Mapping[str, str], target: str = "") -> 
 
 
 def _evaluate(instruction: object, stage: _Stage, args: Mapping[str, str], escape: str) -> list[str]:
-    """Update the stage, and return the instruction's sources. Raises WordError."""
+    """Apply an instruction to ``stage``, and return the context paths that it reads. Raises WordError."""
 
     def value_of(word: str) -> str:
         if any(name not in stage.variables for name in _VARIABLE.findall(word)):

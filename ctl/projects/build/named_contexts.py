@@ -24,7 +24,10 @@ _NAME = "build-context"
 
 @asynccontextmanager
 async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncIterator[dict[str, str]]:
-    """Yield the image for each NAME. Temporary images, built from files, are removed on exit. Raises CtlError."""
+    """Yield a dict that maps each ``--build-context`` name to an image. Raises CtlError.
+
+    Contexts made of files become temporary images, which are removed on exit.
+    """
     references = {}
     temporary_tags = []
     try:
@@ -67,7 +70,7 @@ def is_image(source: str) -> bool:
 
 
 def _open(source: str, opened: ExitStack) -> Iterator[bytes]:
-    """The files of a source as a tar stream, valid until ``opened`` closes."""
+    """Return a directory, Git repository or archive as a tar stream that is valid until ``opened`` is closed."""
     path = Path(source)
     if path.is_dir():
         return tar_directory(path, read_ignore(path, None))
@@ -78,7 +81,7 @@ def _open(source: str, opened: ExitStack) -> Iterator[bytes]:
 
 
 async def _image_of(images: "ImagesStub", chunks: Iterator[bytes], tag: str) -> str:
-    """Create an image with only these files; returns its id."""
+    """Build an image that contains only the files in a tar stream, and return its ID."""
     start = pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag])
 
     def requests() -> Iterator[pb.BuildRequest]:

@@ -21,17 +21,17 @@ TYPES = ("image", "registry", "local", "tar", "oci", "docker")
 
 @dataclass(frozen=True)
 class Output:
-    """One ``--output``."""
+    """A parsed ``--output`` option."""
 
     kind: str
     path: str
-    """``-`` is stdout; empty for an image."""
+    """The destination path. It is ``-`` for stdout, and empty if the output is only an image."""
     push: bool = False
-    """Send the image to the registries of its names."""
+    """Whether to push the image after the build."""
 
 
 def parse_output(text: str) -> Output:
-    """``DIR``, ``-``, or ``type=TYPE,dest=PATH``. Raises CtlError."""
+    """Parse an ``--output`` value, which is ``DIR``, ``-`` or ``type=TYPE,dest=PATH``. Raises CtlError."""
     if "=" not in text:
         return Output("tar", "-") if text == "-" else Output("local", text)
     fields = dict(part.partition("=")[::2] for part in text.split(","))
@@ -51,7 +51,7 @@ def parse_output(text: str) -> Output:
 
 
 async def write_output(images: "ImagesStub", output: Output, image_id: str, tags: tuple[str, ...]) -> None:
-    """Write one output of a built image. A failure leaves no file. Raises CtlError, OSError."""
+    """Export a built image as requested by one ``--output`` option. Raises CtlError, OSError."""
     if output.kind == "image":
         return
     if output.kind in ("oci", "docker"):
@@ -71,7 +71,7 @@ def _check_parent(target: Path) -> None:
 
 
 async def write_stream(stream: AsyncIterable[pb.Chunk], path: str) -> None:
-    """Write chunks to a file, which appears only when it is complete; ``-`` is stdout."""
+    """Write a stream to ``path``, or to stdout for ``-``. A regular file is replaced atomically."""
     if path == "-":
         await _copy(stream, sys.stdout.buffer)
         return

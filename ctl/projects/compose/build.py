@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def build(context: Context, project: Project, names: Sequence[str], flags: Sequence[str] = ()) -> None:
-    """Build the images of the services ``names``, their ``service:`` contexts included, each after its bases."""
+    """Build the named services and any ``service:`` build contexts that they use, in dependency order."""
     if not names:
         return
     services = project.services | project.inactive
@@ -63,7 +63,7 @@ def run_build(context: Context, args: Sequence[str]) -> None:
 
 
 def _build_args(project: Project, name: str, service: Service, scratch: Path) -> list[str]:
-    """The arguments of ``ctl image build``. The files that they name are written to ``scratch``."""
+    """Return the ``ctl image build`` arguments for a service, writing any temporary files to ``scratch``."""
     build = service["build"]
     dockerfile = Path(build.get("dockerfile") or "Dockerfile")
     if build.get("dockerfile_inline"):

@@ -1,4 +1,4 @@
-"""Finds which services' images the build of another service uses, and orders builds accordingly."""
+"""Orders image builds so that a base image is built before the images that use it."""
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -15,13 +15,13 @@ from knarr.storage.user_files import read_file
 
 
 def full_name(image: str) -> str:
-    """One spelling for all names of an image: ``docker.io/library/web:latest`` for ``web``."""
+    """Normalize an image name. For example, ``web`` becomes ``docker.io/library/web:latest``."""
     _, tag, digest = split_name(image)
     return f"{repository_of(image)}@{digest}" if digest else f"{repository_of(image)}:{tag or 'latest'}"
 
 
 def base_images(service: Service) -> list[str]:
-    """The images that a service's Dockerfile names. Empty if it is remote or invalid: the build reports errors."""
+    """Return the images that a service's Dockerfile uses, or an empty list if it is remote or invalid."""
     with suppress(BuildError, OSError):
         if (stages := plan_of(service)) is not None:
             return [image for image in stages.images if image not in service["build"].get("additional_contexts", {})]
@@ -29,7 +29,10 @@ def base_images(service: Service) -> list[str]:
 
 
 def plan_of(service: Service) -> plan.Plan | None:
-    """The stages of a service's Dockerfile; None if it has none, or a remote one. Raises BuildError, OSError."""
+    """Parse a service's Dockerfile into stages, or return None if there is no local Dockerfile.
+
+    Raises BuildError, OSError.
+    """
     build = service["build"]
     if "program" in build:
         return None
@@ -46,7 +49,7 @@ def plan_of(service: Service) -> plan.Plan | None:
 
 
 def bases_of(project: Project, name: str) -> dict[str, str]:
-    """The services whose images the build of ``name`` uses, by the name that its Dockerfile has for each."""
+    """Map the image references in a service's Dockerfile to the other services that build those images."""
     services = project.services | project.inactive
     contexts = services[name]["build"].get("additional_contexts", {})
     bases = {key: source.removeprefix("service:") for key, source in contexts.items() if source.startswith("service:")}
@@ -61,7 +64,7 @@ def bases_of(project: Project, name: str) -> dict[str, str]:
 
 
 def in_build_order(project: Project, names: Collection[str]) -> list[str]:
-    """``names`` in the order of the file, except that each comes after those that its build uses."""
+    """Sort services so that base images are built first, otherwise keeping the Compose file's order."""
     ordered: list[str] = []
     visited: set[str] = set()
 
@@ -78,7 +81,7 @@ def in_build_order(project: Project, names: Collection[str]) -> list[str]:
 
 
 def with_dependents(project: Project, names: Collection[str]) -> set[str]:
-    """``names``, and the selected services whose builds use their images, directly or not."""
+    """Return ``names`` plus all selected services whose images are built on top of them, even indirectly."""
     built = [name for name, service in project.services.items() if "build" in service] if names else []
     bases: Mapping[str, set[str]] = {
         name: {twin for base in bases_of(project, name).values() for twin in sharing_build(project, base)}
@@ -91,7 +94,7 @@ def with_dependents(project: Project, names: Collection[str]) -> set[str]:
 
 
 def sharing_build(project: Project, name: str) -> list[str]:
-    """The services that build the same image in the same way as ``name``, including itself."""
+    """Return all services with the same image name and build settings as ``name``, including ``name``."""
     services = project.services | project.inactive
     return [
         other

@@ -1,4 +1,4 @@
-"""Converts a project to Kubernetes manifests. Pure, except for reading files into ConfigMaps and Secrets."""
+"""Converts a Compose project to Kubernetes manifests, reading mounted files into ConfigMaps and Secrets."""
 
 import re
 from base64 import b64encode
@@ -35,11 +35,11 @@ from knarr.storage.user_files import FileTooLarge, read_file
 DATA_BYTES_MAX = 1 << 20
 """The size limit of a ConfigMap or Secret in Kubernetes."""
 FILE_BYTES_MAX = 512 << 10
-"""A mounted file up to this size becomes a ConfigMap."""
+"""The maximum size of a bind-mounted file that is converted to a ConfigMap."""
 CLAIM_SIZE = "1Gi"
 DOCKER_SOCKET = "docker.sock"
 SEEDER_SUFFIX = "-volumes"
-"""Of the init container that fills volumes."""
+"""The name suffix of the init container that copies an image's files into empty volumes."""
 _SEED = """\
 n=0
 for source; do
@@ -50,11 +50,11 @@ done
 _DNS_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 _ANNOTATION_KEY = rf"({_DNS_NAME}/)?[a-z0-9]([-a-z0-9_.]{{0,61}}[a-z0-9])?"
 _VARIABLE = re.compile(r"[ -<>-~]+")
-"""Printable ASCII without ``=``."""
+"""Matches a valid environment variable name, which is printable ASCII without ``=``."""
 
 
 class _Dumper(yaml.SafeDumper):
-    """Keeps the order of keys, writes no anchors, and writes multi-line text as a block."""
+    """A YAML dumper that writes no anchors and uses block style for multi-line strings."""
 
     def ignore_aliases(self, data: object) -> bool:
         return True
@@ -73,14 +73,14 @@ _Dumper.add_representer(str, _Dumper.represent_text)
 
 
 class Conversion:
-    """The manifests of a project. Raises CtlError."""
+    """Converts a Compose project to Kubernetes manifests on construction. Raises CtlError."""
 
     def __init__(self, project: Project) -> None:
         self._project = project
         self.objects: dict[tuple[str, str], Document] = {}
-        """By kind and name."""
+        """The generated manifests, keyed by kind and name."""
         self.notes: list[str] = []
-        """What works differently in the cluster."""
+        """Warnings about behavior that will differ from Compose."""
         networks = [service["networks"].keys() for service in project.services.values() if service.get("networks")]
         if any(one.isdisjoint(other) for one, other in combinations(networks, 2)):
             self.notes.append("pods reach each other across networks that are not internal: add NetworkPolicies")
@@ -96,7 +96,7 @@ class Conversion:
                 fail(f"a cluster would reject the {kind} {name}: {errors}. Change that value in the Compose file")
 
     def text(self) -> str:
-        """The manifests as YAML, after the notes as comments."""
+        """Return the manifests as YAML, preceded by the conversion warnings as comments."""
         documents = yaml.dump_all(self.objects.values(), Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=120)
         return "".join(f"# {note}\n" for note in self.notes) + documents
 
@@ -115,15 +115,16 @@ class Conversion:
             self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
 
     def _unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
-        """The keys of a service or resource that have no translation."""
+        """Return the keys of a service or resource that cannot be converted to Kubernetes."""
         return CONVERT.unsupported(section, item)
 
     def _note_unless_local(self, text: str) -> None:
-        """Add a note for a difference that ``ctl dev`` does not have."""
+        """Add a conversion warning that does not apply when ``ctl dev`` runs the project locally."""
         self.notes.append(text)
 
     def _may_mount(self, path: Path) -> bool:
-        """Whether a pod may mount this path of its node. The kubelet would create a missing socket as a directory."""
+        """Return whether a host path may be mounted into a pod."""
+        # If the node has no Docker socket, the kubelet would create a directory in its place.
         return path.name != DOCKER_SOCKET
 
     def _may_copy(self, mount: Mount) -> bool:
@@ -142,7 +143,7 @@ class Conversion:
         return name
 
     def _note_omitted(self, name: str, *settings: str) -> None:
-        """Add a note for settings that have no translation, if there are any."""
+        """Add a warning that lists the settings that could not be converted, if there are any."""
         if settings:
             self.notes.append(f"{name}: omitted: {', '.join(settings)}")
 
@@ -309,7 +310,7 @@ class Conversion:
         return [{"name": key, **source} for key, source in volumes.items()], mounts
 
     def _tmpfs_options(self, name: str, target: str, text: str) -> tuple[int, bool]:
-        """The size of a tmpfs in bytes, or 0, and whether it is read-only."""
+        """Parse tmpfs options into (size in bytes, whether read-only). The size is 0 if it is not set."""
         size = 0
         options = text.split(",")
         for option in options:
@@ -334,7 +335,10 @@ class Conversion:
             return self._add("v1", kind, key, **{binary_field: {"content": b64encode(content).decode()}})
 
     def _services(self, name: str, service: Service) -> None:
-        """Add Services. A headless Service resolves to the pod addresses, so all ports work, as in Compose."""
+        """Add the Kubernetes Services for a Compose service's DNS names and published ports.
+
+        The DNS names use headless Services, so that every port is reachable, as in Compose.
+        """
         selector = {"app": object_name(name)}
         aliases = [alias for network in service.get("networks", {}).values() for alias in network.get("aliases", ())]
         links = [link.partition(":") for other in self._project.services.values() for link in other.get("links", ())]
@@ -371,7 +375,7 @@ class Conversion:
             self.notes.append(f"{name}: other pods must call it {object_name(alias)} instead of {alias}")
 
     def _add_hostname(self, name: str, service: Service) -> None:
-        """Other containers also reach a service by its hostname, which need not be unique."""
+        """Add a Service for a container's ``hostname``, or warn if another service already uses that name."""
         if not (hostname := service.get("hostname")) or self._project.is_job(name):
             return
         other = self.objects.get(("Service", object_name(hostname)))
@@ -384,7 +388,7 @@ class Conversion:
 
 
 def claim_spec() -> Document:
-    """The spec of the claim for a volume."""
+    """Return the PersistentVolumeClaim spec for a Compose volume."""
     return {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
 
 
@@ -394,10 +398,10 @@ def has_probe(service: Service) -> bool:
 
 
 def _volume_seeders(container: Document, volumes: list[Document]) -> list[Document]:
-    """An init container that copies the image's files into empty volumes inside a mounted directory, as Docker does.
+    """Return an init container, if needed, that copies the image's files into volumes inside a bind mount.
 
-    The purpose of such a volume, as /app/node_modules in /app, is to keep these files. Other volumes are left empty,
-    because the copy needs a shell, which an image for mounted sources has but others may lack.
+    A volume such as /app/node_modules inside a mounted /app exists to preserve those files. Other volumes stay empty,
+    because copying needs a shell, which their images may lack.
     """
     kinds = {volume["name"]: volume.keys() for volume in volumes if "medium" not in volume.get("emptyDir", ())}
     mounts = [(mount, kinds.get(mount["name"], ())) for mount in container.get("volumeMounts", ())]
@@ -424,7 +428,7 @@ def _volume_seeders(container: Document, volumes: list[Document]) -> list[Docume
 
 
 def _non_empty(**fields: object) -> Document:
-    """The fields that have a value."""
+    """Return the keyword arguments that have a truthy value."""
     return {name: value for name, value in fields.items() if value}
 
 
@@ -441,7 +445,7 @@ def _is_address(text: str) -> bool:
 
 
 def validation_errors(manifest: Document) -> str:
-    """Return the API server's validation errors for a manifest; empty if it is valid."""
+    """Return the API server's validation errors for a manifest, or an empty string if it is valid."""
     try:
         decoded = from_json(manifest)
     except DecodeError as err:
@@ -472,7 +476,7 @@ def _resources(amounts: Data) -> Document:
 
 
 def _probe(health: Healthcheck) -> Document:
-    """A health check decides readiness only, because Docker does not restart an unhealthy container either."""
+    """Convert a health check to a readiness probe. Like Docker, this never restarts an unhealthy container."""
     kind, *words = health.get("test") or ["NONE"]
     if kind == "NONE" or not words or health.get("disable"):
         return {}

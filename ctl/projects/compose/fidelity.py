@@ -1,4 +1,4 @@
-"""Decides whether a Compose project means the same on pods as on the Compose engine. Needs only the project's files."""
+"""Checks whether a Compose project would behave the same on pods as on the Compose engine."""
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.local import LocalConversion
@@ -6,7 +6,7 @@ from knarr.ctl.projects.compose.project import Project
 
 
 def differences_on_pods(project: Project) -> list[str]:
-    """What pods would change about the application, one sentence each; empty if the conversion is faithful."""
+    """Return one message for each way in which the project would behave differently on pods."""
     try:
         return [note.replace(": omitted: ", " would lack ", 1) for note in LocalConversion(project).differences()]
     except CtlError as err:
