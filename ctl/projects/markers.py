@@ -1,6 +1,6 @@
-"""The names that ``ctl dev`` writes, and that ``ctl undo`` must recognize."""
+"""Annotation and object names that are shared by ``ctl dev`` and ``ctl undo``."""
 
 SUPPLIED = "knarr.dev/supplied"
-"""An annotation of the classes, Secrets and ConfigMaps that ``ctl dev`` has created because they were missing."""
+"""The annotation on missing dependencies, such as Secrets, that ``ctl dev`` created for a project."""
 STATUS_PREFIX = "ctl-dev-"
-"""``ctl dev`` publishes its status in a ConfigMap whose name is this prefix, followed by the project's ID."""
+"""The name prefix of the ConfigMap in which ``ctl dev`` publishes a project's status."""

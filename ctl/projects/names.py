@@ -1,10 +1,10 @@
-"""Derives the names of Kubernetes objects from those of directories, services and images. Pure."""
+"""Converts arbitrary names to valid Kubernetes object names. This module is pure (it does no I/O)."""
 
 import re
 
 
 def object_name(text: str) -> str:
-    """Convert ``text`` to a name that is valid for every kind."""
+    """Convert ``text`` to a valid Kubernetes object name, such as ``my-db`` for ``My_DB``."""
     name = re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-")
     if name[:1].isdigit():
         name = f"n{name}"

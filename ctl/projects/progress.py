@@ -18,14 +18,14 @@ def report_progress(text: str) -> None:
 
 
 def report_detail(text: str) -> None:
-    """Report a routine step, unless a live display of the progress makes that needless."""
+    """Print a routine progress message, unless such messages are currently hidden."""
     if not _hides_details.is_set():
         report_progress(text)
 
 
 @contextmanager
 def details_hidden() -> Iterator[None]:
-    """Print no details during the block."""
+    """Suppress routine progress messages within the context."""
     _hides_details.set()
     try:
         yield

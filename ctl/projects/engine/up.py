@@ -42,17 +42,17 @@ if TYPE_CHECKING:
 
 POLL_S = 0.1
 CRASH_LOOP_RESTARTS = 10
-"""After so many restarts, about 100 s of the engine's backoff, a wait without a timeout gives up."""
+"""The number of restarts (about 100 s of backoff) after which waiting for a container fails if no timeout is set."""
 _SHARED_NAMESPACES: tuple[Literal["network_mode", "ipc", "pid"], ...] = ("network_mode", "ipc", "pid")
 
 
 class Up:
-    """The steps of ``up`` for the selected services of a project. Each raises CtlError."""
+    """Implements the steps of ``compose up`` for a project's selected services. The methods raise CtlError."""
 
     def __init__(
         self, client: Client, project: Project, timeout: int | None = None, started: Collection[str] = ()
     ) -> None:
-        """``started`` are services that were started earlier. Their conditions are awaited too."""
+        """``started`` lists already started services whose ``depends_on`` conditions must also be awaited."""
         self._awaited = {*project.services, *started}
         self._client = client
         self._project = project
@@ -63,18 +63,20 @@ class Up:
         self.resource_labels: dict[str, str] = {}
         """Additional labels of new networks and volumes."""
         self.wait_timeout = 0
-        """The limit for each wait, in seconds; 0 for none."""
+        """The timeout for each wait in seconds, or 0 for no timeout."""
         self._stopping_dependents = threading.Lock()
         self.cancelled = threading.Event()
-        """Cancels all waits, and prevents further containers from being created or started."""
+        """An event that, when set, cancels all waits and prevents more containers from being created or started."""
         self._changes = 0
         self._changed = threading.Condition()
-        """How many threads are in ``_changing``."""
+        """Guards the count of container changes in progress, and is notified when a change finishes."""
 
     def _in_order(self, work: Callable[[str], object], graph: Mapping[str, Collection[str]] | None = None) -> None:
-        """Call ``work`` for each service. After an interrupt, wait for the changes in progress and start no more: the
-        engine completes a request even if its client exits, so the caller would miss a container that is just starting.
-        A second interrupt does not wait."""
+        """Call ``work`` for each service in dependency order.
+
+        After Ctrl-C, no new changes start, but changes in progress are awaited. Otherwise the caller could miss a
+        container that the engine is still starting. A second Ctrl-C ends the wait.
+        """
         try:
             run_in_dependency_order(graph or self._graph, work)
         except KeyboardInterrupt:
@@ -101,8 +103,11 @@ class Up:
     def create_resources(
         self, may_delete: Callable[[str], bool] = lambda volume: False, untouched: Collection[str] = ()
     ) -> None:
-        """Create the networks and volumes that are missing or have changed. That may stop containers, except those of
-        the services ``untouched``. A changed volume stays as it is unless ``may_delete`` agrees."""
+        """Create missing networks and volumes, and recreate them if their settings have changed.
+
+        This may stop containers, except for the services in ``untouched``. A volume is recreated only if ``may_delete``
+        returns True for it.
+        """
         for section in RESOURCES:
             for key, resource in self._project.used(section).items():
                 warn_unsupported_keys(section[:-1], key, engine_requests.ignored_resource_keys(section, resource))
@@ -113,7 +118,7 @@ class Up:
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
         """Scale each service to its replica count, and recreate containers whose settings or image have changed.
 
-        ``recreates`` returns True for a service whose containers are always recreated, and False for never.
+        ``recreates(service)`` returns True to force recreation, False to prevent it, or None for the default.
         """
 
         def converge(name: str) -> None:
@@ -148,7 +153,7 @@ class Up:
         warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
 
     def _replica(self, name: str, number: int) -> tuple[str, Data]:
-        """The name and the request body of a service's container."""
+        """Return the container name and create request for one replica of a service."""
         service = self._project.services[name]
         container_name = service.get("container_name") or f"{self._project.name}-{name}-{number}"
         body = self.body_of(name, service, [container_name, name])
@@ -156,7 +161,7 @@ class Up:
         return container_name, body
 
     def _find_outdated(self, name: str, containers: list[Container]) -> list[Container]:
-        """The containers that have other settings or another image, or were disconnected from a network."""
+        """Return the containers whose settings or image have changed, or that were disconnected from a network."""
         service = self._resolve(self._project.services[name])
         image = self._image(name)["Id"]
         hashes = [engine_requests.config_hash(self._project, name, service, is_legacy) for is_legacy in (False, True)]
@@ -172,7 +177,7 @@ class Up:
         ]
 
     def _without_replacements(self, name: str) -> list[Container]:
-        """The containers of a service, after undoing or completing each ``_replace`` whose process was killed."""
+        """Finish or roll back any interrupted container replacements, and return the service's containers."""
         containers = self._containers(name)
         names = {container.name for container in containers}
         unfinished = [(c, match[1]) for c in containers if (match := re.fullmatch(r"[0-9a-f]{12}_(.+)", c.name))]
@@ -184,7 +189,7 @@ class Up:
         return self._containers(name) if unfinished else containers
 
     def _replace(self, old: Container, name: str, service: Service, body: Data) -> None:
-        """Create the new container first, so that the old one keeps running if the engine rejects the new settings."""
+        """Replace a container. The new container is created first, so that invalid settings cause no downtime."""
         new = self.create_container(f"{old.id[:12]}_{name}", service, body)
         try:
             self._stop_dependents(old.service)
@@ -198,7 +203,7 @@ class Up:
         report_detail(f"Container {name} Recreated")
 
     def _stop_dependents(self, name: str) -> None:
-        """Stop the services that depend on this one with ``restart: true``, so that ``start`` starts them again."""
+        """Stop the services that depend on ``name`` with ``restart: true``, so that they get started again later."""
         with self._stopping_dependents:  # two services may have the same dependent, whose hooks must run once
             for dependent in self._project.restarted_with([name]):
                 for container in self._containers(dependent):
@@ -219,7 +224,7 @@ class Up:
         return self._client.inspect_image(self.image_of(name))
 
     def _resolve(self, service: Service) -> Service:
-        """The service with containers in place of the other services that it refers to."""
+        """Return a copy of a service with references to other services replaced by references to their containers."""
         service = service.copy()
         for key in _SHARED_NAMESPACES:
             if service.get(key, "").startswith("service:"):
@@ -239,12 +244,12 @@ class Up:
         return self._project.image_of(name)
 
     def _with_profile(self, option: str) -> str:
-        """The engine expects the content of a seccomp profile instead of its path."""
+        """Replace the profile path in a seccomp option with the file's content, as the engine requires."""
         match = re.fullmatch(r"seccomp[=:](?!unconfined$|builtin$)(.+)", option)
         return f"seccomp={read_text(self._project.directory / match[1])}" if match else option
 
     def create_container(self, name: str, service: Service, body: Data) -> str:
-        """Create a container with the secrets and configs that have no file to mount. Returns its id."""
+        """Create a container, copy in any secrets and configs that are not files, and return the container ID."""
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w") as tar:
             for target, use, resource in self._project.files_of(service):
@@ -272,7 +277,7 @@ class Up:
         return str(created["Id"])
 
     def start(self, follow: Callable[[Container, float], None] = lambda container, since: None) -> None:
-        """Start each service when its dependencies are ready. ``follow`` gets each container and its start time."""
+        """Start each service once its dependencies are ready, calling ``follow(container, start_time)``."""
 
         def start_service(name: str) -> None:
             service = self._project.services[name]
@@ -291,7 +296,7 @@ class Up:
         self._in_order(start_service)
 
     def restart(self) -> None:
-        """Restart each service, after those that it depends on with ``restart: true`` are ready again."""
+        """Restart all services. Each service first waits for its dependencies that have ``restart: true``."""
         graph = {
             name: {other: use for other, use in uses.items() if use.get("restart")}
             for name, uses in self._graph.items()
@@ -322,7 +327,7 @@ class Up:
                 report_progress(f"Warning: the optional dependency {other} failed to start: {err}")
 
     def wait(self) -> None:
-        """Wait until all services are running and healthy, or have completed if another one depends on that."""
+        """Wait until all services are running and healthy, or have completed if they are one-time jobs."""
         self._wait({name: COMPLETED if self._project.is_job(name) else RUNNING_OR_HEALTHY for name in self._graph})
 
     def _wait(self, conditions: Mapping[str, str]) -> None:
@@ -360,9 +365,9 @@ class Up:
 
 
 def _with_volumes_of(old: Container, body: Data, declared: Collection[str]) -> list[Data]:
-    """Pure: the mounts of ``body``, with the volumes of ``old`` in place of new anonymous ones.
+    """Return the mounts for a replacement container, reusing the old container's anonymous volumes.
 
-    ``declared`` are the paths of the image's VOLUME instructions.
+    ``declared`` lists the paths of the image's VOLUME instructions.
     """
     host = body["HostConfig"]
     mounts = {mount["Target"]: mount for mount in host["Mounts"]}

@@ -1,1 +1,1 @@
-"""The edit loop that ``ctl dev`` and ``ctl compose watch`` share. ``loop.py`` describes how it works."""
+"""The loop that watches files and updates containers, shared by ``ctl dev`` and ``ctl compose watch``."""

@@ -1,13 +1,10 @@
-"""Builds the images of an edit loop, independent ones in parallel.
+"""Builds a project's images in background threads, running independent builds in parallel.
 
-| a service is | until | and is then |
-| --- | --- | --- |
-| queued | its bases are built, and no conflicting build runs | running |
-| running | the build ends | built, or failed |
-| built or failed | ``request`` names it or one of its bases | queued |
+A build stays queued until its base images are built and no conflicting build is running. It then runs, and succeeds or
+fails. It is queued again when it or one of its base images is requested. A service can be both running and queued,
+because the running build may have missed a change.
 
-A running service can be queued as well, since its build may have missed a change. Each build has a thread, which
-changes no state here but its own ``_Job``.
+Each build thread records its results only in its own ``_Job``.
 """
 
 import tempfile
@@ -30,15 +27,18 @@ from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.images import Image, Images, draft_name
 
 PARALLEL_MAX = 4
-"""A change of shared code outdates every image, and their builds would compete for the host's memory and CPUs."""
+"""The maximum number of concurrent builds, which limits memory and CPU use when many images change at once."""
 LOG_LINES = 400
 OUTPUT_LINES = 40
-"""How much of the output of a failed build is shown, if builds are quiet."""
+"""The number of output lines to show for a failed build when build output is otherwise hidden."""
 
 
 @dataclass(frozen=True)
 class Build:
-    """The last build of a service's image. ``finished_at`` is a Unix time, or 0; ``error`` includes the last output."""
+    """The status of a service's latest image build.
+
+    ``finished_at`` is a Unix time, or 0 if no build has finished. ``error`` includes the last lines of output.
+    """
 
     is_running: bool = False
     finished_at: float = 0
@@ -49,7 +49,7 @@ class Build:
 
 @dataclass
 class _Job:
-    """One build. ``services`` are all that share it."""
+    """A build in progress. ``services`` lists all services that share the resulting image."""
 
     project: Project
     name: str
@@ -61,7 +61,7 @@ class _Job:
 
 
 class Builder:
-    """``on_done`` is called from the thread of a build that ``collect`` should handle. See ``Loop`` for the rest."""
+    """Schedules and runs image builds. When a build ends, ``on_done`` is called from the build's thread."""
 
     def __init__(
         self, context: Context, images: Images, owner: str, is_quiet: bool, on_done: Callable[[], object]
@@ -72,13 +72,13 @@ class Builder:
         self._is_quiet = is_quiet
         self._on_done = on_done
         self.pinned: dict[str, Image] = {}
-        """The last successful build of each image, by its ``full_name``."""
+        """The last successful build of each image, keyed by normalized image name."""
         self.failed: set[str] = set()
         self._queued: dict[str, set[str]] = {}
-        """Each queued service with its bases, in the order of their builds."""
+        """Maps each queued service to the services that build its base images, in build order."""
         self._jobs: list[_Job] = []
         self._warned: dict[str, str] = {}
-        """The first service with each warning. One about the host would otherwise be repeated for each image."""
+        """Maps each build warning to the first service that produced it, so that it is printed only once."""
         self._finished: dict[str, Build] = {}
 
     @property
@@ -93,21 +93,21 @@ class Builder:
 
     @property
     def blocked(self) -> dict[str, str]:
-        """The queued services whose builds need a failed one, each with that one."""
+        """Maps each queued service that depends on a failed build to the service whose build failed."""
         return {name: min(bases & self.failed) for name, bases in self._queued.items() if bases & self.failed}
 
     @property
     def outdated(self) -> set[str]:
-        """The services whose images lack a saved change."""
+        """The services whose builds are queued, running or failed."""
         return {*self._queued, *self.running, *self.failed}
 
     @property
     def in_progress(self) -> set[str]:
-        """The services whose builds will end without another change."""
+        """The services whose builds are running, or are queued and not blocked by a failure."""
         return self.running | (self._queued.keys() - self.blocked.keys())
 
     def builds(self) -> dict[str, Build]:
-        """The state of each service's build. One that only waits for its turn counts as running."""
+        """Return each service's build status. A queued build counts as running unless it is blocked."""
         logs = {name: "\n".join(job.lines.copy()) for job in self._jobs for name in job.services}
         builds = {name: self._finished.get(name, Build()) for name in (*self._finished, *self.outdated)}
         for name in self.in_progress:
@@ -115,7 +115,7 @@ class Builder:
         return builds
 
     def reset(self, project: Project, builds_all: bool) -> None:
-        """Continue with a project that was loaded again. The results of the running builds will be discarded."""
+        """Switch to a reloaded project. The results of builds that are still running will be discarded."""
         self._project = project
         self._queued = {}
         self.failed = set()
@@ -124,7 +124,7 @@ class Builder:
         self.request(names if builds_all else ())
 
     def request(self, names: Collection[str]) -> None:
-        """Queue these services, their failed bases, and the services that are built on any of them."""
+        """Queue builds for the named services, their failed base images, and all images built on top of them."""
         if not names:
             return
         project = self._project
@@ -135,7 +135,7 @@ class Builder:
         self._queued = {name: with_bases(project, [name]) - {*ordered[index:]} for index, name in enumerate(ordered)}
 
     def start(self, extension: Extension) -> None:
-        """Start the builds whose turn it is."""
+        """Start the queued builds that are ready to run."""
         for name, bases in [*self._queued.items()]:
             if name not in self._queued or bases & self.outdated or len(self._jobs) >= PARALLEL_MAX:
                 continue
@@ -214,7 +214,10 @@ class Builder:
                 warn(f"{job.name}: {line.removeprefix('warning: ')}")
 
     def _with_own_images(self, project: Project, name: str) -> Project:
-        """Build on the bases that this loop has built, because another checkout may have moved their tags."""
+        """Return the project with a service's base images pinned to this process's builds.
+
+        Plain tags are unreliable, because a build in another checkout may have moved them.
+        """
         service = (project.services | project.inactive)[name]
         section = service["build"].copy()
         for reference, base in bases_of(project, name).items():
@@ -231,12 +234,15 @@ class Builder:
 
 
 def _resources(project: Project, name: str) -> set[str]:
-    """What two builds must not share if they run at once: a draft name, or all steps, which the cache would save."""
+    """Return a build's repository and settings. Builds that share either must not run concurrently.
+
+    They would overwrite each other's temporary tag, or repeat work that could be cached.
+    """
     return {repository_of(project.image_of(name)), repr((project.services | project.inactive)[name]["build"])}
 
 
 def with_bases(project: Project, names: Collection[str]) -> set[str]:
-    """``names``, and the services whose images their builds use, also if those are not selected."""
+    """Return ``names`` plus the services that build their base images, including unselected services."""
     result = list(names)
     services = project.services | project.inactive
     for name in result:  # the list grows during the loop

@@ -8,7 +8,7 @@ from knarr.ctl.projects.compose.project import Project
 
 
 def users_of(project: Project, built: Collection[str]) -> set[str]:
-    """The selected services that run the images of the services ``built``."""
+    """Return the selected services that run an image built by a service in ``built``."""
     known = project.services | project.inactive
     images = {full_name(project.image_of(name)) for name in built if name in known}
     return {name for name in project.services if images and full_name(project.image_of(name)) in images}
@@ -17,17 +17,18 @@ def users_of(project: Project, built: Collection[str]) -> set[str]:
 def awaited_build(
     project: Project, name: str, unbuilt: Collection[str], building: Collection[str], failed: Collection[str]
 ) -> str:
-    """The service whose build must end before ``name`` is deployed; empty if there is none.
+    """Return the service whose build must finish before ``name`` is deployed, or an empty string.
 
-    New code must not start before the new version of its migration. And ``compose up`` builds all images first, so many
-    projects omit ``depends_on`` for a service that they name in a variable.
+    A service waits for the builds of its dependencies, so that new code does not start before its new migration. It
+    also waits for the first build of services mentioned in its environment. Many projects omit ``depends_on`` for
+    these, because ``compose up`` builds all images first.
 
     Args:
-        project: the selected services.
-        name: one of them.
-        unbuilt: those whose images have not been built since the project was loaded.
-        building: those whose images are being built.
-        failed: those whose images cannot be built.
+        project: The selected services.
+        name: The service to deploy.
+        unbuilt: The services whose images have not been built since the project was loaded.
+        building: The services whose images are being built.
+        failed: The services whose images cannot be built.
     """
     if name in unbuilt:
         return name

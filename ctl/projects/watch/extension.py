@@ -1,4 +1,4 @@
-"""What a project can add to the steps of the edit loop, such as commands on the host and port forwards."""
+"""Extension points of the edit loop, used for features such as Skaffold hooks and port forwards."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -9,10 +9,10 @@ from knarr.ctl.projects.watch.files import Change
 
 
 class Extension:
-    """Adds nothing. A subclass wraps a step in a context manager, and raises CtlError to fail that step."""
+    """The base class for edit loop extensions. Subclasses wrap a step, and can raise CtlError to make it fail."""
 
     def classify(self, changes: Sequence[Change]) -> list[Change]:
-        """The changes that the loop should handle. Some may be dropped, or get another rule."""
+        """Return the file changes that the loop should handle. A subclass may drop changes or alter their action."""
         return [*changes]
 
     def building(self, name: str, image: str) -> AbstractContextManager[object]:
@@ -20,7 +20,7 @@ class Extension:
         return nullcontext()
 
     def run_program(self, name: str, image: str, archive: Path) -> None:
-        """Build a service whose build names a ``program``, as ``image`` in ``archive``. It runs within ``building``."""
+        """Build a service with an external builder such as ko, and write the image to ``archive``."""
         raise CtlError(f"{name} cannot be built without its program")
 
     def syncing(self, name: str, changes: Sequence[Change]) -> AbstractContextManager[object]:
@@ -35,7 +35,7 @@ class Extension:
         """Called after each poll of the target."""
 
     def urls(self) -> Mapping[str, Sequence[str]]:
-        """Additional URLs, by the name of the workload that serves them."""
+        """Return additional URLs to display, keyed by workload name."""
         return {}
 
     def close(self) -> None:

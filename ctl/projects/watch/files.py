@@ -1,8 +1,8 @@
-"""Finds out which files have changed.
+"""Detects changes to watched files.
 
-Events of the file system only say where to look. A change is a difference between the files that are there now and an
-index of those that were there before. So it does not matter how an editor saves a file, or whether a directory was
-renamed as a whole, and only a file that existed on the host can count as deleted.
+File system events are used only as hints about where to look. Changes are found by comparing the current files with an
+index of their previous state. This works however an editor saves a file, and also when a directory is renamed. Only a
+file that once existed on the host can be reported as deleted.
 """
 
 import os
@@ -20,16 +20,16 @@ from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.rules import Rule
 
 QUIET_MS = 20
-"""A batch of events ends after this time without another one."""
+"""The period without file events after which a batch of events is delivered."""
 BATCH_MS = 1000
-"""Or after this time, if the events do not stop."""
+"""The maximum time for which file events are collected into one batch."""
 EVENTS_MAX = 500
-"""For a larger batch, all files are checked: the kernel may have dropped events."""
+"""The batch size above which all files are rescanned, because the kernel may have dropped events."""
 EVERYTHING = Path("/")
 
 
 class Stamp(NamedTuple):
-    """What the index knows of a file. Of a directory it knows only the type."""
+    """The file metadata that is compared to detect changes. For a directory, only the type is recorded."""
 
     mode: int
     size: int = 0
@@ -38,12 +38,11 @@ class Stamp(NamedTuple):
 
     @property
     def is_directory(self) -> bool:
-        """Whether it is the stamp of a directory."""
         return stat.S_ISDIR(self.mode)
 
 
 class Change(NamedTuple):
-    """A path that a rule applies to. ``old`` is None for a new one, and ``new`` for a deleted one."""
+    """A change to a watched path. ``old`` is None for a new file, and ``new`` is None for a deleted file."""
 
     rule: Rule
     path: Path
@@ -52,17 +51,17 @@ class Change(NamedTuple):
 
 
 class Index:
-    """The files, symbolic links and directories that one rule applies to."""
+    """The last known state of the files, symlinks and directories that match one watch rule."""
 
     def __init__(self, rule: Rule) -> None:
         self.rule = rule
         self.stamps: dict[Path, Stamp] = {}
         self.directories: set[Path] = set()
-        """The directories that may contain such files."""
+        """The directories that may contain files that match the rule."""
         self.update(rule.path)
 
     def update(self, path: Path) -> list[Change]:
-        """Check what is at and below ``path`` again, and return the differences."""
+        """Rescan ``path`` recursively, and return the changes."""
         if self.rule.path.is_relative_to(path):
             path = self.rule.path
         elif path.parent not in self.directories:
@@ -106,17 +105,17 @@ class Index:
 
 
 def _is_own_output(status: os.stat_result) -> bool:
-    """After ``ctl dev > log``, each message would otherwise cause another rebuild."""
+    """Return whether a file is this process's stdout or stderr, so that ``ctl dev > log`` triggers no rebuilds."""
     with suppress(OSError):
         return any(os.path.samestat(status, os.fstat(descriptor)) for descriptor in (1, 2))
     return False
 
 
 class Watcher:
-    """Watches the files of rules. ``notify`` is called from another thread, with paths for ``changes`` or an error.
+    """Watches files, and calls ``notify`` from a background thread with changed paths or an error.
 
-    Each directory has its own watch, so that ignored ones such as node_modules cost nothing. When the set of
-    directories changes, a new thread takes over, and reports EVERYTHING to cover the time in between.
+    Each directory is watched separately, so ignored directories such as node_modules cost nothing. When the set of
+    directories changes, a new thread takes over and requests a full rescan to cover the gap.
     """
 
     def __init__(self, notify: Callable[[set[Path] | CtlError], object]) -> None:
@@ -126,18 +125,18 @@ class Watcher:
         self._stop = threading.Event()
 
     def set_rules(self, rules: Sequence[Rule]) -> None:
-        """Watch for ``rules`` from now on. Those that stay the same miss no change."""
+        """Replace the watch rules. No file changes are lost for rules that stay the same."""
         self._indexes = {rule: self._indexes.get(rule) or Index(rule) for rule in rules}
         for rule, index in self._indexes.items():
             index.rule = rule  # with its new hook
         self._watch_directories(())
 
     def files_of(self, rule: Rule) -> list[Change]:
-        """All files of a rule, as if they were new."""
+        """Return all files that match a rule, each reported as newly created."""
         return [Change(rule, path, None, stamp) for path, stamp in self._indexes[rule].stamps.items()]
 
     def changes(self, paths: Collection[Path]) -> list[Change]:
-        """What has changed at and below ``paths`` since the last call."""
+        """Return the changes under ``paths`` since the last call."""
         checked = [EVERYTHING] if len(paths) > EVENTS_MAX or EVERYTHING in paths else sorted(paths)
         changes = [change for index in self._indexes.values() for path in checked for change in index.update(path)]
         self._watch_directories(paths)
@@ -148,10 +147,11 @@ class Watcher:
         self._stop.set()
 
     def _watch_directories(self, reported: Collection[Path]) -> None:
-        """A directory with an event of its own may have been replaced, which ends its watch."""
+        """Restart the watcher thread if the set of directories has changed or a watch may have been lost."""
         directories = {directory for index in self._indexes.values() for directory in index.directories}
         for rule in self._indexes:
             directories.add(next(parent for parent in (*rule.path.parents, EVERYTHING) if os.path.isdir(parent)))  # noqa: PTH112 - never raises
+        # A directory with an event of its own may have been replaced, which ends its watch.
         if directories != self._directories or self._stop.is_set() or directories & {*reported} - {EVERYTHING}:
             previous, self._stop, self._directories = self._stop, threading.Event(), directories
             threading.Thread(target=self._watch, args=(directories, self._stop, previous), daemon=True).start()

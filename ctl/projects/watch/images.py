@@ -1,9 +1,11 @@
-"""Looks up the images that an edit loop builds, names them after their content, and removes those that are unused.
+"""Tags locally built images by their content, and removes them once they are unused.
 
-Any build may move a tag such as ``web:latest``, also one from another checkout. So a loop with an ``owner`` builds with
-a second tag that only it uses, the draft ``web:dev-OWNER``, and then renames that to ``web:dev-OWNER-ID``. This name
-always means the same image, and it tells later runs which images they may remove. A running loop may not
-have deployed its images yet, so it protects them with an abstract socket, which disappears with its process.
+A tag such as ``web:latest`` can be moved by any build, even from another checkout. ``ctl dev`` therefore builds with a
+temporary "draft" tag, ``web:dev-OWNER``, where OWNER identifies the project. It then "pins" the image by renaming that
+tag to ``web:dev-OWNER-ID``. A pinned tag never moves, and shows later runs which images they may remove.
+
+A running process may not have deployed its images yet. It protects them by holding an abstract Unix socket, which
+disappears when the process exits.
 """
 
 import json
@@ -28,22 +30,22 @@ if TYPE_CHECKING:
 
 ID_LENGTH = 12
 _NO_IMAGE = ("NOT_FOUND", "INVALID_ARGUMENT", "DATA_LOSS")
-"""A damaged image counts as missing, so that a build can replace it."""
+"""The gRPC status codes that are treated as "image not found". A corrupt image can then be rebuilt."""
 _PINNED = re.compile(rf".*:dev-(?P<owner>[0-9a-f]{{8}})-[0-9a-f]{{{ID_LENGTH}}}")
 
 
 class Image(NamedTuple):
-    """An image of the node's store. ``user`` is the user of its containers, or empty for root."""
+    """An image in the node's store. ``user`` is the image's default user, or an empty string for root."""
 
     id: str
     user: str
     name: str = ""
     is_local: bool = False
-    """Whether it was built or loaded on this host, and no registry is known to have it."""
+    """Whether the image was built or loaded locally and has no registry digest."""
 
 
 def draft_name(image: str, owner: str) -> str:
-    """The name that a build of ``image`` has until ``Images.pin``."""
+    """Return the temporary, project-specific tag to use while building ``image``."""
     return f"{split_name(image)[0]}:dev-{owner}"
 
 
@@ -68,14 +70,17 @@ class Images:
             yield
 
     def find(self, name: str) -> Image | None:
-        """The image with this name; None if there is none. Raises CtlError if that is not known."""
+        """Return the named image, or None if it does not exist. Raises CtlError if the lookup fails."""
         if (response := inspect_image(self._endpoint, name)) is None:
             return None
         user = (json.loads(response.config).get("config") or {}).get("User") or ""
         return Image(response.image.id, user, name, not response.image.repo_digests)
 
     def load(self, archive: Path, draft: str, name: str) -> None:
-        """Load an archive with the image ``draft`` into all nodes, and add ``name`` to it. Raises CtlError, OSError."""
+        """Load the image ``draft`` from an archive into the local nodes, and tag it as ``name``.
+
+        Raises CtlError, OSError.
+        """
         with archive.open("rb") as file:
             chunks = (pb.Chunk(data=data) for data in iter(partial(file.read, CHUNK_BYTES), b""))
             _call(self._endpoint, lambda stub: stub.Load, chunks)
@@ -85,7 +90,7 @@ class Images:
                 run_blocking(replicate_images(self._endpoint, neighbors, [draft, name]))
 
     def pin(self, draft: str) -> Image:
-        """Replace a ``draft_name`` by the name of the image's content, on all nodes. Raises CtlError, OSError."""
+        """Replace a temporary build tag with a tag that contains the image ID. Raises CtlError, OSError."""
         image = self.find(draft) or fail(f"the image {draft} was removed after its build")
         name = f"{draft}-{image.id.partition(':')[2][:ID_LENGTH]}"
         for endpoint in (self._endpoint, *self._context.neighbors()):
@@ -98,7 +103,7 @@ class Images:
         return image._replace(name=name)
 
     def last_pinned(self, draft: str) -> str:
-        """The newest name that ``pin`` gave to this draft, also in an earlier run; empty if none. Raises CtlError."""
+        """Return the ID-based tag of the newest image built as ``draft``, or an empty string. Raises CtlError."""
         images = _call(self._endpoint, lambda stub: stub.List, pb.ListRequest()).images
         names = ((image.created_s, familiar(name)) for image in images for name in image.repo_tags)
         prefix = f"{familiar(draft)}-"
@@ -107,9 +112,10 @@ class Images:
         return newest
 
     def remove_pinned(self, used: Collection[str], deleted_owner: str = "") -> None:
-        """Remove the names that ``pin`` gave, unless ``used`` or protected, and each image with its last name.
+        """Remove the tags of old ``ctl dev`` builds, unless they are in ``used`` or belong to another running process.
 
-        ``deleted_owner``: its names are removed even from images with containers. These images follow their containers.
+        An image is deleted with its last tag. The tags of the project ``deleted_owner`` are removed even if containers
+        still use the images.
         """
         kept = {familiar(name.partition("@")[0]) for name in used}
         for endpoint in (self._endpoint, *filter(is_knarr_runtime, self._context.neighbors())):
@@ -145,7 +151,7 @@ class Images:
 
 
 def inspect_image(endpoint: str, name: str) -> "pb.InspectResponse | None":
-    """The details of an image; None if there is none. Raises CtlError if that is not known."""
+    """Return an image's details, or None if it does not exist. Raises CtlError if the lookup fails."""
     try:
         response = _call(endpoint, lambda stub: stub.Inspect, pb.InspectRequest(image=name))
     except CtlError as err:

@@ -1,18 +1,16 @@
-"""The edit loop: turns changes of files into builds, deployments and syncs.
+"""The edit loop, which turns file changes into builds, deployments and syncs.
 
-The loop records for each service what is still to do, and removes a step only when it has succeeded. After a failure it
-prints the error, and the next change tries again. Builds run in threads (``builder.py``), and a service is deployed as
-soon as the builds that it needs have ended (``dependencies.py``). So a slow or failed build delays no other service.
+The loop records the pending work for each service, and clears a step only after it succeeds. After a failure, it prints
+the error and retries on the next change. Builds run in threads (``builder.py``). A service is deployed as soon as the
+builds that it needs have finished (``dependencies.py``), so a slow or failed build does not delay unrelated services.
 
-| a change to | is recorded as | and causes |
-| --- | --- | --- |
-| a Compose file, env file or manifest | ``_needs_load`` | a load, a build of all images, and a deployment |
-| a file of a ``rebuild`` rule, or a Dockerfile | a queued build | a build of the service's image, and a deployment |
-| a file of a ``sync`` rule | an entry in the service's overlay | a copy to its containers |
-| the same, until a build is deployed | ``_deferred`` | the same, afterwards: the build may have missed it |
+- A change to a Compose file, env file or manifest reloads the project, builds all images and redeploys.
+- A change to a Dockerfile, or to a file under a ``rebuild`` rule, rebuilds and redeploys that service.
+- A change to a file under a ``sync`` rule is copied into the containers. During a build, the copy is deferred until the
+  new image is deployed, because the build may have missed the change.
 
-The overlay of a service is all that was synced since its last build. The target keeps each container equal to its image
-plus the overlay, also a container that starts later. So a restart never brings back old files.
+A service's "overlay" is the set of files synced since its last build. The target keeps every container equal to its
+image plus the overlay, including containers that start later. A restart therefore never brings back old files.
 """
 
 import gc
@@ -44,14 +42,14 @@ POLL_S = 0.5
 PRUNE_S = 60.0
 NAMES_SHOWN = 3
 GATHER_S = 5.0
-"""How long the deployment after a load waits for all builds, so that cached ones are deployed in a single step."""
+"""How long to wait for all builds after loading the project, so that cached builds are deployed together."""
 
 Overlays = Mapping[str, Overlay]
-"""By service."""
+"""The synced files of each service, keyed by service name."""
 
 
 class NeedsRebuild(CtlError):
-    """Only a new image can bring a service's containers up to date."""
+    """Raised when a change cannot be synced, so that the service's image must be rebuilt."""
 
     def __init__(self, service: str, reason: str) -> None:
         super().__init__(reason)
@@ -59,21 +57,27 @@ class NeedsRebuild(CtlError):
 
 
 class Delay(NamedTuple):
-    """Why a service does not run its saved code."""
+    """The reason why a service is not running the latest code."""
 
     reason: str
     is_failure: bool = False
 
 
 class Target(Protocol):
-    """Where the services run. The methods raise the errors that ``knarr.ctl.lib.errors.explain`` knows."""
+    """The interface through which the edit loop deploys and updates services.
+
+    The methods may raise any error that ``knarr.ctl.lib.errors.explain`` can format for the user.
+    """
 
     def load(self, sources: set[Path]) -> Project:
-        """Read the project. Add the files that define it to ``sources``, also those that are missing or invalid."""
+        """Load the project, and add the files that define it to ``sources``, even if they are missing or invalid."""
 
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
-        """Run the project with its current images, but leave the services ``held`` as they are. ``rebuilt`` are those
-        that have a new image or are no longer held, or None after a load. A sync of an earlier run must not survive."""
+        """Deploy the project with its current images, leaving the services in ``held`` unchanged.
+
+        ``rebuilt`` lists the services to update, or is None for a full deployment. Files synced by an earlier run must
+        be discarded.
+        """
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
         """Bring a service's containers up to date, then run ``hooks`` in them or restart them. Raises NeedsRebuild."""
@@ -85,8 +89,8 @@ class Target(Protocol):
 class Loop:
     """The edit loop of one project. Only ``wake`` and ``call_soon`` may be called from another thread.
 
-    If it ``is_quiet``, it prints the output of a build only if that fails. With an ``owner``, each build also gets a
-    name of its content (``images.py``), and a synced file also reaches the images that are built on its own.
+    If ``is_quiet`` is set, build output is printed only on failure. If ``owner`` is set, each build gets a unique tag,
+    and a change synced to a base image also updates the images built on it.
     """
 
     def __init__(self, context: Context, prunes: bool = True, is_quiet: bool = False, owner: str = "") -> None:
@@ -119,34 +123,34 @@ class Loop:
         self._poll_error = ""
 
     def wake(self) -> None:
-        """Call the target's ``poll`` soon."""
+        """Wake up the loop so that it polls the deployment target."""
         self._events.put(set())
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call ``function`` in the loop, and then do what is still to do. It may raise as the target's methods do."""
+        """Schedule ``function`` to run in the loop's thread, which reports any user-facing error that it raises."""
         self._calls.put(function)
         self.wake()
 
     def rebuild(self, names: Collection[str] | None) -> None:
-        """Build the images of these services again. None retries what has failed, or else reloads everything."""
+        """Rebuild the named services. If ``names`` is None, retry any failures, or else reload the project."""
         if names is None:
             self._needs_load |= not (self.error or self.builder.failed)
             return self.builder.request(self.builder.failed)
         self.builder.request(self.builder.builds().keys() & {*names, *users_of(self._project, names)})
 
     def reload(self) -> None:
-        """Load the project again, as after a change of its files."""
+        """Schedule a reload of the project."""
         self._needs_load = True
         self.error = ""
         self.wake()
 
     def fail_deployment(self, text: str) -> None:
-        """Report that a deployment has failed after ``deploy`` returned. It is retried like any other."""
+        """Report that a deployment failed in the background, and retry it on the next change."""
         self._needs_full_deploy = True
         self._report_failure(text)
 
     def delays(self) -> dict[str, Delay]:
-        """The services that do not run their saved code, whatever the state of their containers is."""
+        """Return the services that are not running the latest code, with the reason for each."""
         outdated = self._undeployed | users_of(self._project, self.builder.outdated)
         awaited = self._find_held() | self.builder.blocked
         delays = {
@@ -157,9 +161,9 @@ class Loop:
         return {name: Delay(text, True) for name, text in self._sync_errors.items()} | delays
 
     def run(self, target: Target, is_running: bool = False) -> None:
-        """Deploy the project unless it ``is_running``, and watch it until KeyboardInterrupt.
+        """Deploy the project, unless ``is_running`` is set, and watch its files until KeyboardInterrupt.
 
-        Raises CtlError if the project cannot be loaded at the start, or its files cannot be watched.
+        Raises CtlError if the project cannot be loaded at startup or its files cannot be watched.
         """
         self._target = target
         try:
@@ -211,7 +215,7 @@ class Loop:
         return self.extension.classify(self._watcher.changes(paths))
 
     def _wait(self) -> set[Path]:
-        """The paths of all events that have arrived, or that arrive within POLL_S."""
+        """Wait briefly for file events, and return their paths."""
         paths: set[Path] = set()
         with suppress(queue.Empty):
             event = self._events.get(timeout=POLL_S)
@@ -222,7 +226,7 @@ class Loop:
         return paths
 
     def _load(self, is_running: bool = False) -> None:
-        """The watch begins before the build, so that a file that is saved during the build is not missed."""
+        """Load the project, queue its builds, and start watching before they run so that no edit is missed."""
         try:
             self._project = self._target.load(self._sources)
             self.builder.reset(self._project, builds_all=not is_running)
@@ -318,7 +322,10 @@ class Loop:
         self.wake()
 
     def _converge(self) -> None:
-        """Do what can be done now. After a failure to load or deploy, only a change or a new image tries again."""
+        """Perform any pending reload, builds, deployment and deferred syncs.
+
+        A failed load or deployment is retried only after a file change or a new image.
+        """
         built = self.builder.collect()
         for name in built:
             self.overlays[name].forget_built()
@@ -340,14 +347,14 @@ class Loop:
             self._handle(self._deferred.pop(name), is_deferred=True)
 
     def _rebuild_synced_bases(self) -> None:
-        """A build must not start from an image that lacks the files that were synced since."""
+        """Rebuild the base images of queued builds if files have been synced since those images were built."""
         synced = {name for name, overlay in self.overlays.items() if overlay.differs_from_image}
         if self._follows_images and synced and self.builder.queued:
             bases = with_bases(self._project, self.builder.queued) - self.builder.outdated
             self.builder.request([name for name in bases if users_of(self._project, [name]) & synced])
 
     def _find_held(self) -> dict[str, str]:
-        """The services that cannot be deployed yet, each with the service whose build it waits for."""
+        """Map each service that cannot be deployed yet to the service whose build it is waiting for."""
         project = self._project
         building = users_of(project, self.builder.in_progress)
         failed = users_of(project, self.builder.outdated) - building
@@ -372,7 +379,7 @@ class Loop:
             report_progress(f"{text}\nWaiting for a change to try again.")
 
     def _poll(self) -> None:
-        """An error that persists, such as a stopped cluster, is printed once."""
+        """Poll the deployment target and the extension. A persistent error is printed only once."""
         errors: list[str] = []
         with _reporting(errors.append):
             try:
@@ -387,7 +394,7 @@ class Loop:
 
 @contextmanager
 def _reporting(report: Callable[[str], object]) -> Iterator[None]:
-    """Report a failure that the user can act on, and continue. Bugs are raised."""
+    """Pass user-facing errors to ``report`` and suppress them. Unexpected exceptions propagate."""
     try:
         yield
     except Exception as err:

@@ -1,4 +1,4 @@
-"""The files that a service's containers should have in addition to those of its image."""
+"""Tracks a service's "overlay", the file changes that have been synced on top of its image."""
 
 import io
 import posixpath
@@ -13,48 +13,48 @@ from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.watch.files import Change, Stamp
 
 ARGUMENTS_MAX = 200
-"""Paths per command line."""
+"""The maximum number of paths to pass to one ``rm`` or ``rmdir`` command."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """The state of one path in the container: a copy of ``source``, or deleted if there is no ``stamp``."""
+    """A synced path in a container. It is a copy of ``source``, or a deletion if ``stamp`` is None."""
 
     source: Path
     stamp: Stamp | None
     is_directory: bool
     root: str
-    """The directory in the container that its rule writes to."""
+    """The destination directory of the sync rule, inside the container."""
     is_in_image: bool
-    """Whether a rebuild makes the entry unnecessary."""
+    """Whether rebuilding the image would include this change."""
     is_added: bool = False
     """Whether the path was created after the last build."""
 
     @property
     def needs_build(self) -> bool:
-        """Whether it deletes a path of the image, which adding files to that image cannot do."""
+        """Whether the change deletes a file from the image, which cannot be done by adding files to the image."""
         return not self.stamp and self.is_in_image and not self.is_added
 
 
 Entries = Mapping[str, Entry]
-"""By path in the container."""
+"""Synced file changes, keyed by their path in the container."""
 
 
 @dataclass
 class Overlay:
-    """What has been synced for a service since its last build."""
+    """The file changes that have been synced to a service since its last build."""
 
     entries: dict[str, Entry] = field(default_factory=dict)
     hooks: list[Hook] = field(default_factory=list)
-    """The commands of ``sync+exec`` that have run. A new container needs them again."""
+    """The ``sync+exec`` commands that have run, and that must be repeated in each new container."""
 
     @property
     def differs_from_image(self) -> bool:
-        """Whether a new build would have other files than the last one."""
+        """Whether any synced change would also alter the image if it were rebuilt."""
         return any(entry.is_in_image for entry in self.entries.values())
 
     def add(self, change: Change) -> None:
-        """Record the change of a rule that has a target."""
+        """Record a file change that matches a sync rule."""
         rule = change.rule
         is_directory = any(stamp.is_directory for stamp in [change.new or change.old] if stamp)
         target = rule.target_of(change.path, is_directory)
@@ -64,20 +64,21 @@ class Overlay:
         self.entries[target] = Entry(change.path, change.new, is_directory, root, is_in_image, is_added)
 
     def forget_built(self) -> None:
-        """Drop what a new image contains."""
+        """Discard the synced changes that a newly built image already contains."""
         self.entries = {target: entry for target, entry in self.entries.items() if not entry.is_in_image}
         if not self.entries:
             self.hooks = []
 
     def missing_from(self, present: Entries) -> dict[str, Entry]:
-        """The entries that a container with ``present`` still needs."""
+        """Return the synced changes that are absent from ``present`` or outdated there."""
         return {target: entry for target, entry in self.entries.items() if present.get(target) != entry}
 
 
 def removal_commands(entries: Entries) -> Iterator[list[str]]:
-    """The commands that apply the deletions. None is recursive, so files that the container created are safe.
+    """Yield the ``rm`` and ``rmdir`` commands that apply the deletions in ``entries``.
 
-    ``rmdir`` fails for a directory that has such files, which is not an error.
+    Nothing is removed recursively, to protect files that the container created. The caller should ignore ``rmdir``
+    failures.
     """
     deleted = sorted((target for target, entry in entries.items() if not entry.stamp), reverse=True)
     for command, is_directory in ((["rm", "-f", "--"], False), (["rmdir", "--"], True)):
@@ -87,13 +88,16 @@ def removal_commands(entries: Entries) -> Iterator[list[str]]:
 
 
 def copied(entries: Entries) -> dict[str, Entry]:
-    """The entries to copy. A directory with content is omitted: it is created anyway, or keeps its owner and mode."""
+    """Return the files and empty directories to copy.
+
+    Parent directories are left out, so that existing directories keep their owner and mode.
+    """
     parents = {posixpath.dirname(target) for target, entry in entries.items() if entry.stamp}
     return {target: entry for target, entry in sorted(entries.items()) if entry.stamp and target not in parents}
 
 
 def archive(sources: Mapping[str, Path]) -> bytes:
-    """A tar archive of host files, by their names in it. Raises OSError."""
+    """Create a tar archive from a mapping of member names to host paths. Raises OSError."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, source in sources.items():

@@ -1,4 +1,4 @@
-"""Finds the services that a sync would leave with the old file, because they get it through the synced one's image."""
+"""Finds the services that would miss a synced change because they share or extend the synced service's image."""
 
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -15,19 +15,19 @@ class Unreached(NamedTuple):
     """Services that neither sync nor mount a changed file."""
 
     dependents: set[str]
-    """Those whose images are built on the image that has the file."""
+    """The services whose images are built on top of the image that contains the changed file."""
     sharing: set[str]
-    """Those that run that image itself."""
+    """The services that directly run the image that contains the changed file."""
 
 
 def dependents_of(project: Project, name: str) -> set[str]:
-    """The selected services whose images are built on that of a service."""
+    """Return the selected services whose images are built on top of the image of ``name``."""
     built = with_dependents(project, [name]) - {*sharing_build(project, name)}
     return users_of(project, built)
 
 
 def find_unreached(project: Project, name: str, changes: Sequence[Change]) -> Unreached:
-    """What the syncs of one service miss. ``changes`` are those of all services."""
+    """Return the services that use the image of ``name`` but will not receive its synced changes."""
     own = (change for change in changes if change.rule.service == name)
     paths = {change.path for change in own if change.rule.target and change.rule.context}
     if not paths:

@@ -1,4 +1,4 @@
-"""The watch rules of a project: ``develop.watch``, validated and with defaults. Reads files, but changes nothing."""
+"""Builds a project's file watch rules from ``develop.watch``, with validation and defaults."""
 
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,9 +16,9 @@ from knarr.ctl.projects.compose.project import Project
 
 ACTIONS = ("sync", "sync+restart", "sync+exec", "restart", "rebuild")
 RELOAD = "reload"
-"""The action for the files that define the project itself."""
+"""The watch action that reloads the project when a file such as compose.yaml changes."""
 ALL_FILES, FILES_WITH_OBJECTS = "<all files>", "<files with objects>"
-"""As the last part of a source: all files below a directory, or those in it that contain Kubernetes objects."""
+"""Special final path components that mean "all files in this tree" and "the manifests in this directory"."""
 
 _TEMPORARY = Ignore(
     f"**/{pattern}"
@@ -35,23 +35,23 @@ _TEMPORARY = Ignore(
 
 @dataclass(frozen=True)
 class Rule:
-    """What to do for a service when a file at or below ``path`` changes. Host paths have no symbolic links.
+    """A watch rule, which triggers an action for a service when a file under ``path`` changes.
 
-    Two rules are equal if they select the same files for the same action.
+    Host paths have their symlinks resolved. ``hook`` is ignored when rules are compared.
     """
 
     service: str
     action: str
     path: Path
     target: str = ""
-    """Where ``path`` is in the container; empty if the rule copies nothing."""
+    """The destination of ``path`` in the container, or an empty string if the rule copies nothing."""
     ignore: tuple[str, ...] = ()
     include: tuple[str, ...] = ()
-    """Both are relative to ``path``."""
+    """The patterns of files to watch. Like ``ignore``, they are relative to ``path``."""
     context: Path | None = None
     """The build context, if it contains ``path``."""
     dockerignore: tuple[str, ...] = ()
-    """Relative to ``context``."""
+    """The .dockerignore patterns, relative to the build context."""
     mounted: tuple[Path, ...] = ()
     """Bind mounts that the rule skips, because the container sees their changes directly."""
     initial_sync: bool = False
@@ -60,14 +60,14 @@ class Rule:
     hook: Hook | None = field(default=None, compare=False)
 
     def matches(self, path: Path) -> bool:
-        """Whether the rule applies to a path at or below its own."""
+        """Return whether the rule matches a path, which must be inside the watched path."""
         if self._excludes(path, Ignore.excludes) or (self.needs_objects and not has_objects(path)):
             return False
         name = path.name if path == self.path else path.relative_to(self.path).as_posix()
         return not self.include or _patterns(self.include).excludes(name)
 
     def skips(self, directory: Path) -> bool:
-        """Whether the rule applies to nothing below a directory."""
+        """Return whether a directory can be skipped because the rule matches nothing in it."""
         is_flat = self.action == RELOAD and bool(self.ignore) and directory != self.path
         return is_flat or self._excludes(directory, Ignore.prunes)
 
@@ -82,7 +82,7 @@ class Rule:
         return bool(self.context and test(_patterns(self.dockerignore), path.relative_to(self.context).as_posix()))
 
     def target_of(self, path: Path, is_directory: bool) -> str:
-        """Where a path is in the container. A single file goes into a target that ends with a slash."""
+        """Map a host path to its container path. For a single file, a trailing slash makes the target a directory."""
         if path == self.path and not is_directory and self.target.endswith("/"):
             return posixpath.normpath(posixpath.join(self.target, path.name))
         return posixpath.normpath(posixpath.join(self.target, path.relative_to(self.path).as_posix()))
@@ -94,7 +94,7 @@ def _patterns(lines: tuple[str, ...]) -> Ignore:
 
 
 def reload_rules(sources: Iterable[Path]) -> list[Rule]:
-    """The rules for the files that define a project. A directory stands for the manifests in it."""
+    """Return watch rules that reload the project. For a directory, the manifest files in it are watched."""
     return [_reload_rule(path) for path in sorted({source.resolve() for source in sources})]
 
 
@@ -110,18 +110,24 @@ def _reload_rule(path: Path) -> Rule:
 
 
 def rules_of(project: Project, warn: Callable[[str], object]) -> list[Rule]:
-    """The rules of all selected services. Raises CtlError for an invalid one, and BuildError for a .dockerignore."""
+    """Return the watch rules of all selected services.
+
+    Raises CtlError for an invalid rule, and BuildError for an invalid .dockerignore.
+    """
     return [rule for name, service in project.services.items() for rule in _service_rules(name, service, warn)]
 
 
 def has_sync_rules(project: Project, name: str) -> bool:
-    """Whether the containers of a service may have files that an earlier run has synced."""
+    """Return whether a service has a ``develop.watch`` rule that syncs files."""
     rules = project.services[name].get("develop", {}).get("watch", ())
     return any(rule.get("action", "").startswith("sync") for rule in rules)
 
 
 def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -> Iterator[Rule]:
-    """Without ``develop.watch``, each change in a build context causes a rebuild. One of the Dockerfile always does."""
+    """Yield a service's watch rules.
+
+    A Dockerfile change always triggers a rebuild. Without ``develop.watch``, so does any change in the build context.
+    """
     context = None
     dockerignore = tuple[str, ...]()
     binds = {
@@ -203,12 +209,15 @@ def _absolute_target(where: str, target: str, service: Service) -> str:
 
 
 def _without_binds(path: Path, target: str, binds: dict[str, Path]) -> tuple[str, tuple[Path, ...]]:
-    """A rule's ``target`` and ``mounted``. A sync into a bind mount would overwrite or delete files on the host."""
+    """Exclude bind mounts from a sync rule, because syncing into them would modify files on the host.
+
+    Return the target (empty if it is inside a bind mount) and the host paths to skip.
+    """
     if is_below(target, [*binds]):
         return "", ()
     return target, tuple(path / Path(mount).relative_to(target) for mount in binds if is_below(mount, [target]))
 
 
 def is_below(path: str, directories: Sequence[str]) -> bool:
-    """Whether a path in a container is one of ``directories``, or below one."""
+    """Return whether ``path`` is equal to or inside any of ``directories``."""
     return any(Path(posixpath.normpath(path)).is_relative_to(directory) for directory in directories)
