@@ -22,7 +22,10 @@ T = TypeVar("T")
 CHUNK_BYTES = 1 << 16
 HANDSHAKE_S = 20.0
 SESSION_REQUEST = re.compile(rb"POST (/v[\d.]+)?/(exec/\w+/start|containers/[\w.-]+/attach)[ ?]")
-"""The requests that may outlast the client's certificate. ``/grpc`` is not one, because it can start new builds."""
+"""Matches exec and attach requests, whose connections may stay open after the client's certificate expires.
+
+``/grpc`` is excluded because its connection can start new builds.
+"""
 
 
 class Connection:
@@ -34,7 +37,7 @@ class Connection:
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._is_session: bool | None = None
-        """Whether the first request has started an exec or attach session. None until its response."""
+        """Whether this connection carries an exec or attach session, or None before the first response."""
         self._first_request = b""
 
     async def serve(self, protocol: Callable[[], asyncio.Protocol]) -> None:

@@ -49,12 +49,12 @@ _FLAGS = {
     "rbind": linux.MS_BIND,
     **dict.fromkeys(("", "defaults", "rw", "suid", "dev", "exec", "atime", "diratime", "nodiratime", "async"), 0),
 }
-"""The values in the option ``o`` that are flags of mount(2). The others are passed to the filesystem."""
+"""Maps the mount options in ``--opt o=...`` to mount(2) flags. Other options are passed to the file system."""
 
 
 @dataclass(frozen=True)
 class Volume:
-    """A volume. ``options`` is empty, or has ``type``, ``device`` and perhaps ``o``, as for mount(8)."""
+    """A Docker volume. ``options`` holds the local driver's ``type``, ``device`` and ``o`` options, if any."""
 
     name: str
     data: Path
@@ -62,11 +62,11 @@ class Volume:
     labels: Mapping[str, str]
     options: Mapping[str, str]
     is_damaged: bool = False
-    """Whether its record is unreadable, so that its labels and options are unknown."""
+    """Whether the volume's metadata file is unreadable, so that its labels and options are unknown."""
 
     @property
     def document(self) -> JsonObject:
-        """Docker's document for a volume."""
+        """The response for ``docker volume inspect``."""
         return {
             "CreatedAt": datetime.fromtimestamp(self.created_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "Driver": "local",
@@ -79,20 +79,20 @@ class Volume:
 
     @property
     def flags(self) -> int:
-        """The flags of mount(2) in its options."""
+        """The mount(2) flags that the volume's options request."""
         return sum({_FLAGS.get(word, 0) for word in self.options.get("o", "").split(",")})
 
     def is_prunable(self, filters: Filters, with_named: bool) -> bool:
-        """Pure: whether a prune removes it if no container uses it.
+        """Return whether ``docker volume prune`` should remove this volume when it is unused.
 
-        As in Docker, a volume with options is kept. So is one whose record is damaged.
+        As in Docker, volumes with driver options are never pruned. Volumes with unreadable metadata are also kept.
         """
         if self.options or self.is_damaged:
             return False
         return (with_named or ANONYMOUS in self.labels) and filters.has_labels(self.labels)
 
     async def size_bytes(self) -> int:
-        """The disk space that it uses in the state directory."""
+        """Return the disk space that the volume uses in the state directory."""
         return 0 if self.options else (await asyncio.to_thread(disk_usage, self.data))[0]
 
 
@@ -121,7 +121,7 @@ class Volumes:
         return [self.get(path.name) for path in sorted(self._directory.glob("*")) if self._exists(path.name)]
 
     def get(self, name: str) -> Volume:
-        """The volume ``name``. Raises NotFound, UnsupportedVersion."""
+        """Look up a volume by name. Raises NotFound, UnsupportedVersion."""
         if not self._exists(name):
             raise NotFound(f"get {name}: no such volume")
         directory = self._directory / name
@@ -164,9 +164,9 @@ class Volumes:
         return self.get(name)
 
     async def mount(self, name: str, holder: str) -> str:
-        """Return the directory for a container to bind until :meth:`unmount`. ``holder`` starts with its ID.
+        """Mount a volume if necessary, and return its host directory. Idempotent. Raises EngineError.
 
-        Idempotent. Raises EngineError.
+        ``holder`` identifies the user of the mount, and must later be passed to :meth:`unmount`.
         """
         volume = self.get(name) if self._exists(name) else self.create(name, {}, {})
         source = str(volume.data)

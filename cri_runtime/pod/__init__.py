@@ -1,1 +1,1 @@
-"""Pod sandboxes and containers: CRI's rules, the records on disk, and the operations on the kernel."""
+"""Create and manage pod sandboxes and containers for the CRI runtime."""

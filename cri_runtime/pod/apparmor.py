@@ -21,8 +21,10 @@ DEFAULT = "knarr-default"
 FIELD = "config.linux.security_context"
 ABI_FILE = Path("/etc/apparmor.d/abi/3.0")
 ABI = "abi <abi/3.0>,"
-"""Without this line, the parser's version and settings decide what the rules mean, and newer ones may deny more, such
-as Unix sockets. AppArmor 2 has no such file."""
+"""The profile line that pins the AppArmor policy ABI. It is left out on AppArmor 2, which has no ABI files.
+
+Without the line, newer parsers may deny more than intended, such as Unix sockets.
+"""
 
 PROFILE = f"""
 profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
@@ -68,12 +70,15 @@ profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
   deny /sys/kernel/{{security,debug}}/** rwklx,
 }}
 """
-"""It confines a container at least as strictly as containerd's. In addition it forbids unmounting, which could remove
-masks, denies debugfs, and allows writes in ``/proc/sys/kernel`` only to ``shm*``."""
+"""The default AppArmor profile for containers, which is at least as strict as containerd's.
+
+It also forbids unmounting (which could expose masked paths), denies debugfs, and limits writes in ``/proc/sys/kernel``
+to ``shm*``.
+"""
 
 
 class AppArmor:
-    """This node's AppArmor. The default profile is loaded when the first container needs it."""
+    """Selects AppArmor profiles for containers, and loads the default profile on first use."""
 
     def __init__(self) -> None:
         self._enabled = apparmor.is_enabled()
@@ -82,13 +87,13 @@ class AppArmor:
         self._default: str | None = None
 
     def describe(self) -> str:
-        """Text for users: whether AppArmor works on this node."""
+        """Return a short description of AppArmor's status on this node, such as "on" or "off"."""
         if not self._enabled:
             return "off"
         return "on" if self._parser or self._default else "on, but without apparmor_parser there is no default profile"
 
     async def choose(self, security: cri.LinuxContainerSecurityContext) -> str:
-        """The name of the container's profile, empty for unconfined. Raises InvalidConfig."""
+        """Return the name of the container's AppArmor profile, or "" for unconfined. Raises InvalidConfig."""
         field, kind, name = _requested_profile(security)
         if kind == cri.SecurityProfile.Unconfined:
             return ""
@@ -102,14 +107,17 @@ class AppArmor:
         return name
 
     async def default(self) -> str:
-        """Load the default profile if needed, and return its name; empty if it cannot be loaded."""
+        """Load the default profile if needed, and return its name. Return "" if it cannot be loaded."""
         async with self._lock:
             if self._default is None:
                 self._default = await self._load() if self._enabled else ""
             return self._default
 
     async def _load(self) -> str:
-        """Load the default profile, replacing an older version. Without a parser use a loaded one, if there is any."""
+        """Load the default profile into the kernel, and return its name, or "" on failure.
+
+        If apparmor_parser is not installed, an already loaded copy of the profile is used.
+        """
         if self._parser is None:
             if DEFAULT in (apparmor.loaded_profiles() or ()):
                 return DEFAULT
@@ -125,7 +133,7 @@ class AppArmor:
 
 
 def _requested_profile(security: cri.LinuxContainerSecurityContext) -> tuple[str, int, str]:
-    """(field, profile type, name) of the requested profile. Raises InvalidConfig."""
+    """Return the requested AppArmor profile as (request field, profile type, name). Raises InvalidConfig."""
     if security.HasField("apparmor"):
         profile = security.apparmor
         return f"{FIELD}.apparmor", profile.profile_type, profile.localhost_ref.removeprefix("localhost/")

@@ -22,7 +22,7 @@ def mask(names: Iterable[str]) -> int:
 
 
 def parse(names: Iterable[str], field: str) -> frozenset[str]:
-    """Names with or without ``CAP_``, in any case; ``ALL`` is every one. Raises InvalidConfig."""
+    """Normalize capability names to upper case without ``CAP_``, and expand ``ALL``. Raises InvalidConfig."""
     capabilities: set[str] = set()
     for raw_name in names:
         name = raw_name.upper().removeprefix("CAP_")
@@ -36,7 +36,7 @@ def parse(names: Iterable[str], field: str) -> frozenset[str]:
 
 
 def effective(add: Iterable[str], drop: Iterable[str], field: str) -> frozenset[str]:
-    """The default set with these changes. ``ALL`` on either side is applied first, so that single names override it."""
+    """Apply ``add`` and ``drop`` to the default capabilities. Individual names take precedence over ``ALL``."""
     adds = [name.upper() for name in add]
     drops = [name.upper() for name in drop]
     result = set(DEFAULT)

@@ -30,9 +30,9 @@ PROPAGATION = {
 
 
 def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> list[Hook]:
-    """Add the devices that the config names to it, and return their hooks, for which CRI has no field.
+    """Apply the edits for the requested CDI devices to ``config`` in place, and return the devices' hooks.
 
-    Raises InvalidConfig; the config is then partly changed.
+    Raises InvalidConfig, in which case ``config`` may be partly modified.
     """
     hooks: list[Hook] = []
     if not config.CDI_devices:
@@ -64,7 +64,7 @@ def write_bundle(home: Path, document: Spec) -> None:
 
 
 def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
-    """The specs, those with priority last. Unreadable files are skipped."""
+    """Yield the CDI specs in order of increasing priority, skipping unreadable files."""
     for directory in directories:
         for path in sorted(directory.glob("*")):
             if path.suffix not in (".json", ".yaml", ".yml"):
@@ -86,7 +86,7 @@ def _parse(path: Path) -> Any:
 
 
 def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[int, Mapping[str, Any]]:
-    """The number of the spec that has a device, and the device's own edits."""
+    """Find a CDI device by name, and return the index of its spec and the device's container edits."""
     kind, sign, short = name.partition("=")
     if not sign:
         raise InvalidConfig(field, f'"{name}" is not a device name such as vendor.com/class=name')

@@ -18,8 +18,10 @@ _CONTAINER = re.compile(r"[0-9a-f]{64}")
 
 
 class CgroupParents:
-    """The parents that the runtime created, stored in ``cgroups.json`` in the state directory. The methods do not
-    await, so no other task runs between a check and the change that depends on it."""
+    """Tracks the parent cgroups that the runtime created, in ``cgroups.json`` in the state directory.
+
+    The methods are synchronous, so they cannot race with other asyncio tasks.
+    """
 
     def __init__(self, state: Path, cgroups: Cgroups) -> None:
         self._path = state / "cgroups.json"
@@ -27,23 +29,21 @@ class CgroupParents:
         self._owned: set[str] = set()  # Invariant: a subset of the file
 
     def load(self) -> None:
-        """Read the file. A damaged one counts as empty."""
+        """Load the list of parent cgroups from disk. A missing or damaged file counts as empty."""
         try:
             self._owned = set(json.loads(self._path.read_bytes()))
         except (OSError, ValueError):
             self._owned = set()
 
     def create(self, path: str, limits: Limits) -> Join:
-        """Create a container's cgroup and its missing parents; see :meth:`Cgroups.create`. Raises CgroupError,
-        OSError."""
+        """Create a container's cgroup and any missing parents. Raises CgroupError, OSError."""
         missing = set(self._cgroups.missing_ancestors(path)) - self._owned
         if missing:
             self._save(self._owned | missing)
         return self._cgroups.create(path, limits)
 
     def sweep(self, live: Iterable[str] = ()) -> None:
-        """Remove the empty parents that the runtime created. Those of the cgroups ``live`` are known not to be empty.
-        Raises OSError."""
+        """Remove empty parent cgroups that the runtime created, skipping the parents of ``live``. Raises OSError."""
         in_use = {path.rpartition("/")[0] for path in live}
         deepest_first = sorted(self._owned, key=len, reverse=True)
         remaining = {path for path in deepest_first if path in in_use or not self._remove(path)}
@@ -51,10 +51,10 @@ class CgroupParents:
             self._save(remaining)
 
     def discard_strays(self, live: Collection[str]) -> None:
-        """Remove container cgroups below the owned parents that are not in ``live``. They exist if the kernel kept one
-        while its last process exited.
+        """Remove leftover container cgroups, other than ``live``, from the parents that the runtime created.
 
-        Call it only while no container is being created. Raises OSError.
+        A cgroup is left over if it could not be removed while its last process was exiting. Do not call this while a
+        container is being created. Raises OSError.
         """
         for parent in self._owned:
             for name in self._cgroups.children(parent):

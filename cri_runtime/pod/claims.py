@@ -1,6 +1,7 @@
-"""Which containers a process of the host has claimed with ``Pods.Intercept``. See ``shim/interception.py``.
+"""Track the requests of ``ctl intercept`` to replace containers with a program on the host.
 
-A claim is only in memory, so its holder repeats it. It makes containers that start later begin as stand-ins.
+A request also applies to matching containers that start later. Requests are kept only in memory, so clients must repeat
+them. See ``shim/interception.py``.
 """
 
 from collections.abc import Iterable
@@ -11,29 +12,32 @@ from knarr.protos.knarr.pods_pb2 import InterceptRequest
 
 
 class Claims:
-    """The latest request of each holder that is alive."""
+    """The active ``ctl intercept`` requests, one for each client process."""
 
     def __init__(self) -> None:
         self._requests: dict[int, InterceptRequest] = {}
 
     def add(self, request: InterceptRequest) -> None:
-        """Add a claim, or replace the previous one of its holder."""
+        """Store an intercept request, replacing any earlier request from the same client process."""
         self._requests[request.holder.pid] = request
 
     def find(self, record: ContainerRecord) -> InterceptRequest | None:
-        """The oldest claim to a container."""
+        """Return the oldest active intercept request that selects the container, if any."""
         self._requests = {pid: request for pid, request in self._requests.items() if _is_alive(request.holder)}
         return next((request for request in self._requests.values() if is_selected(record, request)), None)
 
     def hides_port(self, records: Iterable[ContainerRecord], port: int) -> bool:
-        """Whether port forwarding to a pod with these containers must not reach a port. It may be a debugger's, which
-        would let a client of the API run code on the host."""
+        """Return whether to block port forwarding to a port of an intercepted pod.
+
+        Only the ports listed in the intercept request are allowed. Another port could belong to a debugger, which would
+        let an API client run code on the host.
+        """
         claims = [self.find(record) for record in records if record.status.holder_pid]
         return any(claim is None or port not in claim.ports for claim in claims)
 
 
 def is_selected(record: ContainerRecord, request: InterceptRequest) -> bool:
-    """Whether a container has all labels of one of the selectors. An empty selector selects nothing. Pure."""
+    """Return whether a container matches any of the request's label selectors. Empty selectors match nothing."""
     labels = record.message.labels
     selectors = (dict(selector.labels) for selector in request.selectors if selector.labels)
 
@@ -44,7 +48,7 @@ def is_selected(record: ContainerRecord, request: InterceptRequest) -> bool:
 
 
 def lease_terms(request: InterceptRequest, sandbox: SandboxRecord) -> dict[str, object]:
-    """The argument of ``shim/lease.py: Lease``. Pure."""
+    """Convert an intercept request to the parameters that the pod's supervisor needs (see ``shim/lease.py``)."""
     return {
         "holder": (request.holder.pid, request.holder.started_ticks),
         "program": (request.program.pid, request.program.started_ticks),

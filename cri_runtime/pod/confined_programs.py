@@ -1,7 +1,7 @@
-"""Finds the programs of a container to which AppArmor profiles of the host attach: see ``knarr.linux.host_profiles``.
+"""Find programs in a container that the host's AppArmor profiles confine (see ``knarr.linux.host_profiles``).
 
-The container may have exited, so its processes cannot be asked. Images have many programs that never run, so only those
-count that its command, an error in its log, or its entrypoint script names.
+The container may have exited, so its processes cannot be inspected. Only programs that appear in its command, its
+logged errors or its entrypoint script are checked, since images contain many programs that never run.
 """
 
 import posixpath
@@ -15,7 +15,7 @@ from knarr.cri_runtime.shim.spec import Spec
 from knarr.linux.host_profiles import HostProfile
 
 RealPath = Callable[[str], str]
-"""The real path of the executable file at an absolute path of the container; empty if there is none."""
+"""A function that resolves symlinks in a container path, and returns "" unless the result is an executable file."""
 
 WORD = re.compile(r"[\w./+-]{1,200}", re.ASCII)
 COMMENT = re.compile(r"^\s*#.*", re.MULTILINE)
@@ -24,7 +24,7 @@ WORDS_MAX = 1000
 
 
 def find(spec: Spec, script: str, profiles: Sequence[HostProfile], real_path: RealPath) -> list[dict[str, Any]]:
-    """The ``confined_programs`` of ``InspectResponse`` in protos/knarr/node.proto. ``script`` is the entrypoint."""
+    """List the container's programs that match a host AppArmor profile. ``script`` is the entrypoint script's text."""
     errors = [line for line in file_errors.last_lines(spec.get("log_path", "")) if "denied" in line.lower()]
     command = _words(" ".join(spec["process"]["args"]))[:COMMAND_WORDS_MAX]
     # A lookup in the layers is slow, so other words are skipped unless their own path matches.

@@ -32,7 +32,7 @@ RETENTION_S = 300.0
 """How long an exec instance is kept after it has exited, or if it is never started."""
 RESIZE_TIMEOUT_S = 10.0
 OPTIONS_BYTES_MAX = 6000
-"""The options are sent as gRPC metadata, and oversized metadata closes the connection to the runtime."""
+"""The size limit for exec options. They are sent as gRPC metadata, and oversized metadata closes the connection."""
 LOST = 255
 
 
@@ -46,27 +46,26 @@ class Exec:
     pid: int = 0
     exit_code: int | None = None
     failure: str = ""
-    """Why it could not be run."""
+    """The error message if the command could not be run."""
     task: asyncio.Task[None] | None = None
-    """The task that runs it. Canceling it kills a command that was started without ``stays``."""
+    """The asyncio task that runs the command, or None before the command is started."""
     link: StreamConnection | None = None
     start_attempted: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when it has started or failed to start."""
+    """Set once the command has either started or failed to start."""
     used_at: float = field(default_factory=time.monotonic)
 
     @property
     def is_running(self) -> bool:
-        """Whether it was started and has not exited."""
         return self.task is not None and self.exit_code is None
 
     @property
     def streams(self) -> list[int]:
-        """The output streams that its client requested."""
+        """The output streams (stdout, stderr) that the client asked to attach to."""
         attached = {STDOUT: self.config["AttachStdout"], STDERR: self.config["AttachStderr"]}
         return [stream for stream, is_attached in attached.items() if is_attached]
 
     def document(self) -> JsonObject:
-        """Docker's ExecInspect."""
+        """Build the response for ``GET /exec/ID/json``."""
         config = self.config
         process = {"tty": config["Tty"], "entrypoint": config["Cmd"][0], "arguments": config["Cmd"][1:]}
         process["privileged"] = config["Privileged"]
@@ -86,7 +85,8 @@ class Exec:
         }
 
     async def resize(self, width: int, height: int) -> None:
-        """Set the size of its terminal. Waits for the start, because clients resize concurrently. Raises Conflict."""
+        """Resize the command's terminal. Raises Conflict if the command is not running."""
+        # Clients send the resize request concurrently with the start request.
         with suppress(TimeoutError):
             await asyncio.wait_for(self.start_attempted.wait(), RESIZE_TIMEOUT_S)
         if self.link is None:
@@ -118,7 +118,10 @@ class Execs:
         ]
 
     async def check_user(self, container: Container, text: str) -> None:
-        """Raise BadRequest unless the container knows ``USER[:GROUP]``. Also raises Conflict and CallFailed."""
+        """Raise BadRequest if ``USER[:GROUP]`` cannot be resolved in the container.
+
+        Also raises Conflict, CallFailed.
+        """
         _require_runnable(container)
         user, _, group = text.partition(":")
         layout = await self._runtime.layout(container.cri_id)
@@ -176,9 +179,10 @@ class Execs:
         self._containers.announce(command.container, action, execID=command.id, **attributes)
 
     def start(self, command: Exec, tap: OutputBuffer | None, stays: bool = True) -> asyncio.Task[None]:
-        """Run a command and send its output to ``tap``, or detach it if that is None.
+        """Start an exec instance, sending its output to ``tap``. If ``tap`` is None, the command runs detached.
 
-        With ``stays``, the command outlives the engine. Raises Conflict; later errors are in ``command.failure``.
+        If ``stays`` is false, the command is killed when the returned task is canceled or the engine exits. Raises
+        Conflict. Later errors are stored in ``command.failure``.
         """
         if command.task is not None:
             state = "is already running" if command.is_running else "has already run"
@@ -266,7 +270,7 @@ async def _deliver_input(command: Exec, client: Client) -> bool:
 
 
 def require_running(container: Container) -> None:
-    """Raises Conflict unless the container has processes."""
+    """Raise Conflict unless the container is running or paused."""
     if container.is_restarting:
         raise Conflict(f"Container {container.id} is restarting, wait until the container is running")
     if not container.is_running:
@@ -280,7 +284,7 @@ def _require_runnable(container: Container) -> None:
 
 
 def _overrides(config: ExecConfig) -> dict[str, object]:
-    """Pure: the options in which a command differs from the container's main process. CRI has no fields for them."""
+    """Return the exec options that CRI has no fields for, such as the user and the working directory."""
     options = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
     options["env_words"] = len(_env(config))
     return {name: value for name, value in options.items() if value}

@@ -33,7 +33,7 @@ from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
 
 KINDS = "CAD"
-"""Changed, added and deleted, in the order of Docker's numbers."""
+"""The letters for changed, added and deleted files, indexed by Docker's numeric change kind."""
 GO_TYPES = {
     stat.S_IFDIR: 1 << 31,
     stat.S_IFLNK: 1 << 27,
@@ -43,7 +43,7 @@ GO_TYPES = {
     stat.S_IFSOCK: 1 << 24,
 }
 GO_BITS = {stat.S_ISUID: 1 << 23, stat.S_ISGID: 1 << 22, stat.S_ISVTX: 1 << 20}
-"""This and the table above are the bits of Go's fs.FileMode."""
+"""Maps the setuid, setgid and sticky bits to their equivalents in Go's fs.FileMode."""
 
 
 class Files:
@@ -55,9 +55,10 @@ class Files:
 
     @asynccontextmanager
     async def root_of(self, container: Container, durable: bool = False) -> AsyncIterator[int]:
-        """Open the container's root with its volumes. A stopped container cannot be started or removed meanwhile.
+        """Yield a file descriptor for the container's root directory, with its volumes mounted.
 
-        ``durable``: sync the changes to its writable layer afterwards, because fsync has no effect in that root.
+        A stopped container cannot be started or removed while its root is open. If ``durable`` is true, changes to a
+        stopped container are synced to disk afterwards.
         """
         async with AsyncExitStack() as stack:
             self._volumes.announce(container, "mount")
@@ -73,6 +74,7 @@ class Files:
                 if container.is_running:  # it has started in the meantime, or its exit has not been recorded yet
                     root = await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
                 if root is None:
+                    # fsync has no effect in the mounted root, so the writable layer is synced directly.
                     if durable:
                         layer = Path((await self._runtime.layout(container.cri_id)).upper_dir)
                         stack.push_async_callback(in_thread, partial(sync_tree, layer, time.time_ns()))
@@ -95,9 +97,10 @@ class Files:
         return await _open_tree(stack, mount_root(layout, binds, writable=not container.host["ReadonlyRootfs"]))
 
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
-        """Extract an archive into the directory ``path``. Raises EngineError, OSError.
+        """Extract a tar archive into the container's directory ``path``. Raises EngineError, OSError.
 
-        With ``as_user``, the container's user owns the files. For ``replace``, see :func:`unpack`.
+        If ``as_user`` is true, the container's user owns the files. ``replace`` allows a file to replace a directory,
+        and the reverse.
         """
         async with self.root_of(container, durable=True) as root:
             stat_of(container, root, path)
@@ -123,7 +126,7 @@ class Files:
 
     @asynccontextmanager
     async def layers(self, container: Container) -> AsyncIterator[int]:
-        """The container's root without its mounts, read-only. Raises CallFailed, OSError."""
+        """Yield a read-only file descriptor for the container's root, without mounts. Raises CallFailed, OSError."""
         async with AsyncExitStack() as stack:
             async with container.lock:
                 root = await _open_tree(stack, mount_root(await self._runtime.layout(container.cri_id)))
@@ -140,7 +143,10 @@ class Files:
 
 
 async def stream_archive(root: int, path: str, name: str, swap: IdSwap) -> AsyncGenerator[bytes, None]:
-    """The chunks of :func:`pack`, read in a thread. Close it before ``root``."""
+    """Yield a tar archive of ``path`` in chunks.
+
+    The descriptor ``root`` must stay open until the generator is closed.
+    """
     with closing(pack(root, path, name, swap=swap)) as chunks:
         while chunk := await in_thread(lambda: next(chunks, b"")):
             yield chunk
@@ -153,7 +159,7 @@ async def _open_tree(stack: AsyncExitStack, tree: AbstractContextManager[int]) -
 
 
 def clean_path(path: str) -> str:
-    """Pure: normalize a client's path to an absolute one. A trailing / or /. is significant, so it is kept."""
+    """Normalize a ``docker cp`` path to an absolute path, keeping a trailing ``/`` or ``/.``."""
     plain = "/" + posixpath.normpath(f"/{path}").lstrip("/")
     if path.rstrip("/").rpartition("/")[2] == ".":
         ending = "/."
@@ -165,7 +171,7 @@ def clean_path(path: str) -> str:
 
 
 def stat_of(container: Container, root: int, path: str) -> PathStat:
-    """Docker's PathStat of a client's path. Raises EngineError."""
+    """Return the metadata of a file in a container, in Docker's format. Raises EngineError."""
     if not path or "\0" in path:
         raise BadRequest("bad parameter: path cannot be empty or contain a null byte")
     full_path = clean_path(path)

@@ -31,7 +31,7 @@ SECOND = 10**9
 
 @dataclass(frozen=True)
 class HealthCheck:
-    """A container's health check, with Docker's defaults. Times are in nanoseconds. Pure."""
+    """A container's health check settings, with Docker's defaults applied. Times are in nanoseconds."""
 
     command: list[str]
     interval: int
@@ -42,7 +42,7 @@ class HealthCheck:
 
     @classmethod
     def of(cls, config: Config) -> Self | None:
-        """The check of a container's Config; None if it has none."""
+        """Read the health check from a container's Config, or return None if there is no health check."""
         healthcheck = config["Healthcheck"] or zero_value(HealthConfig)
         kind, *args = healthcheck["Test"] or ["NONE"]
         if kind not in ("CMD", "CMD-SHELL") or not args:
@@ -58,13 +58,13 @@ class HealthCheck:
         )
 
     def pause(self, status: str, age: int) -> int:
-        """Return the delay until the next test, at ``age`` after the container's start."""
+        """Return the delay until the next check. ``age`` is the time since the container started."""
         return self.start_interval if status == "starting" and age < self.start_period else self.interval
 
     def apply_result(self, health: Health, result: HealthResult, age: int) -> Health:
-        """Return State.Health after a test that began ``age`` after the container's start.
+        """Return the container's health after one more check. ``age`` is the container's uptime at that check.
 
-        Failures during the start period do not count until the first success.
+        Failures during the start period are ignored until a check has succeeded.
         """
         status = health["Status"]
         streak = health["FailingStreak"]
@@ -143,7 +143,10 @@ class HealthMonitor:
             await container.commit_state()
 
     async def _test(self, container: Container, check: HealthCheck) -> tuple[int, str]:
-        """Run the test once. Return its exit code (-1 if it has none) and its output. Raises Conflict."""
+        """Run the health check once, and return its exit code and output. Raises Conflict.
+
+        The exit code is -1 if the check timed out or could not run.
+        """
         if container.interceptor:  # it may be at a breakpoint, and the image may lack the test's program
             return 0, f"Not checked: the container is served by {container.interceptor}"
         command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})

@@ -17,14 +17,14 @@ from knarr.processes import inotify
 from knarr.streams.channels import STDERR, STDOUT
 
 BATCH_BYTES = 64 << 10
-"""How much of the file goes into one batch. A stalled client keeps a few batches in memory."""
+"""The number of log bytes to read per batch, which bounds the memory used for a slow client."""
 POLL_S = 0.2
 """The polling interval for a followed log if the user's inotify instances are exhausted."""
 CHANNELS = {"stdout": STDOUT, "stderr": STDERR}
 
 
 def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) -> str:
-    """Pure: the labels and variables that the log's options select, as ``logs --details`` shows them."""
+    """Format the labels and environment variables that ``docker logs --details`` shows before each line."""
     details = {"tag": options["tag"]} if options.get("tag") else {}
     variables = {name: value for name, _, value in (entry.partition("=") for entry in env)}
     for kind, values in (("labels", labels), ("env", variables)):
@@ -48,7 +48,6 @@ class LogOptions:
     details: str | None = None
 
     def formatter(self) -> Formatter:
-        """Pure: a formatter for one response."""
         return Formatter(
             streams=[name for name, channel in CHANNELS.items() if channel in self.streams],
             since_ns=self.since_ns,

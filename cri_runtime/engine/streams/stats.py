@@ -89,7 +89,7 @@ def _memory(usage: Usage, counters: dict[str, int]) -> MemoryStats:
 
 
 def parse_io(text: str) -> dict[str, list[BlkioEntry]]:
-    """Pure: Docker's lists of bytes and of operations, from ``io.stat`` of cgroup v2."""
+    """Parse cgroup v2's ``io.stat`` into Docker's block I/O statistics."""
     lists: dict[str, list[BlkioEntry]] = {"io_service_bytes_recursive": [], "io_serviced_recursive": []}
     for device, *words in map(str.split, text.splitlines()):
         major, minor = map(int, device.split(":"))
@@ -136,7 +136,7 @@ async def top(pids: list[int], ps_args: str) -> Processes:
 
 
 def parse_ps(text: str, pids: list[int]) -> Processes:
-    """Pure: the rows of ``pids`` in the output of ps. The last column may have spaces. Raises EngineError."""
+    """Parse the output of ps into a table, keeping only the rows for ``pids``. Raises EngineError."""
     header, _, lines = text.partition("\n")
     if "PID" not in (titles := header.split()):
         raise EngineError("Couldn't find PID field in ps output")
@@ -147,7 +147,7 @@ def parse_ps(text: str, pids: list[int]) -> Processes:
 
 
 def process_row(pid: int) -> list[str]:
-    """A process as a row of ``ps -ef``; empty when it is gone. Source: proc(5)."""
+    """Read a process's ``ps -ef`` columns from /proc, or return [] if the process has exited. Source: proc(5)."""
     try:
         stat = procfs.Stat(pid)
         cmdline = procfs.command(pid).strip()

@@ -1,4 +1,4 @@
-"""The streams of all containers. Follows their lifecycle as a :class:`lifecycle.Observer`."""
+"""The entry point for attaching to containers, and for reading their logs and statistics."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
@@ -38,7 +38,10 @@ class AttachOptions:
 
 
 class Streams:
-    """Attach, logs and usage; with :attr:`execs` and :attr:`files`. All raise EngineError, CallFailed, OSError."""
+    """Provides attach, exec, logs, file access and statistics for containers.
+
+    Methods raise EngineError, CallFailed, OSError.
+    """
 
     def __init__(self, runtime: Runtime, containers: Containers, volumes: Volumes) -> None:
         self._runtime = runtime
@@ -53,7 +56,7 @@ class Streams:
         return self._consoles[container]
 
     async def before_start(self, container: Container) -> None:
-        """Open the output for the waiting clients."""
+        """Connect to the container's output before it starts, so that attached clients miss nothing."""
         await self._console(container).before_start()
 
     def started(self, container: Container) -> None:
@@ -75,9 +78,9 @@ class Streams:
     async def attached(
         self, container: Container, options: AttachOptions
     ) -> AsyncIterator[Callable[[Client], Awaitable[None]]]:
-        """Start buffering a container's output, and yield the function that serves the client.
+        """Start buffering a container's output, and yield a function that streams it to a client.
 
-        The caller can then respond to the client only after the attach is in effect.
+        The two steps let the caller send the HTTP response only after the attach has taken effect.
         """
         if container.is_paused:
             raise Conflict(f"container {container.id} is paused, unpause the container before attach")
@@ -118,7 +121,7 @@ class Streams:
     def log_of(
         self, container: Container, options: LogOptions, follow: bool
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
-        """See :func:`read_log`. Following stops when the current run exits."""
+        """Stream a container's log in batches. With ``follow``, continue until the container exits."""
         if container.host["LogConfig"]["Type"] == "none":
             raise Unsupported("configured logging driver does not support reading")
         ended = self._console(container).ended if follow and container.is_running else None
