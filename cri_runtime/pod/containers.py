@@ -22,7 +22,10 @@ log = logging.getLogger(__name__)
 
 
 class Containers:
-    """Operations on containers. Each either completes or leaves nothing behind, even if it is canceled."""
+    """Starts, stops and removes CRI containers.
+
+    Canceling a call never leaves a container half started or half removed.
+    """
 
     def __init__(self, runtime: RuntimeState) -> None:
         self._runtime = runtime
@@ -30,12 +33,14 @@ class Containers:
     # --- start
 
     async def start(self, name: str, size: tuple[int, ...] = ()) -> None:
-        """Start a CREATED container; ``size``: (width, height) of its terminal. Raises NotFound, WrongState,
-        StartFailed (then it is EXITED with code 128)."""
+        """Start a created container. ``size`` is the initial (width, height) of its terminal.
+
+        Raises NotFound, WrongState or StartFailed. A container that fails to start exits with code 128.
+        """
         await asyncio.shield(self._start(self._runtime.container(name), size))
 
     async def _start(self, container: Container, size: tuple[int, ...]) -> None:
-        """Must not be canceled while it holds the lock: the container would be half started."""
+        """Start a container under its lock. Do not cancel this call, or the container may be left half started."""
         async with container.lock:
             await self._start_locked(self._runtime.container(container.record.id), size)  # it may have been removed
 
@@ -67,8 +72,7 @@ class Containers:
     async def _run(
         self, container: Container, supervisor: Supervisor, early_pipes: dict[str, int], size: tuple[int, ...]
     ) -> dict[str, Any]:
-        """Make the first process execute its program; returns its report. Usually the process exists already and waits
-        for this; otherwise it is created now. Raises ShimFailed."""
+        """Ask the pod's supervisor to start the container, and return the status report. Raises ShimFailed."""
         home = self._runtime.container_home(container.record.id)
         fields: dict[str, Any] = {"container": container.record.id, "directory": str(home)}
         fields |= {"attach": list(early_pipes), "size": size}
@@ -90,8 +94,10 @@ class Containers:
     # --- stop
 
     async def stop(self, name: str, timeout_s: float) -> None:
-        """Send the stop signal, and SIGKILL after ``timeout_s`` (0: at once). On return the container is EXITED.
-        Ignores unknown ids."""
+        """Stop a running container, and wait until it has exited. Unknown IDs are ignored.
+
+        SIGKILL follows the stop signal after ``timeout_s``. A timeout of 0 kills the container immediately.
+        """
         try:
             container = self._runtime.container(name)
         except NotFound:
@@ -182,7 +188,7 @@ class Containers:
 
 
 async def _send_stop_signal(supervisor: Supervisor, container: Container) -> bool:
-    """Returns False if the container's AppArmor profile refuses the signal. Raises ShimFailed."""
+    """Send the container's stop signal, and return False if AppArmor blocks the signal. Raises ShimFailed."""
     try:
         await supervisor.request("signal", target=container.record.id, signal=container.record.stop_signal)
     except ShimFailed as err:

@@ -46,8 +46,10 @@ MACHINE = os.uname().machine
 
 
 async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri.ContainerConfig) -> str:
-    """Create a container; returns its id. Raises NotFound, WrongState, InvalidConfig, NameTaken, ImageNotFound,
-    ResourcesRefused."""
+    """Create a container and return its ID.
+
+    Raises NotFound, WrongState, InvalidConfig, NameTaken, ImageNotFound, ResourcesRefused.
+    """
     sandbox = runtime.sandbox(sandbox_name)
     lifecycle.require_ready(sandbox.record)
     device_hooks = cdi.inject(config, runtime.cdi_directories)
@@ -177,8 +179,8 @@ async def _create(
         await in_thread(write_durable, home, document)
     else:
         write_spec(home, document)
-    # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they
-    # would run twice.
+    # Prepare the main process while the record is synced to disk. Skip this if there are device hooks, because a
+    # prepared process may be discarded and the hooks would then run twice.
     if (
         sandbox.supervisor
         and sandbox.supervisor.forks
@@ -196,7 +198,10 @@ async def _swap_layer(runtime: RuntimeState, layer: Path, swap: IdSwap) -> Path:
 
 
 def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> None:
-    """Only directories that everyone may write to are filled, so that the change of their owner grants nothing."""
+    """Copy the image's files into the empty volumes that the container's annotation lists.
+
+    Only world-writable directories are filled, so that changing their owner grants no new access.
+    """
     from knarr.cri_runtime.pod.rootfs import fill_volumes  # few pods need it, and it imports tarfile
 
     targets = config.annotations[FILL_VOLUMES].split("\n")
@@ -218,14 +223,17 @@ def ipc_donor(runtime: RuntimeState, pod: cri.PodSandboxConfig) -> Sandbox | Non
 
 
 def _require_target(runtime: RuntimeState, sandbox: Sandbox, options: cri.NamespaceOption) -> None:
-    """Require that a container whose processes this one joins (pid mode TARGET) is running. The check is in create,
-    since the kubelet retries a failed create but never a failed start of a debug container. Raises NotFound,
-    WrongState, InvalidConfig."""
+    """Check that the container whose PID namespace is to be joined is running.
+
+    This is checked at creation, because the kubelet retries a debug container's failed creation but not its failed
+    start. Raises NotFound, WrongState, InvalidConfig.
+    """
     if options.pid != cri.TARGET:
         return
     target = runtime.container(options.target_id).record
     pods = sandbox.record.message, runtime.sandbox(target.sandbox_id).record.message
-    if target.sandbox_id != sandbox.record.id and not all(map(is_restartable, pods)):  # only the engine's may
+    # only Docker containers may join the PID namespace of another sandbox
+    if target.sandbox_id != sandbox.record.id and not all(map(is_restartable, pods)):
         field = "config.linux.security_context.namespace_options.target_id"
         raise InvalidConfig(field, f'container "{target.id[:13]}" is in another pod sandbox')
     lifecycle.require_running(target)

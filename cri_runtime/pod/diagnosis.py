@@ -1,9 +1,8 @@
-"""Facts about a container's files that explain failures: what its mounts hide, which file it executes, and why
-the files in its error messages are denied or missing.
+"""Inspect a container's files to help explain why it failed.
 
-InspectContainer returns them on request, with the field names of ``InspectResponse`` in protos/knarr/node.proto.
-They are read from the image's layers and the sources of the mounts, so the container need not run. No path leads out of
-either.
+The results cover files hidden by mounts, the program being executed, and files mentioned in error messages. They use
+the field names of ``InspectResponse`` in protos/knarr/node.proto. The container need not be running, because only image
+layers and mount sources are read. Path lookups cannot escape these directories.
 """
 
 import os
@@ -26,7 +25,7 @@ from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held, openat2
 
 ENTRIES_MAX = 200
-"""How many entries of a directory are compared with the volume on it."""
+"""The maximum number of directory entries to check when looking for files that a volume hides."""
 HEADER_BYTES = 4096
 SCRIPT_BYTES = 64 << 10
 PT_INTERP = 3
@@ -34,7 +33,7 @@ SHELLS = ("sh", "bash", "ash", "dash", "zsh")
 
 
 def diagnose(spec: Spec) -> dict[str, Any]:
-    """The facts about a container; nothing if its files cannot be read."""
+    """Collect diagnostic data about a container's files, or return an empty dict if they cannot be read."""
     try:
         hidden = [{"mount_path": mount["target"], "names": _hidden_names(spec, mount)} for mount in spec["mounts"]]
         facts: dict[str, Any] = {
@@ -53,7 +52,8 @@ def diagnose(spec: Spec) -> dict[str, Any]:
 
 
 def _confined_programs(spec: Spec, program: dict[str, Any]) -> list[dict[str, Any]]:
-    """A container's own profile keeps those of the host from attaching."""
+    """List the container's programs that a host AppArmor profile confines."""
+    # The host's profiles do not attach if the container has its own profile.
     profiles = [] if spec["process"].get("apparmor") else host_profiles.read_enforced()
     if not profiles:
         return []
@@ -65,7 +65,7 @@ def _confined_programs(spec: Spec, program: dict[str, Any]) -> list[dict[str, An
 
 
 def _real_program_path(spec: Spec, path: str) -> str:
-    """See ``confined_programs.RealPath``."""
+    """Resolve symlinks in a container path. Return "" unless the result is an executable file."""
     if (fd := _open(spec, path)) < 0:
         return ""
     with Held(fd):
@@ -87,7 +87,7 @@ def _describe_source(mount: Mount) -> dict[str, Any]:
 
 
 def _hidden_names(spec: Spec, mount: Mount) -> list[str]:
-    """The entries that the image has below a mount point, and that the container does not see."""
+    """Return the names of the image's files that a mount hides from the container."""
     if "lower" in mount or not Path(mount["source"]).is_dir():
         return []
     layers = _layers(spec)
@@ -161,7 +161,7 @@ def _describe_file(spec: Spec, fd: int) -> dict[str, Any]:
 
 
 def _elf_interpreters(header: bytes) -> Iterator[bytes]:
-    """The dynamic loader of a little-endian 64-bit ELF file, if its beginning names one. Source: elf(5). Pure."""
+    """Yield the dynamic loader's path from the start of a little-endian 64-bit ELF file. Source: elf(5)."""
     if header[4:6] != b"\x02\x01":
         return
     with suppress(struct.error, OverflowError):

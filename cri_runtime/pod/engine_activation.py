@@ -27,12 +27,12 @@ from knarr.processes.subprocesses import start, wait_for_exit, wait_readable
 log = logging.getLogger(__name__)
 
 ACTIVATION_DELAY_S = 0.1
-"""Delay before the program is activated, seconds: a client that waits for the container can clean up itself."""
+"""The delay between a container's exit and waking the engine, which gives a waiting client time to clean up."""
 BACKOFF_S_MAX = 60.0
 
 
 class EngineActivator:
-    """Activates the programs of all pods. ``engine``: the program that serves ``sockets``."""
+    """Starts the container engine on demand. ``engine`` holds the arguments of the engine that serves ``sockets``."""
 
     def __init__(
         self, runtime: RuntimeState, engine: tuple[str, ...] = (), sockets: Sequence[socket.socket] = ()
@@ -41,7 +41,7 @@ class EngineActivator:
         self._programs = {engine: _Program(engine, sockets)} if sockets else {}
 
     async def serve(self) -> None:
-        """Activate programs until canceled. Start this once the daemon is serving, since the programs call it."""
+        """Start engines as needed until canceled. The runtime must already be serving, since engines connect to it."""
         loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as tasks:
             for program in self._programs.values():
@@ -55,7 +55,7 @@ class EngineActivator:
                             loop.call_later(ACTIVATION_DELAY_S, self._activate_if_needed, event.sandbox_id, tasks)
 
     def _activate_if_needed(self, sandbox_id: str, tasks: asyncio.TaskGroup) -> None:
-        """Activate a pod's program, unless the pod was stopped on request since its container exited."""
+        """Wake the engine that owns a pod, unless a client has stopped the pod since its container exited."""
         sandbox = self._runtime.sandboxes.get(sandbox_id)
         if sandbox is None:
             return
@@ -75,7 +75,7 @@ class EngineActivator:
 
 
 class _Program:
-    """One program, and the pipe that all its processes read from."""
+    """An engine process that is started on demand, and is notified of new work through a pipe on its stdin."""
 
     def __init__(self, args: tuple[str, ...], sockets: Sequence[socket.socket] = ()) -> None:
         self._command = python_command(args)
@@ -97,7 +97,7 @@ class _Program:
             start_task(tasks, watch(listener), name="engine")
 
     def call(self, tasks: asyncio.TaskGroup) -> None:
-        """Notify the program that there is work; start it if it is not running."""
+        """Notify the engine that there is work, starting it first if necessary."""
         with suppress(BlockingIOError):  # the pipe is full of unread calls: one more adds nothing
             os.write(self._caller, b"\n")
         if self._is_idle.is_set():
@@ -134,7 +134,7 @@ class _Program:
         return bool(unread.poll(0))
 
     async def _process(self) -> int:
-        """Run the program once; returns its exit code."""
+        """Run the engine process until it exits, and return its exit code."""
         fds = [listener.fileno() for listener in self._sockets]
         env = {**os.environ, LISTEN_FDS: " ".join(map(str, fds))}
         try:

@@ -18,11 +18,11 @@
 
 
 class PodError(Exception):
-    """The base class."""
+    """The base class for errors from pod and container operations."""
 
 
 class NotFound(PodError):
-    """No object of this ``kind`` has this id."""
+    """The requested pod sandbox or container does not exist."""
 
     def __init__(self, kind: str, name: str) -> None:
         super().__init__(f'{kind} "{name}" does not exist')
@@ -31,11 +31,11 @@ class NotFound(PodError):
 
 
 class AmbiguousId(PodError):
-    """Several ids begin with this prefix: use a longer one."""
+    """An ID prefix matches more than one sandbox or container."""
 
 
 class InvalidConfig(PodError):
-    """The request violates a rule of CRI; ``field`` is its path in the request."""
+    """A CRI request is invalid. ``field`` is the path of the offending field."""
 
     def __init__(self, field: str, text: str) -> None:
         super().__init__(f"{field}: {text}")
@@ -63,7 +63,7 @@ class ExecTimeout(PodError):
 
 
 class StartFailed(PodError):
-    """A program of the container could not be started. ``step`` and ``errno`` are those of the shim's failure."""
+    """A process could not be started in the container. ``step`` and ``errno`` identify the operation that failed."""
 
     def __init__(self, text: str, step: str = "", errno: int = 0) -> None:
         super().__init__(text)
@@ -80,7 +80,7 @@ class ResourcesRefused(PodError):
 
 
 class ShimFailed(PodError):
-    """A supervisor or the zygote rejected a request. Has the step that failed, its errno and its path."""
+    """A request to the container shim failed. ``step``, ``errno`` and ``path`` describe the failed operation."""
 
     def __init__(self, step: str, errno: int, path: str, text: str) -> None:
         super().__init__(f"{step}: {text}" + (f": {path}" if path else ""))
@@ -91,7 +91,7 @@ class ShimFailed(PodError):
 
 
 class SupervisorExited(ShimFailed):
-    """The supervisor exited before it responded; its pod is dead."""
+    """The pod's supervisor process exited before responding, which means that the pod is dead."""
 
     def __init__(self) -> None:
         super().__init__("supervisor", 0, "", "the pod's supervisor is gone")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 QUEUE_MAX = 4096
-"""How many events may wait for a subscriber. Beyond that its subscription ends, and it must list everything again."""
+"""The maximum number of unread events per subscriber. A subscriber that falls further behind is disconnected."""
 
 
 class Kind(IntEnum):
@@ -30,7 +30,7 @@ class Event:
 
 
 class Lagging(Exception):
-    """The subscriber has 4096 unread events."""
+    """The subscriber fell too far behind and has missed events."""
 
 
 class Events:
@@ -57,7 +57,7 @@ class Events:
                 queue.put_nowait(event)
 
     async def subscribe(self) -> AsyncIterator[Event]:
-        """Events from now on, until the daemon stops. Raises Lagging."""
+        """Yield new events until the runtime stops. Raises Lagging if the subscriber falls too far behind."""
         queue: asyncio.Queue[Event | None] = asyncio.Queue()
         self._queues.add(queue)
         try:

@@ -34,13 +34,13 @@ from knarr.linux.constants import F_GETPIPE_SZ
 from knarr.linux.netns import entered, opened
 
 OUTPUT_MAX = 16 << 20
-"""Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""
+"""The maximum number of bytes that ExecSync keeps from each output stream. The rest is discarded."""
 RESPONSE_MAX = OUTPUT_MAX - 4096
-"""Bytes of both streams together in a response: CRI clients reject messages above 16 MiB."""
+"""The maximum combined size of stdout and stderr in a response. CRI clients reject messages above 16 MiB."""
 CHUNK_BYTES = 64 << 10
 KILLED = 128 + signal.SIGKILL
 DEFAULT_OPTIONS = ExecOptions()
-"""Run a command with the settings of the container's first process: the only option in CRI."""
+"""The options for a plain CRI exec, which runs with the same settings as the container's main process."""
 
 
 @dataclass(frozen=True)
@@ -59,9 +59,9 @@ class Command:
     directory: str
     """The container's directory."""
     process: dict[str, Any]
-    """The fields in which it differs from the container's first process; ``env`` is added."""
+    """Overrides for the settings of the container's main process. ``env`` extends the existing environment."""
     size: tuple[int, ...]
-    """(width, height) of its terminal, if they are known."""
+    """The terminal's (width, height), or an empty tuple if unknown."""
     stays: bool
     """The command keeps running when the daemon exits."""
 
@@ -87,8 +87,8 @@ class Collector:
         return len(data)
 
     def finish(self) -> bytes:
-        """Return the output, with what the pipe contains now, and close the pipe. A background process may keep writing
-        to it, so read at most the pipe's capacity and do not wait for EOF."""
+        """Read any pending data, close the pipe, and return the collected output."""
+        # A background process may keep writing, so read at most the pipe's capacity and do not wait for EOF.
         remaining = fcntl.fcntl(self._fd, F_GETPIPE_SZ)
         while remaining > 0 and (taken := self._read()):
             remaining -= taken
@@ -98,7 +98,7 @@ class Collector:
 
 
 def truncate_output(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
-    """Truncate both to fit into one response. stderr is cut first, but not below half of the response. Pure."""
+    """Truncate stdout and stderr to fit in one response. stderr is cut first, but may use up to half the space."""
     stderr = stderr[: max(RESPONSE_MAX - len(stdout), RESPONSE_MAX // 2)]
     return stdout[: RESPONSE_MAX - len(stderr)], stderr
 
@@ -119,8 +119,10 @@ class Execs:
     async def sync(
         self, name: str, command: list[str], timeout_s: float, options: ExecOptions = DEFAULT_OPTIONS
     ) -> Result:
-        """Run a command to completion; ``timeout_s`` 0: no limit. Raises NotFound, WrongState, InvalidConfig,
-        StartFailed, ExecTimeout."""
+        """Run a command in a container and wait for its result. A ``timeout_s`` of 0 means no limit.
+
+        Raises NotFound, WrongState, InvalidConfig, StartFailed, ExecTimeout.
+        """
         container, sandbox = self._require_running(name, command)
         prepared = await self._prepare(container, command, False, options)
         stdout_read, stdout_write = os.pipe2(os.O_CLOEXEC)
@@ -147,7 +149,7 @@ class Execs:
         return Result(*truncate_output(stdout, stderr), code)
 
     def require_running(self, name: str) -> Container:
-        """The container with this id or prefix. Raises NotFound, WrongState."""
+        """Look up a running container by ID or ID prefix. Raises NotFound, WrongState."""
         container = self._runtime.container(name)
         lifecycle.require_running(container.record)
         return container
@@ -195,7 +197,10 @@ class Execs:
         stderr: bool,
         options: ExecOptions = DEFAULT_OPTIONS,
     ) -> "ExecSession":
-        """Start a command with streams. Raises like :meth:`sync`, but no ExecTimeout."""
+        """Start a command in a container, and return a session for its standard streams.
+
+        Raises NotFound, WrongState, InvalidConfig, StartFailed.
+        """
         container, sandbox = self._require_running(name, command)
         prepared = await self._prepare(container, command, tty, options)
         process = Process(sandbox, secrets.token_hex(8))
@@ -218,8 +223,11 @@ class Execs:
     async def attach(
         self, name: str, *, stdin: bool, stdout: bool, stderr: bool, patient: bool = False
     ) -> "AttachSession":
-        """Connect to a container's streams; earlier output is not repeated. ``patient``: the container waits for a slow
-        client. Raises NotFound, WrongState, ShimFailed."""
+        """Attach to a running container's streams, without replaying earlier output.
+
+        If ``patient`` is true, the container's writes block when the client is slow. Raises NotFound, WrongState,
+        ShimFailed.
+        """
         container = self.require_running(name)
         sandbox = self._runtime.sandbox(container.record.sandbox_id)
         tty = container.record.tty
@@ -243,8 +251,10 @@ class Execs:
         return AttachSession(container, ends, control if control >= 0 else -1, bool(ok["terminal"]))
 
     def attach_early(self, container: Container, *, stdout: bool, stderr: bool) -> "AttachSession":
-        """Connect to the outputs of a CREATED container, from their first byte on. If the client is slow the container
-        waits, so that no output is lost. The caller closes a session that no client takes within a minute."""
+        """Attach to a container's output before the container starts, so that no output is lost.
+
+        The container's writes block when the client is slow, so the caller must close a session that no client uses.
+        """
         if container.early_pipes:
             raise WrongState(f'container "{container.record.id[:13]}" already has a client waiting for its start')
         requested = (stdout, stderr and not container.record.tty)
@@ -254,8 +264,7 @@ class Execs:
         return AttachSession(container, (None, *reads), -1, False)
 
     async def dial(self, sandbox_name: str, port: int) -> socket.socket:
-        """Connect to ``port`` on localhost inside the pod: on 127.0.0.1, else on ::1. Raises NotFound, WrongState,
-        OSError."""
+        """Connect to a port inside the pod, trying 127.0.0.1 and then ::1. Raises NotFound, WrongState, OSError."""
         sandbox = self._runtime.sandbox(sandbox_name)
         lifecycle.require_ready(sandbox.record)
         records = (container.record for container in self._runtime.containers_of(sandbox.record.id))
@@ -292,8 +301,10 @@ class Process:
         sandbox.execs[name] = self._exit
 
     async def start(self, container: Container, command: Command, streams: tuple[int, ...]) -> int:
-        """Start ``command``. Without ``streams`` it gets a terminal, and the terminal's master is returned; otherwise
-        -1. Raises StartFailed."""
+        """Start the command with the given stdio descriptors, or with a terminal if ``streams`` is empty.
+
+        Return the terminal's master descriptor, or -1 if there is no terminal. Raises StartFailed.
+        """
         self._supervisor = self._sandbox.require_supervisor()
         fields: dict[str, Any] = {"tty": not streams, **vars(command)}
         try:
@@ -308,7 +319,7 @@ class Process:
         return received[0] if received else -1
 
     async def wait(self) -> int:
-        """Wait for the exit code; that of SIGKILL if the pod died."""
+        """Wait for the process to exit, and return its exit code. If the pod dies, the process counts as killed."""
         assert self._supervisor is not None
         return await asyncio.shield(self._exit)
 
@@ -361,8 +372,11 @@ class Session:
 
 
 class ExecSession(Session):
-    """The streams of a command. Closing the session closes its stdin, and discards its output until it exits. A
-    terminal stays open until then, as in containerd and Docker. With ``kills``, closing kills the command instead."""
+    """The standard streams of an exec command.
+
+    As in containerd and Docker, the command keeps running after the session is closed, unless ``kills`` is true. Its
+    further output is discarded, and its terminal stays open until it exits.
+    """
 
     def __init__(
         self,
@@ -380,11 +394,11 @@ class ExecSession(Session):
         self._closed = False
 
     async def wait(self) -> int:
-        """The exit code."""
+        """Wait for the command to exit, and return its exit code."""
         return await self._process.wait()
 
     def close(self) -> None:
-        """See the class."""
+        """Close stdin now, and close the other streams once the command has exited."""
         if not self._closed:
             self._closed = True
             self.close_stdin()
@@ -406,8 +420,7 @@ class ExecSession(Session):
 
 
 class AttachSession(Session):
-    """The streams of a container. Closing the session leaves the container running. If it has not started yet, another
-    client may attach then."""
+    """The standard streams of an attached container."""
 
     def __init__(
         self, container: Container, ends: tuple[int | None, int | None, int | None], control: int, tty: bool
@@ -418,12 +431,12 @@ class AttachSession(Session):
         self._container = container
 
     def close(self) -> None:
-        """See the class."""
+        """Detach from the container without stopping it."""
         super().close()
         self._container.close_early()
 
     async def wait(self) -> int:
-        """The container's exit code."""
+        """Wait for the container to exit, and return its exit code."""
         await self._container.exited.wait()
         return self._container.record.status.exit_code
 
@@ -431,7 +444,10 @@ class AttachSession(Session):
 def _pipes(
     requested: tuple[bool, bool, bool],
 ) -> tuple[tuple[int | None, int | None, int | None], tuple[int, int, int]]:
-    """(daemon's ends, process's ends) of stdin, stdout, stderr. An unused stream is None and /dev/null."""
+    """Create pipes for stdin, stdout and stderr, and return (the runtime's ends, the process's ends).
+
+    For a stream that is not requested, the runtime gets None and the process gets /dev/null.
+    """
     daemon_ends: list[int | None] = []
     process_ends: list[int] = []
     for index, want in enumerate(requested):
@@ -467,6 +483,6 @@ def _close_all(fds: Iterable[int]) -> None:
 
 
 def _socket_in(netns: str, family: int) -> socket.socket:
-    """Create a socket in a network namespace. Needs a thread of its own, which enters the namespace and returns."""
+    """Create a socket in another network namespace. Call this in a dedicated thread, as it switches namespaces."""
     with opened(netns) as descriptor, entered(descriptor):
         return socket.socket(family, socket.SOCK_STREAM)

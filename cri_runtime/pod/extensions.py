@@ -1,6 +1,7 @@
-"""Extensions for Docker features that CRI has no field for: knarr's own annotations and call metadata. Pure.
+"""Annotations and gRPC metadata that extend CRI with Docker features.
 
-Other runtimes ignore them. A client that relies on one must first ask Version which runtime it talks to.
+Other runtimes ignore these extensions, so clients must first check the runtime's name with the Version call. Most
+annotations are ignored on Kubernetes pods, because cluster users can set them. This module is pure (it does no I/O).
 """
 
 import json
@@ -14,78 +15,106 @@ from knarr.cri_runtime.shim.reaper import MACHINES
 from knarr.protos.cri import runtime_pb2 as cri
 
 NETWORK = "dev.knarr/network"
-"""Sandbox annotation: ``none`` for a network with only loopback, or the id of another sandbox, whose network, host name
-and hosts file it shares."""
+"""A sandbox annotation that selects the network.
+
+The value is ``none`` for loopback only, or the ID of another sandbox whose network, hostname and hosts file to share.
+"""
 UTS = "dev.knarr/uts"
-"""Sandbox annotation: ``host`` for the node's host name, although the pod has a network of its own; ``private`` for a
-host name of its own, although it is in the node's network."""
+"""A sandbox annotation that selects the UTS namespace (``host`` or ``private``) independently of the network."""
 IPC = "dev.knarr/ipc"
-"""Sandbox annotation: the id of another sandbox, whose IPC namespace and /dev/shm it shares."""
+"""A sandbox annotation with the ID of another sandbox whose IPC namespace and /dev/shm to share."""
 SHM_SIZE = "dev.knarr/shm-size"
-"""Sandbox annotation: the size of its /dev/shm in bytes."""
+"""A sandbox annotation that sets the size of /dev/shm in bytes."""
 UNSET_ENV = "dev.knarr/unset-env"
-"""Container annotation: the variables of its image that it does not get, separated by ``=``. It grants nothing, so it
-also applies to the pods of a kubelet."""
+"""A container annotation that lists the image's environment variables to unset, separated by ``=``.
+
+Kubernetes pods may use this annotation too, because it grants no privileges.
+"""
 FILL_VOLUMES = "dev.knarr/fill-volumes"
-"""Container annotation: the paths of mounts, one on each line, that get the image's files if they are empty and
-everyone may write to them. It also applies to the pods of a kubelet, which chooses the annotations of containers."""
+"""A container annotation that lists mount paths, one per line, to populate with the image's files.
+
+Only empty, world-writable volumes are populated. The kubelet may set this annotation too.
+"""
 KEEP_ID = "dev.knarr/keep-id"
-"""Container annotation: ``[UID]:[GID]`` requests keep-id (``keep_id/``), by default for the container's user. ``0:0``
-requests no mapping. ``knarr/containers/id_sharing.py`` has the annotation that describes its volumes and peers."""
+"""A container annotation that maps the host user to ``[UID]:[GID]`` in the container, like ``--userns=keep-id``.
+
+Omitted IDs default to the container's user. ``0:0`` disables the mapping.
+"""
 NO_KEEP_ID = "0:0"
 BIND_SOURCES = "dev.knarr/bind-sources"
-"""Container annotation: a JSON list of ``[host path, read-only]`` for its bind mounts or hostPath volumes, which CRI
-does not tell from other volumes. The daemon's ``--keep-id`` depends on them. It also applies to a kubelet's pods."""
+"""A container annotation that lists bind mounts and hostPath volumes, as JSON pairs ``[host path, read-only]``.
+
+The runtime's ``--keep-id`` option needs this list, because CRI does not distinguish these mounts from other volumes.
+The kubelet may set this annotation too.
+"""
 BIND_USER = "dev.knarr/bind-user"
-"""Container annotation: ``USER[:GROUP]`` that works in these mounts, if that is not the user of the first process."""
+"""A container annotation with the ``USER[:GROUP]`` that accesses the bind mounts, if it is not the main user."""
 LINEAGE = "dev.knarr/lineage"
-"""Sandbox annotation: a name that pods share which replace each other. Such a pod gets the address of an earlier one,
-if that is free. It also applies to the pods of a kubelet."""
+"""A sandbox annotation that lets a replacement pod reuse its predecessor's IP address, if the address is free.
+
+Both pods must have the same value. Kubernetes pods may use this annotation too.
+"""
 MTAB = "dev.knarr/mtab"
 """Container annotation: ``true`` links /etc/mtab to /proc/mounts, unless the image has that file."""
 ULIMITS = "dev.knarr/ulimits"
-"""Container annotation: resource limits, ``nofile=1024:2048,core=0:0``; -1 means no limit."""
+"""A container annotation that sets ulimits, such as ``nofile=1024:2048,core=0:0``. -1 means unlimited."""
 INIT = "dev.knarr/init"
-"""Container annotation: ``true`` adds an init as process 1, which forwards signals, reaps, and exits as the program
-does."""
+"""A container annotation that runs an init process as PID 1 when set to ``true``, like ``docker run --init``."""
 LOG_LIMITS = "dev.knarr/log-limits"
-"""Container annotation: ``BYTES:FILES``, the size at which its log is rotated and the number of files that are kept."""
+"""A container annotation that sets the log rotation size and the number of log files, as ``BYTES:FILES``."""
 EXACT_LOG = "dev.knarr/exact-log"
-"""Container annotation: ``true`` keeps a carriage return at the end of a line in its log. CRI's runtimes drop it."""
+"""A container annotation that preserves trailing carriage returns in log lines when set to ``true``."""
 DEFERRED_ROOTFS = "dev.knarr/late"
-"""Container annotation: ``true`` if its writable layer or its mounts may still change before its start. The runtime
-then creates the root file system only at the start."""
+"""A container annotation that delays mounting the root file system until the start, when set to ``true``.
+
+This lets the client change the writable layer or the mounts after creating the container.
+"""
 CGROUPNS = "dev.knarr/cgroupns"
-"""Container annotation: ``private`` or ``host``, its cgroup namespace. Without it, only a privileged container is in
-the node's."""
+"""A container annotation that selects the cgroup namespace, ``private`` or ``host``.
+
+The default is ``host`` for privileged containers, and ``private`` otherwise.
+"""
 WRITABLE_CGROUPS = "dev.knarr/writable-cgroups"
-"""Container annotation: ``true`` or ``false``, whether it may write below /sys/fs/cgroup. Without it, only a privileged
-container may."""
+"""A container annotation (``true`` or ``false``) that controls whether /sys/fs/cgroup is writable.
+
+By default, it is writable only in privileged containers.
+"""
 DEVICE_RULES = "dev.knarr/device-rules"
-"""Container annotation: further devices that it may use, such as ``c 10:200 rwm,b 7:* r``."""
+"""A container annotation with additional device cgroup rules, such as ``c 10:200 rwm,b 7:* r``."""
 SUBMOUNTS = "dev.knarr/submounts"
-"""Container annotation: a JSON object that maps the path of a mount in the container to the treatment of the mounts
-below its source. ``readonly`` is CRI's recursive_read_only with any propagation, and ``disabled`` omits them."""
+"""A container annotation that controls the submounts of bind mounts, as a JSON object keyed by container path.
+
+``readonly`` makes the submounts read-only with any propagation mode, and ``disabled`` leaves them out.
+"""
 
 CONTAINER = "dev.knarr/container-spec"
-"""Sandbox annotation: the settings of a container of the engine. Its user may start the container again
-and then expects its files, so a teardown only stops such a pod, while it removes others."""
+"""A sandbox annotation that stores the settings of a Docker container.
+
+When the node is torn down, such sandboxes are stopped but not removed, so that users can restart their containers.
+"""
 
 EXIT_HANDLER = "knarr-aftercare"
-"""Metadata of RunPodSandbox: the program to run when a container of the pod has exited, as a JSON list of arguments for
-the Python that runs the daemon. It is not an annotation, since users of a cluster control their pods' annotations."""
+"""The RunPodSandbox metadata key for a program to run when one of the pod's containers exits.
+
+The value is a JSON list of Python arguments. An annotation would be unsafe, because cluster users can set annotations.
+"""
 KUBELET_LABEL = "io.kubernetes.pod.uid"
-"""A label that every kubelet sets on its pods. Users of the cluster write the annotations of these: ignore them."""
+"""The label that identifies pods created by a kubelet, whose annotations are user-controlled and untrusted."""
 EXEC = "knarr-exec"
-"""Metadata of Exec and ExecSync: an ExecOptions as JSON."""
+"""The gRPC metadata key that carries extra options for Exec and ExecSync, as JSON."""
 OPEN_IMMEDIATELY = "knarr-at-once"
-"""Metadata of Exec and Attach: ``true`` opens the streams during the call, not when a client connects to the URL. The
-call then reports a failure, the fragment of an exec's URL is its pid, and a container waits for a slow client."""
+"""The gRPC metadata key that makes Exec and Attach open their streams before a client connects to the URL.
+
+When the value is ``true``, the call itself reports start errors, an exec URL carries the PID in its fragment, and a
+slow client blocks the container's output.
+"""
 TERMINAL_SIZE = "knarr-terminal-size"
-"""Metadata of StartContainer and Exec: ``WIDTHxHEIGHT`` of the terminal. CRI's streams bring the size only when the
-program runs already."""
+"""The gRPC metadata key for the initial terminal size (``WIDTHxHEIGHT``) in StartContainer and Exec.
+
+Plain CRI can set the size only after the program has started.
+"""
 START_FAILURE = "knarr-start-failure-bin"
-"""Trailing metadata of a failed StartContainer, Exec or ExecSync: a ``StartFailure`` of pods.proto."""
+"""The trailing gRPC metadata key that carries a ``StartFailure`` message when a start or exec fails."""
 
 LIMITS = (
     *("core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio"),
@@ -94,7 +123,7 @@ LIMITS = (
 
 
 def requested_network(config: cri.PodSandboxConfig) -> str:
-    """The value of the annotation NETWORK, empty for the pod network. Raises InvalidConfig if it cannot apply."""
+    """Return the network that the sandbox's annotation requests, or "" for the pod network. Raises InvalidConfig."""
     network: str = config.annotations.get(NETWORK, "") if KUBELET_LABEL not in config.labels else ""
     options = config.linux.security_context.namespace_options
     if network and options.network != cri.POD:
@@ -114,12 +143,12 @@ def uses_node_hostname(config: cri.PodSandboxConfig) -> bool:
 
 
 def trusted_annotation(sandbox: cri.PodSandboxConfig, annotations: Mapping[str, str], name: str) -> str:
-    """An annotation of a sandbox or of one of its containers; empty if it is absent, or if the pod is a kubelet's."""
+    """Return an annotation's value, or "" if it is missing. Annotations on Kubernetes pods are always ignored."""
     return "" if KUBELET_LABEL in sandbox.labels else annotations.get(name, "")
 
 
 def shm_bytes(config: cri.PodSandboxConfig) -> int:
-    """The size of the pod's /dev/shm; 0 for the default. Raises InvalidConfig."""
+    """Return the requested size of the pod's /dev/shm, or 0 for the default. Raises InvalidConfig."""
     text = trusted_annotation(config, config.annotations, SHM_SIZE)
     if not text:
         return 0
@@ -144,7 +173,7 @@ def has_writable_cgroups(config: cri.ContainerConfig, sandbox: cri.PodSandboxCon
 
 
 def device_rules(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> list[DeviceRule]:
-    """The rules of the annotation DEVICE_RULES. Raises InvalidConfig."""
+    """Parse the extra device cgroup rules in a container's annotations. Raises InvalidConfig."""
     texts = trusted_annotation(sandbox, config.annotations, DEVICE_RULES).split(",")
     try:
         return [DeviceRule.parse(text) for text in texts if text]
@@ -153,7 +182,7 @@ def device_rules(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> 
 
 
 def submounts(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> dict[str, str]:
-    """The value of the annotation SUBMOUNTS. Raises InvalidConfig."""
+    """Parse the annotation that maps mount paths to submount modes ("readonly" or "disabled"). Raises InvalidConfig."""
     text = "{}" if KUBELET_LABEL in sandbox.labels else config.annotations.get(SUBMOUNTS, "{}")
     try:
         modes = json.loads(text)
@@ -166,26 +195,29 @@ def submounts(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> dic
 
 @dataclass(frozen=True)
 class ExecOptions:
-    """How a command differs from its container's first process. An empty field means no difference."""
+    """Options for an exec command. Empty fields default to the settings of the container's main process."""
 
     user: str = ""
-    """``USER[:GROUP]``, names or numbers."""
+    """The user to run as, in the form ``USER[:GROUP]``, by name or ID."""
     cwd: str = ""
     env: tuple[str, ...] = ()
     env_words: int = 0
-    """The number of leading words of the command that are extra variables, since metadata is limited in size."""
+    """The number of ``NAME=VALUE`` environment entries that precede the actual command.
+
+    Variables are passed this way because gRPC metadata is limited in size.
+    """
     privileged: bool = False
     """The command has all capabilities, and no AppArmor profile."""
     stays: bool = False
     """The command keeps running when the daemon exits."""
     size: tuple[int, ...] = ()
-    """(width, height) of its terminal."""
+    """The terminal's initial (width, height)."""
     ends_with_client: bool = False
-    """The command is killed when its client disconnects, like a health check. Set by ``"stays": false``."""
+    """Whether to kill the command when its client disconnects, as is done for health checks."""
 
 
 def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
-    """(width, height) from a call's metadata; empty if it has none. Raises InvalidConfig."""
+    """Return the terminal's (width, height) from gRPC metadata, or () if it is not set. Raises InvalidConfig."""
     text = dict(metadata).get(TERMINAL_SIZE, "")
     words = text.split("x") if text else []
     if words and not (len(words) == 2 and all(word.isdecimal() and int(word) < 1 << 16 for word in words)):
@@ -194,7 +226,7 @@ def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
 
 
 def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
-    """The options in a call's metadata. Raises InvalidConfig."""
+    """Parse the exec options in a call's gRPC metadata. Raises InvalidConfig."""
     text = dict(metadata).get(EXEC, "{}")
     try:
         fields = json.loads(text)
@@ -213,17 +245,17 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
 
 
 def opens_immediately(metadata: Iterable[tuple[str, Any]]) -> bool:
-    """True if a call's metadata has OPEN_IMMEDIATELY."""
+    """Return whether the caller asked to open the exec or attach streams during the gRPC call."""
     return bool(dict(metadata).get(OPEN_IMMEDIATELY) == "true")
 
 
 def is_restartable(config: cri.PodSandboxConfig | cri.PodSandbox) -> bool:
-    """True if a teardown must keep the files of the pod's container, since its user may start it again."""
+    """Return whether the sandbox belongs to a Docker container, whose files must be kept for a later restart."""
     return CONTAINER in config.annotations and KUBELET_LABEL not in config.labels
 
 
 def exit_handler_args(metadata: Iterable[tuple[str, Any]]) -> tuple[str, ...]:
-    """The arguments of the pod's program from the call's metadata, empty for none. Raises InvalidConfig."""
+    """Return the arguments of the program to run when a container exits, or () if unset. Raises InvalidConfig."""
     text = dict(metadata).get(EXIT_HANDLER, "[]")
     try:
         args = json.loads(text)
@@ -235,7 +267,7 @@ def exit_handler_args(metadata: Iterable[tuple[str, Any]]) -> tuple[str, ...]:
 
 
 def rlimits(annotations: Mapping[str, str]) -> list[tuple[str, int, int]]:
-    """The limits of the annotation ULIMITS: (name for setrlimit, soft, hard). Raises InvalidConfig."""
+    """Parse the ulimits annotation into tuples such as ``("RLIMIT_NOFILE", soft, hard)``. Raises InvalidConfig."""
     rows = []
     for word in filter(None, annotations.get(ULIMITS, "").split(",")):
         name, _, numbers = word.partition("=")
@@ -250,7 +282,7 @@ def rlimits(annotations: Mapping[str, str]) -> list[tuple[str, int, int]]:
 
 
 def log_limits(annotations: Mapping[str, str]) -> list[int]:
-    """[bytes, files] of the annotation LOG_LIMITS, empty for no limit. Raises InvalidConfig."""
+    """Parse the log rotation annotation into [max bytes, max files], or [] if it is unset. Raises InvalidConfig."""
     text = annotations.get(LOG_LIMITS, "")
     size, _, files = text.partition(":")
     if text and not (size.isdecimal() and files.isdecimal() and int(size) and int(files)):

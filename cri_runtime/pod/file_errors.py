@@ -1,6 +1,6 @@
-"""Looks up the files that the last error messages of a container name: their permissions, or where else they are.
+"""Diagnose the "permission denied" and "no such file" errors in a container's log.
 
-The log is untrusted, so each path is resolved as the container would resolve it. The writable layer is not considered.
+The log is untrusted, so paths are resolved inside the container's file system. The writable layer is not considered.
 """
 
 import os
@@ -15,19 +15,19 @@ from typing import Any
 from knarr.cri_runtime.shim.spec import Process, Spec
 
 Stat = Callable[[str], os.stat_result | None]
-"""The status of the file at an absolute path of the container; None if there is none."""
+"""A function that stats an absolute path in the container, and returns None if the file does not exist."""
 
 TAIL_BYTES = 8192
 PATHS_MAX = 8
 DENIED = re.compile(
     r"^(?!.*\b(bind|listen|connect|dial)\b).*(permission denied(?! (for|to) )|EACCES|AccessDenied)", re.I
 )
-"""Sockets and databases deny permissions, too."""
+"""Matches log lines about file permission errors, but not similar errors from sockets or databases."""
 DATABASE_DENIED = re.compile(r"unable to open database file|readonly database", re.IGNORECASE)
-"""SQLite names neither the file nor the cause."""
+"""Matches SQLite errors that may be caused by file permissions, but do not mention a path."""
 MISSING = re.compile(r"no such file|ENOENT|cannot find|not found|unable to access", re.IGNORECASE)
 PATH = re.compile(r"""(?:(?<=['"])|(?<=\s)(?=[\w.-]*[./]\w))[\w./-]{1,200}(?![\w./-])""", re.ASCII)
-"""A word in quotes, or one with a slash or an extension."""
+"""Matches a likely file path in a log line: a quoted word, or a word with a slash or an extension."""
 APP_DIRECTORIES = ("/", "/app", "/code", "/src", "/srv", "/usr/src/app", "/opt/app", "/workspace", "/home/node/app")
 """Where images usually have the application's files."""
 UNKNOWN_CONTENT = ("/proc/", "/sys/", "/dev/")
@@ -35,7 +35,7 @@ READ, WRITE, SEARCH = 4, 2, 1
 
 
 def explain(spec: Spec, stat_of: Stat) -> dict[str, Any]:
-    """The ``denied_files`` and the ``misplaced_files`` of ``InspectResponse`` in protos/knarr/node.proto."""
+    """Find files mentioned in a container's log that it may not access, or that are in another directory."""
     lines = last_lines(spec.get("log_path", ""))
     process = spec["process"]
     paths = _paths(lines, DENIED)
@@ -63,13 +63,13 @@ def last_lines(log_path: str) -> list[str]:
 
 
 def _paths(lines: list[str], error: re.Pattern[str]) -> list[str]:
-    """The last path of each line with the error. Those before it name the program or a source file."""
+    """Extract the last path from each line that matches ``error``. Earlier paths usually refer to the program."""
     paths = (words[-1].rstrip(".") for line in lines if error.search(line) and (words := PATH.findall(line)))
     return [*dict.fromkeys(filter(None, paths))][:PATHS_MAX]
 
 
 def _denied(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None:
-    """The first permission that the process lacks on the way to a file."""
+    """Describe the first permission that the process lacks to access a file, or return None if none is found."""
     path = posixpath.normpath(posixpath.join(process["cwd"], name))
     if process["uid"] == 0 or path.startswith(UNKNOWN_CONTENT):
         return None
@@ -88,7 +88,7 @@ def _denied(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None
 
 
 def _requirements(path: str, stat_of: Stat) -> Iterator[tuple[str, os.stat_result, int, str]]:
-    """The files on the way to a path, each with a permission that is needed, and its name in ``DeniedFile``."""
+    """Yield (path, stat result, permission bit, action) for each permission check needed to access ``path``."""
     parts = [*map(str, reversed(PurePosixPath(path).parents)), path]
     if not (existing := [(part, found) for part in parts if (found := stat_of(part)) is not None]):
         return
@@ -100,7 +100,7 @@ def _requirements(path: str, stat_of: Stat) -> Iterator[tuple[str, os.stat_resul
 
 
 def _misplaced(working_dir: str, path: str, stat_of: Stat) -> dict[str, Any] | None:
-    """The directory that has a file which is missing from the working directory."""
+    """Search the usual application directories for a file that is missing from the working directory."""
     name = posixpath.relpath(posixpath.join(working_dir, path), working_dir)
     if name.startswith("..") or stat_of(posixpath.join(working_dir, name)) is not None:
         return None

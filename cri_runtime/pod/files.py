@@ -13,7 +13,7 @@ LOCALHOST = (
 
 
 def hosts(ips: Sequence[str], hostname: str) -> str:
-    """/etc/hosts of a pod with its own network."""
+    """Render /etc/hosts for a pod that has its own network namespace."""
     return LOCALHOST + "".join(f"{ip}\t{hostname}\n" for ip in ips)
 
 
@@ -26,12 +26,12 @@ def resolv_conf(dns: cri.DNSConfig) -> str:
 
 
 def node_resolv_conf(host_network: bool) -> str:
-    """The node's /etc/resolv.conf; for a pod with its own network, one whose servers it can reach. Raises OSError."""
+    """Return the node's DNS configuration, using servers that the pod can reach. Raises OSError."""
     return resolver.read_for_host_network() if host_network else resolver.read_for_pods().text
 
 
 def read(path: str) -> str:
-    """The text of a file of the node, empty if it does not exist. Raises OSError."""
+    """Read a text file, or return an empty string if it does not exist. Raises OSError."""
     try:
         return Path(path).read_text()
     except FileNotFoundError:

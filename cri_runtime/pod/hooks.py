@@ -1,4 +1,4 @@
-"""Hooks for changes of pods and containers, some of which they may refuse or alter. Without NRI they do nothing."""
+"""Lifecycle hooks that let NRI plugins observe, modify or reject changes to pods and containers."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -8,10 +8,13 @@ from knarr.protos.cri import runtime_pb2 as cri
 
 
 class Hooks:
-    """Hooks that do nothing; ``nri/plugins.py`` overrides all. Hooks that may refuse a change raise PluginRefused."""
+    """The default lifecycle hooks, which do nothing. A subclass rejects a change by raising PluginRefused."""
 
     async def run_pod(self, record: SandboxRecord) -> None:
-        """A pod was created but is not announced yet. The caller announces it without another await. May refuse."""
+        """Called after a pod is created, before clients can see it. The hook may reject the pod.
+
+        The caller must not await between this call and registering the pod.
+        """
 
     async def stop_pod(self, record: SandboxRecord) -> None:
         """A pod's containers have exited. Its namespaces still exist, but its addresses may already be released."""
@@ -21,24 +24,26 @@ class Hooks:
 
     @asynccontextmanager
     async def creating(self, pod: SandboxRecord, container_id: str, config: cri.ContainerConfig) -> AsyncIterator[None]:
-        """The caller creates a container within the block. On entry the hook may change ``config``, or refuse. After
-        the block the caller announces the container without another await."""
+        """Wrap the creation of a container. On entry, the hook may modify ``config`` or reject the container.
+
+        The caller must not await between leaving the block and registering the container.
+        """
         yield
 
     def created(self, record: ContainerRecord) -> None:
         """A container was created."""
 
     async def start_container(self, record: ContainerRecord) -> None:
-        """A container is about to start. May refuse."""
+        """Called before a container starts. The hook may reject the start."""
 
     def started(self, record: ContainerRecord) -> None:
         """A container was started."""
 
     async def update_container(self, record: ContainerRecord, change: cri.LinuxContainerResources) -> None:
-        """Limits are about to change. The hook may alter ``change``, or refuse."""
+        """Called before a container's resource limits change. The hook may modify or reject ``change``."""
 
     def updated(self, record: ContainerRecord) -> None:
-        """Limits have changed."""
+        """Called after a container's resource limits have changed."""
 
     def stopped(self, record: ContainerRecord) -> None:
         """A container has exited."""

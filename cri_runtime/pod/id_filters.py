@@ -16,7 +16,7 @@ from knarr.linux.constants import CLONE_NEWUSER, PR_SET_KEEPCAPS
 
 SUCCESS = bpf.ERRNO | 0
 IPC_SET, IPC_COMMAND = 1, 0xFF
-"""The command that sets the owner of a System V IPC object, and the bits of its argument that are not flags."""
+"""The System V IPC command that changes an object's owner, and the mask that separates a command from its flags."""
 
 FAKED = {
     "CHOWN": [
@@ -33,14 +33,17 @@ NOTIFIED = {
         Rule(("prctl",), bpf.USER_NOTIF, (Arg(0, Op.MASKED_EQ, INT, PR_SET_KEEPCAPS), Arg(1, Op.EQ, 1))),
     ],
 }
-"""The rules for each capability."""
+"""The seccomp rules that pass ID-changing system calls to the shim, keyed by the capability they require."""
 
 SWITCH = Rule(("unshare",), args=(Arg(0, Op.EQ, CLONE_NEWUSER),))
-"""The call that the container's own profile must allow for a change of the user."""
+"""The ``unshare`` call that a container's seccomp profile must allow so that user changes can be emulated."""
 
 
 def filters(capabilities: Set[str], may_switch: bool, machine: str) -> IdFilters:
-    """The filters for a container with these capabilities. ``may_switch``: its profile allows SWITCH."""
+    """Build the seccomp filters that emulate user and group IDs for a container with these capabilities.
+
+    ``may_switch`` says whether the container's seccomp profile allows creating a user namespace.
+    """
     faked = tuple(rule for name, rules in FAKED.items() if name in capabilities for rule in rules)
     notified = tuple(rule for name, rules in NOTIFIED.items() if name in capabilities and may_switch for rule in rules)
     return {"faked": _program(faked, machine), "notified": _program(notified, machine)}

@@ -1,6 +1,6 @@
-"""Copies layers for a user namespace on a rootless node, where the kernel refuses id-mapped mounts.
+"""Copy image layers with remapped file owners, because rootless nodes cannot use ID-mapped mounts.
 
-The copy's files belong to the namespace's ids. Layers do not change, so paths are safe here.
+Layers are immutable, so accessing their files by path is free of races.
 """
 
 import os
@@ -33,9 +33,9 @@ def copy_with_shifted_ids(layers: Sequence[Path], target: Path, ids: UserNamespa
 
 
 def swapped_layer(layer: Path, swap: IdSwap) -> Path:
-    """The copy of an image's layer for keep-id, which is created at its first use. Blocks. Raises OSError.
+    """Return a copy of an image layer with remapped owners, creating the copy on first use.
 
-    It lies beside the layer, and the image store removes the two together.
+    The copy is stored next to the layer and is removed with it. Does blocking I/O. Raises OSError.
     """
     copy = layer.with_suffix(f".{swap.uid}-{swap.gid}")
     if not copy.exists():
@@ -56,7 +56,7 @@ def copy_atomically(source: Path, target: Path, map_owner: OwnerMap) -> None:
 
 
 def _copy(source: Path, target: Path, map_owner: OwnerMap, linked: dict[int, Path]) -> None:
-    """Copy a file or a tree. ``linked`` has the first copy of each inode that has several names."""
+    """Copy a file or tree with remapped owners. ``linked`` maps inodes to their copies, to preserve hard links."""
     info = source.lstat()
     if stat.S_ISDIR(info.st_mode):
         target.mkdir()
