@@ -20,7 +20,7 @@ _TOO_LONG = f"variables expand to more than {TEXT_MAX >> 20} MiB: look for varia
 
 
 class RequiredVariableError(ValueError):
-    """The variable of ``${NAME:?reason}`` has no value. ``reason`` may be empty."""
+    """Raised when the variable in ``${NAME:?reason}`` has no value."""
 
     def __init__(self, name: str, reason: str) -> None:
         remedy = reason or "set it in the environment or in .env"
@@ -30,13 +30,13 @@ class RequiredVariableError(ValueError):
 
 
 class UnsetVariableWarning(str):
-    """The text of the warning that the variable ``name`` became empty."""
+    """A warning message about an unset variable, which also carries the variable's name."""
 
     name: str
 
     @classmethod
     def about(cls, name: str) -> Self:
-        """The warning in the words of Docker Compose."""
+        """Create the warning for a variable, with the same wording as Docker Compose."""
         warning = cls(f'The "{name}" variable is not set. Defaulting to a blank string.')
         warning.name = name
         return warning
@@ -63,7 +63,7 @@ def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
 
 
 def find_variables(text: str) -> Iterator[tuple[str, str, str]]:
-    """Yield each variable in a string, with its operator (``-``, ``+``, ``?`` or none) and the text after that.
+    """Yield (name, operator, operand) for each variable reference, such as ("A", "-", "b") for ``${A:-b}``.
 
     Raises ValueError if a brace is not closed.
     """
@@ -104,9 +104,9 @@ def _value(expression: str, variables: Mapping[str, str], warn: Warn) -> str:
 
 
 def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[str, str]:
-    """The variables that an env file sets. Its values may use ``variables``, then its own earlier lines.
+    """Parse an env file. References are looked up in ``variables`` first, and then in the file's earlier lines.
 
-    Raises ValueError with the line number. The message omits the value, because values are often secrets.
+    Raises ValueError with the line number. The message omits the value, which may be a secret.
     """
     result: dict[str, str] = {}
     known = ChainMap(dict(variables), result)

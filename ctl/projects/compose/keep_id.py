@@ -1,4 +1,4 @@
-"""Finds the services whose mapping of IDs another service must follow under keep-id, before they have containers."""
+"""Finds the services that must use the same rootless user ID mapping (keep-id) because they share volumes."""
 
 import os
 from collections.abc import Callable
@@ -13,10 +13,11 @@ from knarr.ctl.projects.compose.project import Project
 def peers_annotation(
     project: Project, name: str, image_of: Callable[[str], str], user_of: Callable[[str], str] | None = None
 ) -> str:
-    """The services with a bind mount of your files that share a volume with service ``name``; empty if there are none.
+    """Return an annotation that lists the services whose user ID mapping ``name`` must share, or "".
 
-    Services that are not selected count too, because they may start while this one runs. ``image_of`` returns a
-    service's image, and ``user_of`` the user of that image, if the runtime may be unable to look it up.
+    These services bind-mount the user's files and are connected to ``name`` by shared volumes. Unselected services are
+    included, because they may start later. ``image_of`` returns a service's image. ``user_of`` returns that image's
+    user, in case the runtime cannot look it up.
     """
     if os.getuid() == 0:
         return ""
@@ -37,7 +38,7 @@ def _volume_keys(service: Service) -> set[str]:
 
 
 def _needs_mapping(service: Service) -> bool:
-    if service.get("userns_mode"):  # it has chosen, and the engine knows that once it has a container
+    if service.get("userns_mode"):  # the engine learns of an explicit mode when the container is created
         return False
     binds = [mount for mount in service.get("volumes", ()) if mount["type"] == "bind"]
     for mount in binds:

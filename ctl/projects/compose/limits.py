@@ -7,15 +7,15 @@ reads or copies to one ``Budget``.
 import re
 
 FILES_MAX = 1000
-"""Compose files that one project reads. A file counts each time that it is included."""
+"""The maximum number of Compose files in a project. A file counts each time that it is included."""
 DEPTH_MAX = 50
-"""Levels of ``include``, of ``extends``, and of ``${...}`` inside ``${...}``."""
+"""The maximum nesting depth of ``include``, ``extends`` and ``${...}``."""
 TEXT_MAX = 4 << 20
-"""Bytes of one file; characters of one value, or of one env file, after expansion."""
+"""The maximum size of one file in bytes, and of one expanded value or env file in characters."""
 VALUES_MAX = 500_000
-"""Values that the loader reads and copies in total."""
+"""The maximum total number of values that the loader may read and copy."""
 CHARACTERS_PER_VALUE = 100
-"""Long text counts as several values."""
+"""The number of characters in a string that count as one more value toward the project's size limit."""
 
 
 class Budget:
@@ -26,7 +26,7 @@ class Budget:
         self._values = VALUES_MAX
 
     def charge_file(self) -> None:
-        """Count a Compose file."""
+        """Count one Compose file against the limit."""
         self._files -= 1
         if self._files < 0:
             raise ValueError(
@@ -34,7 +34,7 @@ class Budget:
             )
 
     def charge(self, *data: object) -> None:
-        """Count all values in mappings, lists and scalars."""
+        """Count all values in ``data``, recursively, against the limit."""
         pending = list(data)
         count = 0
         for value in pending:  # the list grows during the loop

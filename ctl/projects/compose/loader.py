@@ -1,7 +1,4 @@
-"""Finds and reads a project's env files and Compose files, following ``extends`` and ``include``.
-
-Pure, except for reading these files. The caller passes the environment.
-"""
+"""Finds and reads a project's Compose files and env files, following ``extends`` and ``include``."""
 
 import os
 import re
@@ -27,16 +24,19 @@ NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.ya
 OVERRIDES = tuple(f"{stem}.override.{suffix}" for stem in ("compose", "docker-compose") for suffix in ("yml", "yaml"))
 STDIN = Path("-")
 _READER = "reader"
-"""The key under which an included service keeps the reader of its project, until its environment is read."""
+"""A temporary key that links an included service to the loader of its own project, for resolving variables."""
 _DIALECT = yaml_reader.GO_YAML_3._replace(tags=("!override", "!reset"))
 
 StandIn = Callable[[Path, str], Path]
-"""Returns the file to read in place of a missing env file of a service, or of .env if the service's name is empty."""
+"""A callback that takes a missing env file and a service name, and returns a file to read instead.
+
+The service name is empty for the project's .env file.
+"""
 
 
 @dataclass(frozen=True)
 class Options:
-    """The flags that precede the command, and what ``ctl dev`` provides in place of missing input."""
+    """Options for loading a Compose project, including the global flags of ``ctl compose``."""
 
     files: Sequence[str] = ()
     project_name: str = ""
@@ -44,10 +44,10 @@ class Options:
     env_files: Sequence[str] = ()
     profiles: Sequence[str] = ()
     defaults: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The values of the variables that the environment and the env files leave empty."""
+    """Fallback values for variables that are unset or empty in the environment and the env files."""
     stand_in: StandIn | None = None
     is_for_printing: bool = False
-    """Whether to keep what only ``config`` shows: ``label_file``, and the spelling of absolute paths."""
+    """Whether to preserve ``label_file`` and the original spelling of absolute paths, for ``ctl compose config``."""
     reads_env_files: bool = True
     """Whether to replace the ``env_file`` of each service with its variables."""
     checks_consistency: bool = True
@@ -56,7 +56,7 @@ class Options:
 
 @dataclass(frozen=True)
 class _Tagged:
-    """A value with ``!override``; None for ``!reset``."""
+    """A YAML value that was tagged with ``!override``. For ``!reset``, the value is None."""
 
     value: Any
 
@@ -75,9 +75,9 @@ def load(
     names: Sequence[str] = (),
     sources: set[Path] | None = None,
 ) -> Project:
-    """The project with the services of its active profiles, and the services ``names``. Raises CtlError.
+    """Load a project, selecting the services of its active profiles plus ``names``. Raises CtlError.
 
-    ``sources`` receives the paths of the files that were read or looked for, also after an error.
+    Every path that is read or looked for is added to ``sources``, even if loading fails.
     """
     reader, files, documents = _open(options, cwd, environment, warn, sources)
     variables = reader.variables
@@ -119,7 +119,7 @@ def load_uninterpolated(options: Options, cwd: Path, environment: Mapping[str, s
 def _open(
     options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn, sources: set[Path] | None
 ) -> tuple["_Reader", list[Path], list[tuple[Path, Any]]]:
-    """Find and read the project's files. Return a reader that has its variables, the files, and their documents."""
+    """Find and parse the project's files. Return (reader, file paths, YAML documents)."""
     env_files = options.env_files or [*filter(None, environment.get("COMPOSE_ENV_FILES", "").split(","))]
     start = _absolute(cwd, options.project_directory)
     if options.files and not options.project_directory:
@@ -159,7 +159,7 @@ def _absolute(cwd: Path, name: str) -> Path:
 
 
 def _find_files(start: Path, warn: Warn) -> list[Path]:
-    """The Compose file of the nearest directory that has one, and its override file."""
+    """Search ``start`` and its parents for a Compose file, and return it with its override file, if any."""
     for directory in (start, *start.parents):
         if main := first_file(directory, NAMES, warn):
             return [*filter(None, (main, first_file(directory, OVERRIDES, warn)))]
@@ -167,7 +167,10 @@ def _find_files(start: Path, warn: Warn) -> list[Path]:
 
 
 def first_file(directory: Path, names: Sequence[str], warn: Warn) -> Path | None:
-    """The first of ``names`` that is a file in ``directory``. Raises CtlError if a broken link precedes it."""
+    """Return the first file in ``names`` that exists in ``directory``, and warn about any others.
+
+    Raises CtlError if an earlier name is a broken symlink.
+    """
     first = None
     for path in (directory / name for name in names):
         if first is None and path.is_symlink() and not path.exists():
@@ -233,7 +236,7 @@ class _Reader:
     budget: Budget
     sources: set[Path]
     including: tuple[Path, ...] = ()
-    """The files that include these."""
+    """The chain of ``include`` files that led to the files being read."""
     options: Options = field(default_factory=Options)
     interpolates: bool = True
     _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
@@ -243,7 +246,7 @@ class _Reader:
         return self  # services that refer to their reader are copied when they are merged
 
     def with_env_files(self, directory: Path, files: Sequence[Path] = ()) -> "_Reader":
-        """A reader for ``directory`` that also has the variables of ``files``, or else of the directory's ``.env``."""
+        """Return a reader for ``directory`` with the variables from ``files`` added. The default file is ``.env``."""
         added: dict[str, str] = {}
         default = directory / ".env"
         self.sources.update(files or [default])
@@ -254,7 +257,7 @@ class _Reader:
         return replace(self, directory=directory, variables=added | self.variables, _bases={})
 
     def locate(self, file: Path, service: str) -> Path:
-        """An env file, or its stand-in if it does not exist."""
+        """Return the path of an env file, or of the configured substitute if the file is missing."""
         stand_in = self.options.stand_in
         return stand_in(file, service) if stand_in and not os.path.lexists(file) else file
 
@@ -274,7 +277,7 @@ class _Reader:
         return values
 
     def documents(self, files: Sequence[Path]) -> list[tuple[Path, Any]]:
-        """The YAML documents of Compose files, each with its file. Some of the files may be empty."""
+        """Parse Compose files into (path, YAML document) pairs. Raises CtlError if all files are empty."""
         documents = []
         self.sources.update(files)
         for file in files:
@@ -290,7 +293,7 @@ class _Reader:
         self.warn(f"{file}: {message}")
 
     def merged(self, documents: Sequence[tuple[Path, Any]]) -> Data:
-        """The documents as one model, with what they extend and include."""
+        """Merge the documents into one model, resolving ``extends`` and ``include``."""
         model: Data = {}
         for file, document in documents:
             later, resets = self.parse(file, document)
@@ -348,7 +351,10 @@ class _Reader:
         return value
 
     def _resolve_extends(self, file: Path, model: Data, resets: list[KeyPath], key: str, chain: KeyPath = ()) -> Data:
-        """Merge a service of ``model`` into the one that it extends. ``chain`` lists the services that extend it."""
+        """Return the service ``key`` with its ``extends`` resolved.
+
+        ``chain`` tracks visited services to detect cycles.
+        """
         if (step := f"{key} in {file}") in chain:
             fail(f"circular reference of extends: {' -> '.join((*chain, step))}")
         if len(chain) > DEPTH_MAX:
@@ -370,7 +376,7 @@ class _Reader:
         return self._merge(base, service, own_resets, ("services", key))
 
     def _include(self, file: Path, include: Data | str, model: Data) -> None:
-        """Add the services and resources of another project to ``model``, whose own values override them."""
+        """Add an included project's services and resources to ``model``. Values in ``model`` take precedence."""
         if isinstance(include, str):
             fail(f"{file}: cannot include {include} without interpolating its variables")
         files = [Path(path) for path in include.get("path", ())] or fail(f"{file}: an include has no path")

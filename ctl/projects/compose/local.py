@@ -1,6 +1,6 @@
-"""The conversion for ``ctl dev``, whose pods run on this host and so can keep more of a Compose file's meaning.
+"""Converts a Compose project to manifests for ``ctl dev``.
 
-Pure, like the conversion that it extends.
+The pods run on this host, so they can match Compose more closely, for example by using host ports.
 """
 
 import json
@@ -26,18 +26,18 @@ EXTERNAL_NETWORK = "the connection to other projects (external: true)"
 
 
 class LocalConversion(Conversion):
-    """The manifests of a project for the cluster on this host. ``ctl dev`` starts them in order."""
+    """Converts a Compose project to manifests for the local cluster."""
 
     def __init__(self, project: Project) -> None:
         self._shared_with_engine: set[str] = set()
         super().__init__(project)
 
     def differences(self) -> list[str]:
-        """The notes about behavior that the Compose engine would get right."""
+        """Return the conversion warnings that running on the Compose engine would avoid."""
         return [note for note in self.notes if note not in self._shared_with_engine]
 
     def _note_unless_local(self, text: str) -> None:
-        """These differences do not exist on this host."""
+        """Drop a warning that does not apply to the local cluster."""
 
     def _note_omitted(self, name: str, *settings: str) -> None:
         super()._note_omitted(name, *settings)
@@ -101,7 +101,7 @@ class LocalConversion(Conversion):
                 )
 
     def _publish(self, name: str, service: Service, workload: Document) -> None:
-        """Make the published ports host ports, which accept connections whether or not the pod is ready."""
+        """Publish a service's ports as host ports, which accept connections even if the pod is not ready."""
         host_ports: dict[tuple[str, int, str], Document] = {}
         for port in service.get("ports", ()):
             manifest = self.objects["Service", service_name(object_name(name), is_public(port))]
@@ -128,7 +128,7 @@ class LocalConversion(Conversion):
 
 
 def lost_data_note(name: str, path: str) -> str:
-    """The warning for a volume without a name in a service with several replicas, which cannot share one claim."""
+    """Return the warning that a service with several replicas loses the data in an anonymous volume."""
     return f"{name}: it has several replicas, so the data in {path} is lost when their pods are replaced"
 
 

@@ -1,9 +1,10 @@
-"""Merges a later Compose file into an earlier one, or a service into the one that it extends. Pure.
+"""Implements Compose's merge rules for override files and ``extends``.
 
-Both sides are in their long form. Mappings are merged and lists are joined. In some lists, an item replaces an earlier
-one with the same identity, such as the target of a mount.
+Both inputs use the long syntax. Mappings are merged and lists are concatenated. In some lists, a later item replaces a
+matching earlier item, such as a mount with the same target.
 
-The rules depend on the whole path of a key. So they never apply to a key of the same name inside an ``x-`` key.
+Rules are selected by a key's full path, so they never apply inside ``x-`` extensions. This module is pure (it does no
+I/O).
 """
 
 from collections.abc import Callable, Iterable
@@ -13,7 +14,7 @@ from typing import Any
 from knarr.ctl.projects.compose.schema import Data
 
 KeyPath = tuple[str, ...]
-"""The keys that lead to a value."""
+"""The path to a value in a Compose file, such as ``("services", "web", "ports")``."""
 
 _REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.test")
 _MAY_REPEAT = ("services.post_start", "services.pre_start", "services.pre_stop", "services.develop.watch")
@@ -32,9 +33,9 @@ _IDENTITIES: dict[str, Callable[[Data], object]] = {
 
 
 def merge(base: Data, later: Data, resets: Iterable[KeyPath] = (), at: KeyPath = ()) -> Data:
-    """Return a copy of ``base`` with the values of ``later``. ``at`` is the path of both within a Compose file.
+    """Return a copy of ``base`` with ``later`` merged into it. ``at`` is their location in the Compose file.
 
-    ``resets`` are the paths that have ``!reset`` or ``!override`` in ``later``. Their values in ``base`` are discarded.
+    ``resets`` lists the paths tagged ``!reset`` or ``!override``, whose values in ``base`` are discarded.
     """
     base = deepcopy(base)
     for *parents, last in resets:

@@ -1,23 +1,23 @@
-"""The types of a loaded Compose project: the long syntax of each field, as ``docker compose config`` prints it.
+"""TypedDicts for a loaded Compose project, in the long syntax that ``docker compose config`` prints.
 
-The records stay dictionaries, because they are merged, hashed and printed as such. ``schema.py`` creates them, and a
-test checks that both modules have the same keys. A key is ``Required`` if the loader sets it or fails without it.
+Plain dicts are used because the data is merged, hashed and printed. ``schema.py`` produces them, and a test checks that
+both modules declare the same keys. A key is ``Required`` if it is always present after loading.
 
-Sizes are decimal strings of bytes, durations are strings such as ``1m30s``, and host paths are absolute.
+Sizes are byte counts stored as strings, durations are strings such as ``1m30s``, and host paths are absolute.
 """
 
 from typing import Any, Literal, Required, TypedDict
 
 Labels = dict[str, str]
 Variables = dict[str, str | None]
-"""A variable without a value is unset in the container."""
+"""Environment variables. A value of None means that the variable is unset in the container."""
 ResourceKind = Literal["networks", "volumes", "secrets", "configs"]
 FileKind = Literal["secrets", "configs"]
 HookKind = Literal["post_start", "pre_stop"]
 
 
 class Port(TypedDict, total=False):
-    """A published port. Without ``published``, the engine chooses the host port; it may also be a range."""
+    """A published port. ``published`` is the host port or port range. If it is absent, the engine chooses a port."""
 
     target: Required[int]
     protocol: Required[str]
@@ -53,7 +53,7 @@ class TmpfsOptions(TypedDict, total=False):
 
 
 class Mount(TypedDict, total=False):
-    """An item of a service's ``volumes``. ``source`` is a host path or a volume's key; an anonymous volume has none."""
+    """An entry in a service's ``volumes``. ``source`` is a host path or volume name, or absent if anonymous."""
 
     type: Required[Literal["bind", "volume", "tmpfs", "image", "npipe", "cluster"]]
     target: Required[str]
@@ -67,7 +67,7 @@ class Mount(TypedDict, total=False):
 
 
 class FileUse(TypedDict, total=False):
-    """A service's or a build's use of the secret or config with the key ``source``. ``mode`` is octal."""
+    """A reference from a service or build to the secret or config named ``source``. ``mode`` is an octal string."""
 
     source: Required[str]
     target: str
@@ -77,7 +77,7 @@ class FileUse(TypedDict, total=False):
 
 
 class Ulimit(TypedDict):
-    """A resource limit whose soft and hard values differ."""
+    """A resource limit with separate soft and hard values."""
 
     soft: int
     hard: int
@@ -90,7 +90,7 @@ class Build(TypedDict, total=False):
     dockerfile: str
     dockerfile_inline: str
     program: str
-    """Not a key of Compose files: the program, such as ko, with which the edit loop's extension builds the image."""
+    """An external builder such as ko or Jib. This key is internal, and is not valid in Compose files."""
     additional_contexts: dict[str, str]
     args: Variables
     labels: Labels
@@ -206,7 +206,7 @@ class Resources(TypedDict, total=False):
 
 
 class RestartPolicy(TypedDict, total=False):
-    """Takes precedence over a service's ``restart``."""
+    """The ``deploy.restart_policy`` section, which takes precedence over a service's ``restart``."""
 
     condition: str
     max_attempts: int
@@ -215,7 +215,7 @@ class RestartPolicy(TypedDict, total=False):
 
 
 class Deploy(TypedDict, total=False):
-    """Replicas and resources. The fields of type Any are for swarms, and are only printed."""
+    """A service's ``deploy`` section. The fields typed as Any apply only to Docker Swarm."""
 
     replicas: int
     labels: Labels
@@ -339,9 +339,9 @@ class Service(TypedDict, total=False):
 
 
 class Resource(TypedDict, total=False):
-    """A volume, and the fields that networks, secrets and configs share with it.
+    """A top-level volume definition, and the base type for networks, secrets and configs.
 
-    ``name`` is the engine's name for it. Compose neither creates nor removes an ``external`` resource.
+    ``name`` is the resource's name in the engine. Compose never creates or removes an ``external`` resource.
     """
 
     name: Required[str]
@@ -369,7 +369,7 @@ class Ipam(TypedDict, total=False):
 
 
 class Network(Resource, total=False):
-    """A network. An ``internal`` one has no route out."""
+    """A top-level network definition. An ``internal`` network has no external connectivity."""
 
     internal: bool
     attachable: bool
@@ -379,7 +379,7 @@ class Network(Resource, total=False):
 
 
 class FileResource(Resource, total=False):
-    """A secret or config. Its source is a ``file``, the variable that ``environment`` names, or ``content``."""
+    """A secret or config, whose data comes from a file, an environment variable or inline ``content``."""
 
     file: str
     environment: str
@@ -388,7 +388,7 @@ class FileResource(Resource, total=False):
 
 
 class Model(TypedDict):
-    """The sections of a project. Each maps the key that the files use to its record."""
+    """The top-level sections of a Compose project. Each section maps names to definitions."""
 
     services: dict[str, Service]
     networks: dict[str, Network]

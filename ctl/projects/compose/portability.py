@@ -16,11 +16,11 @@ _DEPLOY_KEYS = {
     "pids_limit": ("limits", "pids"),
     "mem_reservation": ("reservations", "memory"),
 }
-"""The keys of a service that also exist below ``deploy.resources``."""
+"""Maps service keys to their equivalents under ``deploy.resources``."""
 
 
 def portability_warnings(model: Data) -> Iterator[str]:
-    """Check the merged files of a project, before the defaults are added."""
+    """Yield a warning for each setting that Docker Compose would reject. Call this before defaults are applied."""
     for section in ("services", "networks", "volumes", "secrets", "configs"):
         for name, item in model.get(section, {}).items():
             if section == "services":

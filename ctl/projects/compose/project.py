@@ -1,7 +1,4 @@
-"""The Compose project model: field defaults, validation and service selection.
-
-Pure, except for reading the files of secrets and configs.
-"""
+"""Represents a Compose project, and implements its defaults, validation and service selection."""
 
 import os
 import re
@@ -37,13 +34,13 @@ def is_true(variables: Mapping[str, str], name: str) -> bool:
 
 @dataclass(frozen=True)
 class Project:
-    """The content of one project's Compose files. ``services`` and the resources are mappings by key."""
+    """A loaded Compose project, with its services split into selected and inactive services."""
 
     name: str
     directory: Path
     files: list[Path]
     variables: Mapping[str, str]
-    """The environment, and what the env files add to it."""
+    """The variables available for interpolation, from the environment and the env files."""
     model: Model
     inactive: dict[str, Service]
     """The services that are not selected. Their containers are not orphans."""
@@ -58,11 +55,11 @@ class Project:
         return str((self.services | self.inactive)[name].get("image") or f"{self.name}-{name}".lower())
 
     def platform_of(self, service: Service) -> str:
-        """The platform of a service's image; empty for the host's."""
+        """Return the platform for a service's image, or an empty string for the host's platform."""
         return service.get("platform") or self.variables.get(PLATFORM, "")
 
     def is_job(self, name: str) -> bool:
-        """Whether another service waits for this one to complete."""
+        """Return whether another service waits for the named service to complete successfully."""
         dependencies = (service.get("depends_on", {}).get(name) for service in self.services.values())
         return any(use and use["condition"] == "service_completed_successfully" for use in dependencies)
 
@@ -76,7 +73,7 @@ class Project:
         return [name for name, uses in dependencies.items() if any(uses[n].get("restart") for n in {*names} & {*uses})]
 
     def references(self, name: str) -> list[tuple[ResourceKind, str]]:
-        """Kind and key of each resource that a service uses."""
+        """Return (section, name) for each network, volume, secret and config that a service uses."""
         service = self.services[name]
         volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
         build_secrets = service["build"].get("secrets", []) if "build" in service else []
@@ -94,7 +91,7 @@ class Project:
         return {key: resource for key, resource in self.model[kind].items() if (kind, key) in references}
 
     def files_of(self, service: Service) -> Iterator[tuple[str, FileUse, FileResource]]:
-        """The secrets and configs of a service: the path in the container, the service's entry and the resource."""
+        """Yield (container path, reference, definition) for each of a service's secrets and configs."""
         for kind, directory in zip(FILE_KINDS, ("/run/secrets", "/"), strict=True):
             for use in service.get(kind, ()):
                 yield str(Path(directory, use.get("target", use["source"]))), use, self.model[kind][use["source"]]
@@ -108,7 +105,10 @@ class Project:
         return os.fsencode(resource["content"] if "content" in resource else self.variables[resource["environment"]])
 
     def choose(self, names: Collection[str], with_dependencies: bool = True) -> "Project":
-        """The project with only the services ``names``; all active ones if there are no names. Raises CtlError."""
+        """Return a copy of the project with only ``names`` and, optionally, their dependencies selected.
+
+        If ``names`` is empty, all active services are selected. Raises CtlError.
+        """
         all_services = self.services | self.inactive
         for name in names:
             if name not in all_services:
@@ -138,7 +138,7 @@ def replicas_of(service: Service) -> int:
 
 
 def restart_policy_of(service: Service) -> tuple[str, int]:
-    """The name of a service's restart policy in Docker, empty if it has none, and the limit of retries."""
+    """Return a service's Docker restart policy and maximum retry count. The policy is "" if none is set."""
     if restart := service.get("deploy", {}).get("restart_policy"):
         condition = restart.get("condition", "any")
         policy = {"any": "always", "none": "no"}.get(condition, condition)
@@ -148,7 +148,10 @@ def restart_policy_of(service: Service) -> tuple[str, int]:
 
 
 def may_be_one_shot(service: Service) -> bool:
-    """Whether a service has one container that is not restarted after a success, and shows no sign of a server."""
+    """Return whether a service could be a one-time task.
+
+    Such a service has one replica, no ports or health check, and is not restarted after a successful exit.
+    """
     health = service.get("healthcheck", {})
     has_check = (health.get("test") or ["NONE"])[0] != "NONE" and not health.get("disable")
     is_server = service.get("ports") or service.get("expose") or has_check
@@ -156,7 +159,10 @@ def may_be_one_shot(service: Service) -> bool:
 
 
 def is_declared_one_shot(service: Service) -> bool:
-    """Only an explicit "no" counts, because most servers have no restart policy either."""
+    """Return whether a service looks like a one-time task and explicitly disables restarts.
+
+    A missing restart policy is not enough, because most servers have none either.
+    """
     return may_be_one_shot(service) and restart_policy_of(service)[0] == "no"
 
 

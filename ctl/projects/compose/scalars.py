@@ -43,7 +43,7 @@ def text(value: object) -> str:
 
 
 def _format_float(value: float) -> str:
-    """Go uses an exponent for numbers from a million on, whereas Python does so only from 1e16."""
+    """Format a float as Go does, with an exponent from 1e6 upward instead of Python's 1e16."""
     if not 1e6 <= abs(value) < 1e16:
         return {"inf": "+Inf", "-inf": "-Inf", "nan": "NaN"}.get(repr(value), repr(value).removesuffix(".0"))
     digits = repr(abs(value)).replace(".", "").rstrip("0")
@@ -77,7 +77,7 @@ def integer(value: object) -> int:
 
 
 def truncated(value: object) -> int:
-    """Convert the value of a key for which Docker Compose drops the fraction of a number."""
+    """Convert a number to an integer, dropping any fraction as Docker Compose does for some keys."""
     return int(value) if isinstance(value, float) and abs(value) < 1 << 63 else integer(value)
 
 
@@ -186,7 +186,7 @@ def restart_policy(value: object) -> str | Warned:
 
 
 def pull_policy(value: object) -> str | Warned:
-    """Check the value of ``pull_policy``, and replace the old name of ``missing``."""
+    """Validate ``pull_policy``, and normalize ``if_not_present`` to ``missing``."""
     if not re.search(_PULL_POLICY, text(value)):
         return tolerate(text(value), "use always, never, missing or build")
     return "missing" if value == "if_not_present" else text(value)
