@@ -35,12 +35,12 @@ from knarr.ctl.projects.compose.scalars import (
 from knarr.ctl.projects.compose.short_syntax import Several, as_list, as_mapping, distinct, names, pairs
 
 Data = dict[str, Any]
-"""A mapping whose keys have no type: a file that is still being merged, or a body of the Engine API."""
+"""An untyped dict, such as a partly merged Compose file or an Engine API request body."""
 
 _RESTORED_BY_NULL = ("command", "entrypoint")
-"""For these keys, null restores the image's own value."""
+"""The keys for which null means "use the image's default"."""
 _MAY_BE_NULL = ("deploy", "develop", "pid", "include")
-"""The other keys that Docker Compose accepts without a value."""
+"""The keys that Docker Compose allows to be null, and that are then ignored."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class Expander:
     keeps_absolute_paths: bool = False
     """Whether an absolute path stays as it was written, for example with a final slash."""
     keeps_variables: bool = False
-    """Whether the file was not interpolated. A value with a variable then cannot be checked, and stays as it is."""
+    """Whether to leave values that contain ``$`` unchecked and unchanged, because interpolation was skipped."""
 
     def expand(self, value: object, shape: Any, at: str = "") -> Any:
         """Return ``value`` in its long form. Raises ValueError with the path of the invalid field below ``at``."""
@@ -313,4 +313,4 @@ FILE = {
     "configs": {"*": (short_syntax.resource, {**_SECRET, "content": string})},
     "models": _any,
 }
-"""The shape of a whole file."""
+"""The schema of a complete Compose file."""

@@ -20,9 +20,9 @@ _DNS = {"ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TC
 
 
 def security_context(name: str, service: Service, on_omitted: Callable[[str], object]) -> Document:
-    """The fields of a container's securityContext for ``security_opt``. Raises CtlError.
+    """Convert a service's ``security_opt`` to securityContext fields. Raises CtlError.
 
-    ``on_omitted`` is called with each option that only lifts a restriction.
+    Options that only lift a restriction are dropped and passed to ``on_omitted``.
     """
     context: Document = {}
     for option in service.get("security_opt", ()):
@@ -42,9 +42,9 @@ def security_context(name: str, service: Service, on_omitted: Callable[[str], ob
 
 
 def network_policy(project: Project, name: str, label_of: Callable[[str], str]) -> Document | None:
-    """The spec of a NetworkPolicy for a service with ``network_mode: none`` or only internal networks; otherwise None.
+    """Return a NetworkPolicy spec if a service has ``network_mode: none`` or only internal networks, or None.
 
-    ``label_of`` returns the value of the label ``app`` for a service.
+    ``label_of`` maps a service name to the value of its ``app`` label.
     """
     service = project.services[name]
     spec = {"podSelector": {"matchLabels": {"app": label_of(name)}}, "policyTypes": ["Ingress", "Egress"]}

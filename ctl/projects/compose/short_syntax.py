@@ -17,7 +17,7 @@ _MOUNT_OPTIONS = ("", "ro", "rw", "nocopy", "cached", "delegated", "consistent",
 
 
 class Several(list[Any]):
-    """The items that replace one item of a list, such as the ports of a range."""
+    """Marks a list item that expands into several items, such as a port range."""
 
 
 def as_list(value: object) -> list[object]:
@@ -37,7 +37,7 @@ def as_mapping(key: str) -> Callable[[object], object]:
 
 
 def distinct(value: object) -> object:
-    """Check a list in which Docker Compose allows no item twice."""
+    """Attach a warning to a list that contains duplicates, which Docker Compose would reject."""
     if isinstance(value, list) and len({*map(repr, value)}) < len(value):
         return tolerate(value, "remove the repeated item")
     return value
@@ -102,7 +102,7 @@ def host(value: object) -> Several:
 
 
 def port(value: object) -> object:
-    """Expand ``[[IP:]HOST:]CONTAINER[/PROTOCOL]``. A range of host ports for a single port means any one of them."""
+    """Expand ``[[IP:]HOST:]CONTAINER[/PROTOCOL]`` to the long syntax, with one entry per container port."""
     if isinstance(value, dict):
         return value | {"mode": value.get("mode", "ingress"), "protocol": value.get("protocol") or "tcp"}
     written = text(value)
@@ -203,7 +203,7 @@ def ulimit(value: object) -> int | dict[str, int]:
 
 
 def resource(value: object) -> object:
-    """Convert the old syntax ``external: {name: NAME}`` of a network, volume, secret or config to the current one."""
+    """Convert the legacy syntax ``external: {name: NAME}`` to ``external: true`` plus ``name``."""
     if not isinstance(value, dict) or not isinstance(external := value.get("external"), dict):
         return value
     _check_keys(external, "name")

@@ -1,7 +1,7 @@
-"""Which keys of a Compose file ``up`` and ``convert`` support. Any other key that is set gets a warning. Pure.
+"""Lists the Compose keys that each command supports, and warns about any other keys that are set.
 
-A table has one string of words for each section of the file. A word is the path of a key below a service or resource,
-without list indexes and names: ``networks.aliases``. ``KEY=A|B`` covers only these values.
+Each table has a space-separated string of key paths per section. A path such as ``networks.aliases`` is relative to a
+service or resource, and omits list indexes and names. ``KEY=A|B`` means that only those values are supported.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -26,35 +26,35 @@ class Support:
     """The keys that one command supports, by section."""
 
     implemented: Mapping[str, str]
-    """Keys without nested keys, so that a new nested key is not covered by accident."""
+    """The implemented keys. Only leaf keys are listed, so that a new nested key is not accepted by accident."""
     no_action: Mapping[str, str]
-    """Keys, including nested ones, that are informational, apply to another command, or request the default."""
+    """The keys that need no action, because they are informational, belong to another command, or match the default."""
 
     def unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
-        """The keys of a service, network, volume, secret or config that have no effect, each as short as possible."""
+        """Return the unsupported keys of a service or resource. A wholly unsupported subtree is listed once."""
         supported = self.supported(section)
         return sorted({*_find_unsupported(item, FILE[section]["*"], "", supported, groups_of(tuple(supported)))})
 
     def supported(self, section: str) -> dict[str, list[str]]:
-        """The keys that cause no warning, as :func:`parse_table` returns them."""
+        """Map a section's supported keys to their allowed values. An empty list allows any value."""
         return parse_table(f"{self.implemented.get(section, '')} {self.no_action.get(section, '')}")
 
 
 @cache
 def parse_table(words: str) -> dict[str, list[str]]:
-    """The supported values of each key; an empty list means all."""
+    """Parse a string of ``KEY`` and ``KEY=A|B`` words into a dict. An empty list allows any value."""
     pairs = (word.partition("=") for word in words.split())
     return {key: values.split("|") if values else [] for key, _, values in pairs}
 
 
 @cache
 def groups_of(keys: tuple[str, ...]) -> set[str]:
-    """The keys that have supported keys below them, and the empty path."""
+    """Return all parent paths of the dotted ``keys``, including the empty root path."""
     return {".".join(key.split(".")[:length]) for key in keys for length in range(key.count(".") + 1)} | {""}
 
 
 def keys_of_section(section: str) -> dict[str, bool]:
-    """All keys that an item of a section may have, and for each whether it has no nested keys."""
+    """Map every valid key path in a section to whether it is a leaf key."""
 
     def walk(shape: object, prefix: str) -> dict[str, bool]:
         if isinstance(shape, tuple | list):
@@ -154,8 +154,10 @@ UP = Support(
         ),
     },
 )
-"""For ``up``, ``create``, ``run`` and ``build``. A key that becomes a field of Docker's API counts as implemented: the
-engine reports the fields that it does not support."""
+"""The Compose keys supported by ``up``, ``create``, ``run`` and ``build``.
+
+A key that is passed to the Docker API counts as implemented, because the engine reports unsupported fields itself.
+"""
 
 CONVERT = Support(
     implemented={
@@ -195,7 +197,7 @@ DEV = Support(
         "configs": "labels",
     },
 )
-"""For ``ctl dev`` on pods. It also accepts the keys whose omission an application cannot notice."""
+"""The Compose keys supported by ``ctl dev`` on pods, including keys that can be dropped without visible effect."""
 
 
 def warn_unsupported_keys(kind: str, name: str, keys: Collection[str]) -> None:

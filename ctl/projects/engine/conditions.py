@@ -1,4 +1,4 @@
-"""Decides from the states of containers whether a wait is over. Pure."""
+"""Evaluates ``depends_on`` and ``--wait`` conditions for containers. This module is pure (it does no I/O)."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ if TYPE_CHECKING:
 STARTED = "service_started"
 COMPLETED = "service_completed_successfully"
 RUNNING_OR_HEALTHY = "running_or_healthy"
-"""The condition of ``--wait``."""
+"""The condition that ``--wait`` uses. A container must be running, and healthy if it has a health check."""
 STABLE_S = 0.5
-"""How long a container must keep running for ``--wait``. docker compose first checks it after this time."""
+"""How long a container must stay running to satisfy ``--wait``. Docker Compose first checks after this delay."""
 
 
 class Wait:
-    """The wait for one container to meet a condition."""
+    """Tracks whether one container has met a condition, such as being healthy."""
 
     def __init__(self, name: str, condition: str) -> None:
         self._name = name
         self._condition = condition
         self._runs: dict[str, float] = {}
-        """When each run of the container was first seen, by its start time."""
+        """Maps each of the container's start times to the time at which that start was first observed."""
         self._was_met = False
 
     def is_over(self, state: ContainerState, now: float) -> bool:

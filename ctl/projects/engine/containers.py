@@ -1,4 +1,4 @@
-"""Finds a project's containers by their labels, and stops and removes them. None of this needs the project's files."""
+"""Finds a Compose project's containers by their labels, and stops and removes them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ START_POLL_S = 0.05
 
 
 class Container:
-    """An item of ``GET /containers/json``."""
+    """A Compose container, created from an entry in the response to ``GET /containers/json``."""
 
     def __init__(self, summary: ContainerSummary) -> None:
         self.summary = summary
@@ -45,15 +45,17 @@ class Container:
         self.is_one_off = self.labels.get(ONE_OFF) == "True"
 
     def is_orphan(self, project: Project) -> bool:
-        """Whether its service is no longer defined, or it is left over from ``run``."""
+        """Return whether the container's service is no longer defined, or it is an exited ``compose run`` container."""
         if self.is_one_off:
             return self.summary["State"] in ("exited", "dead")
         return self.service not in project.services | project.inactive
 
 
 def containers_of(client: Client, project: str, service: str = "") -> list[Container]:
-    """List a project's containers by service and number, or the replicas of one service. An empty name selects all
-    projects."""
+    """List the containers of a project or one of its services, sorted by service and replica number.
+
+    If ``project`` is empty, the containers of all projects are listed.
+    """
     labels = [HASH, f"{PROJECT}={project}" if project else PROJECT]
     labels += [f"{SERVICE}={service}", f"{ONE_OFF}=False"] if service else []
     containers = map(Container, client.list_containers(all=True, filters={"label": labels}))
@@ -61,9 +63,9 @@ def containers_of(client: Client, project: str, service: str = "") -> list[Conta
 
 
 def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:
-    """Call ``work`` for each key of ``graph`` in a thread, as soon as it has succeeded for the key's predecessors.
+    """Call ``work`` for each node of ``graph`` in parallel, starting a node once its dependencies have succeeded.
 
-    Raises the first error after all threads have finished. An interrupt does not wait for them.
+    The first error is raised after all threads have finished. KeyboardInterrupt is raised immediately.
     """
     predecessors = {name: [other for other in others if other in graph] for name, others in graph.items()}
     futures: dict[str, Future[Any]] = {}
@@ -85,7 +87,10 @@ def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[
 
 
 def _sort_breaking_cycles(predecessors: dict[str, list[str]]) -> list[str]:
-    """Remove an edge of each cycle. The labels of containers from different versions of a file can form one."""
+    """Sort a graph topologically, removing one edge from each cycle.
+
+    Cycles can occur if containers were created from different versions of a Compose file.
+    """
     while True:
         try:
             return [*TopologicalSorter(predecessors).static_order()]
@@ -95,7 +100,7 @@ def _sort_breaking_cycles(predecessors: dict[str, list[str]]) -> list[str]:
 
 
 def run_in_reverse_order(containers: Collection[Container], work: Callable[[Container], object]) -> None:
-    """Call ``work`` for each container, after it has finished for the containers that depend on it."""
+    """Call ``work`` for each container in reverse dependency order."""
     by_id = {container.id: container for container in containers}
     services = project_of([container.labels for container in containers]).services if containers else {}
     graph = {a.id: [b.id for b in containers if a.service in services[b.service]["depends_on"]] for a in containers}
@@ -115,7 +120,7 @@ def stop_container(client: Client, container: Container, timeout: int | None, pr
 
 
 def remove_container(client: Client, container: Container, volumes: bool = False) -> None:
-    """Remove a container, and with ``volumes`` its anonymous volumes."""
+    """Remove a container. If ``volumes`` is set, also remove its anonymous volumes."""
     client.delete(container.path, force=True, v=volumes)
     report_detail(f"Container {container.name} Removed")
 
@@ -143,8 +148,10 @@ def run_hooks(client: Client, container: Container, service: Service, kind: Hook
 
 @contextmanager
 def post_start_hooks(client: Client, container_id: str, service: Service) -> Iterator[None]:
-    """Run the ``post_start`` commands in a thread, once the block has started the container, and wait for them at its
-    end. A failure is only a warning, because the exit code belongs to the container's own command."""
+    """Run a service's ``post_start`` hooks in the background once the container starts, and wait for them on exit.
+
+    A failed hook only causes a warning, so that the container's own exit code is preserved.
+    """
     is_over = threading.Event()
 
     def run() -> None:

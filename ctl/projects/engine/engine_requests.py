@@ -29,7 +29,7 @@ _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles"
 
 
 def _table(text: str) -> dict[str, str]:
-    """Map Compose fields to API names, from ``field:Name``. A field without a name maps to its camel-case form."""
+    """Parse ``field:ApiName`` words into a mapping. If the API name is omitted, the field is converted to CamelCase."""
     return {
         field: name or field.title().replace("_", "") for field, _, name in (x.partition(":") for x in text.split())
     }
@@ -56,7 +56,7 @@ _DEVICE = _table("source:PathOnHost target:PathInContainer permissions:CgroupPer
 
 
 def ignored_keys(project: Project, service: Service) -> list[str]:
-    """The keys of a service that have no effect on its containers, including those that depend on other keys."""
+    """Return the service keys that have no effect, either always or in combination with other keys."""
     keys = [key for key in UP.unsupported("services", service) if key not in REFUSED and not key.startswith("build.")]
     for kind in FILE_KINDS:
         mounted = [use for use in service.get(kind, ()) if "file" in project.model[kind][use["source"]]]
@@ -102,9 +102,9 @@ def volume_body(project: Project, key: str) -> Data:
 
 
 def container_body(project: Project, name: str, service: Service, aliases: list[str]) -> Data:
-    """The body of ``POST /containers/create``. ``service`` names other containers, and no other services.
+    """Return the body for ``POST /containers/create``. Raises CtlError for an unsupported field.
 
-    Raises CtlError for a field that has no translation.
+    References to other services must already have been resolved to containers.
     """
     for field in REFUSED:
         if service.get(field):
@@ -151,9 +151,9 @@ def variables_of(service: Service | Hook) -> list[str]:
 
 
 def config_hash(project: Project, name: str, service: Service, is_legacy: bool = False) -> str:
-    """A checksum of the settings that only a new container can have.
+    """Return a hash of the settings that require recreating a container when they change.
 
-    The legacy one, of release 0.2, also covers the settings of networks and volumes, and each linked container.
+    ``is_legacy`` selects the hash of version 0.2, which also covers network and volume settings and linked containers.
     """
     if not is_legacy and "links" in service:
         declared = project.services[name]
@@ -183,7 +183,7 @@ def _labels(project: Project, name: str, service: Service) -> dict[str, str]:
 
 
 def project_of(containers: Sequence[Mapping[str, str]]) -> Project:
-    """The services and their dependencies, as far as the labels of their containers record them."""
+    """Reconstruct a project's services and dependencies from its containers' labels."""
     services: dict[str, Service] = {}
     for labels in containers:
         uses = [text.split(":") for text in labels.get(DEPENDS_ON, "").split(",") if ":" in text]
@@ -265,13 +265,13 @@ def _host_config(service: Service) -> Data:
 
 
 def _bind_options(bind: BindOptions) -> Data:
-    """The BindOptions of a mount. A missing source is created by default, also in the long syntax."""
+    """Return a mount's BindOptions. By default, a missing host path is created."""
     creates = {"CreateMountpoint": True} if bind.get("create_host_path", True) else {}
     return _map_fields(bind, _table("propagation")) | BIND_RECURSIVE[bind.get("recursive", "enabled")] | creates
 
 
 def _mounts(project: Project, service: Service) -> Data:
-    """``Binds`` and ``Mounts``. A bind with ``create_host_path`` is in ``Binds``, unless it needs ``recursive``."""
+    """Return the ``Binds`` and ``Mounts`` fields of a container's HostConfig."""
     binds = []
     mounts = []
     for mount in service.get("volumes", ()):

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 def find(inspect: Callable[[str], T], name: str) -> T | None:
-    """Return what a method of the client reports about ``name``, or None if that does not exist."""
+    """Return ``inspect(name)``, or None if the engine responds with 404."""
     try:
         return inspect(name)
     except DaemonError as err:
@@ -40,9 +40,10 @@ def ensure_images(
     quiet_pull: bool = False,
     build_flags: Sequence[str] = (),
 ) -> None:
-    """Pull or build the images that are missing, and those that a pull policy asks for.
+    """Pull or build a project's images if they are missing or their pull policy requires it.
 
-    ``builds`` is True to build all that can be built, and False to build none. ``policy`` replaces ``pull_policy``.
+    ``builds`` is True to build all images, False to build none, or None to build as needed. ``policy`` overrides each
+    service's ``pull_policy``.
     """
     unbuilt = []
     built = {project.image_of(name) for name, service in project.services.items() if "build" in service}

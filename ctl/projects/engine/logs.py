@@ -40,11 +40,11 @@ class Logs:
         self._start(self._read, container, since, is_shown)
 
     def add_until_removed(self, container: Container, since: float, is_shown: bool) -> None:
-        """Like ``add``, but print each exit instead of passing it to ``ends``, and continue after the next start."""
+        """Follow a container's log across restarts until it is removed, printing a message for each exit."""
         self._start(self._read_all_runs, container, since, is_shown)
 
     def add_as(self, name: str, container: Container, query: Mapping[str, object]) -> None:
-        """Print a log under the name of a known source until the container is removed, and report no exit."""
+        """Follow a container's log with the prefix ``name`` until it is removed, without reporting exits."""
         arguments = container, name, {**self._query, **query}, True, False
         threading.Thread(target=self._read_all_runs, args=arguments, daemon=True).start()
 
@@ -55,7 +55,7 @@ class Logs:
         threading.Thread(target=read, args=(container, name, query, is_shown), daemon=True).start()
 
     def ends(self) -> Iterator[tuple[Container, int]]:
-        """Yield each container with its exit code when its log ends. Raises the errors of the threads."""
+        """Yield (container, exit code) as each log ends. Errors from the reader threads are re-raised."""
         while self._ended < len(self._awaited):
             result = self._exits.get()
             self._ended += 1
@@ -89,7 +89,7 @@ class Logs:
     def _read_until_exit(
         self, container: Container, name: str, query: dict[str, Any], is_shown: bool
     ) -> ContainerState:
-        """Print a log, also across the restarts of a restart policy. Updates ``query``, and returns the final state."""
+        """Print a container's log, following automatic restarts, and return its final state. ``query`` is modified."""
         while True:
             info = self._client.inspect_container(container.path)
             if is_shown and info["HostConfig"]["LogConfig"]["Type"] != "none":

@@ -28,7 +28,11 @@ if TYPE_CHECKING:
     from knarr.containers.docker_responses import Resource
 
 SETTINGS_HASH = "knarr.dev/config-hash"
-"""Not docker compose's label: it computes another value, and would offer to delete a volume that has not changed."""
+"""The label that holds a hash of a network's or volume's settings.
+
+Docker Compose's label is not reused, because Compose computes a different hash and would offer to delete unchanged
+volumes.
+"""
 _BODIES: dict[ResourceKind, Callable[[Project, str], Data]] = {
     "networks": engine_requests.network_body,
     "volumes": engine_requests.volume_body,
@@ -36,17 +40,17 @@ _BODIES: dict[ResourceKind, Callable[[Project, str], Data]] = {
 
 
 class Drift(Enum):
-    """How an existing network or volume differs from the file."""
+    """How an existing network or volume differs from its definition in the Compose file."""
 
     NONE = auto()
     FOREIGN = auto()
-    """It lacks a setting, but was not created for this file, so it is never recreated."""
+    """The resource has different settings but was not created for this definition, so it is never recreated."""
     CHANGED = auto()
 
 
 @dataclass
 class Change:
-    """A network or volume to create. If it ``exists``, its ``users`` must release it first."""
+    """A network or volume to create or recreate. ``users`` lists the containers that must release it first."""
 
     kind: str
     body: Data
@@ -57,9 +61,10 @@ class Change:
 def plan_changes(
     client: Client, project: Project, services: Collection[str], may_delete: Callable[[str], bool]
 ) -> list[Change]:
-    """Find the necessary changes. Raises CtlError if one would affect other containers than those of ``services``.
+    """Return the networks and volumes that must be created or recreated.
 
-    ``may_delete`` gets the name of a changed volume, and decides whether its data may be deleted.
+    ``may_delete(name)`` decides whether a changed volume may lose its data. Raises CtlError if a container outside
+    ``services`` would be affected.
     """
     changes: list[Change] = []
     for section, body_of in _BODIES.items():
@@ -83,13 +88,14 @@ def plan_changes(
 def apply_change(
     client: Client, project: Project, change: Change, timeout: int | None, extra_labels: Mapping[str, str]
 ) -> None:
-    """Create a network or volume. A container finds its networks by name when it starts, so it only has to stop."""
+    """Create or recreate a network or volume, first stopping the containers that use it."""
     kind = change.kind
     name = change.body["Name"]
     if change.exists:
         ids = {container.id for container in change.users}  # an earlier change may have stopped or removed some
         users = [container for container in containers_of(client, project.name) if container.id in ids]
         run_in_reverse_order(users, lambda container: stop_container(client, container, timeout, project))
+        # A container looks up its networks by name when it starts, so only the users of a volume must be removed.
         for container in users if kind == "volume" else ():
             remove_container(client, container)
         client.delete(f"/{kind}s/{name}")
@@ -100,7 +106,7 @@ def apply_change(
 
 
 def find_drift(kind: str, desired: Data, existing: "Resource") -> Drift:
-    """Pure: compare a network or volume with the request that would create it."""
+    """Compare an existing network or volume with the request that would create it."""
     marks = existing.get("Labels") or {}
     if any(marks.get(label) != desired["Labels"][label] for label in (labels.PROJECT, f"{labels.LABEL}.{kind}")):
         return Drift.FOREIGN if _lacks_setting(desired, existing) else Drift.NONE
@@ -126,7 +132,7 @@ def _needs_recreation(kind: str, desired: Data, existing: "Resource", may_delete
 
 
 def _lacks_setting(desired: Data, existing: "Resource") -> bool:
-    """Pure: whether a network or volume lacks a setting of the request that would create it."""
+    """Return whether an existing network or volume lacks any of the desired settings."""
     subnets = [
         {pool.get("Subnet") for pool in ipam.get("Config") or ()} - {None}
         for ipam in (desired.get("IPAM", {}), existing.get("IPAM", {}))
@@ -142,7 +148,10 @@ def _lacks_setting(desired: Data, existing: "Resource") -> bool:
 def _find_users(
     client: Client, project: Project, services: Collection[str], section: ResourceKind, key: str
 ) -> list[Container]:
-    """The containers that use a resource now, or by the file. Raises CtlError if one is not of ``services``."""
+    """Return the containers that use a network or volume, or are configured to use it.
+
+    Raises CtlError if a container outside ``services`` uses the resource.
+    """
     kind = section[:-1]
     name = project.model[section][key]["name"]
     own = [c for c in containers_of(client, project.name) if c.service in services and not c.is_one_off]

@@ -1,4 +1,4 @@
-"""The engine's containers as the target of the edit loop."""
+"""Applies the edit loop's deployments and file syncs to containers on the Compose engine."""
 
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -22,7 +22,10 @@ from knarr.ctl.projects.watch.rules import has_sync_rules
 
 
 class Containers:
-    """A ``Target`` of the edit loop. The engine copies the files, so an image needs no tar, and any user works."""
+    """Deploys services and syncs files for ``ctl compose watch``.
+
+    Files are copied through the engine's API, so the container needs neither tar nor write permission.
+    """
 
     def __init__(
         self,
@@ -41,19 +44,19 @@ class Containers:
         self._stale: set[str] = set()
         """The services whose containers may have files that an earlier run has synced."""
         self._present: dict[str, Entries] = {}
-        """What each container has of its service's overlay, by ID."""
+        """The synced files that each container has received, keyed by container ID."""
         self._hooked: set[str] = set()
-        """The containers in which the hooks of the overlay have run."""
+        """The IDs of the containers in which earlier ``sync+exec`` commands have been replayed."""
         self._followed: set[str] = set()
         self._started_at = time.time()
 
     def load(self, sources: set[Path]) -> Project:
-        """See ``Target``."""
+        """Load the project, and add the files that define it to ``sources``."""
         self.project = self._load(sources)
         return self.project
 
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
-        """See ``Target``."""
+        """Create and start the containers of new or rebuilt services, except for the services in ``held``."""
         self._find_stale()
         names = self.project.services if rebuilt is None else [*rebuilt, *self.project.restarted_with(rebuilt)]
         if due := [name for name in names if name not in held]:
@@ -71,10 +74,10 @@ class Containers:
         self.is_started = True
 
     def _bring_up(self, steps: Up, overlays: Overlays) -> None:
-        """Create and start the containers of the services in ``overlays``. New ones get their files first."""
+        """Create the services' containers, copy the synced files into them, and start them."""
 
         def recreates(name: str) -> bool | None:
-            """A container may have files that the overlay no longer lists, even if the image is the same as before."""
+            """Return True to force recreation if a service's containers may hold obsolete synced files, or else None."""
             synced = {path for container in self._containers(name) for path in self._present.get(container.id, ())}
             return True if name in self._stale or synced - {*overlays[name].entries} else None
 
@@ -86,7 +89,7 @@ class Containers:
         steps.start(lambda container, since: self._follow(container))
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
-        """See ``Target``. A container that has exited is started, because the change may be its fix."""
+        """Sync files into a service's containers. Exited containers are started, in case the change fixes them."""
         for container in self._containers(name):
             if self._copy(container, overlays[name]):
                 report_progress(f"Container {container.name} Synced")
@@ -103,11 +106,11 @@ class Containers:
                 report_progress(f"Container {container.name} Restarted")
 
     def poll(self, overlays: Overlays) -> None:
-        """See ``Target``."""
+        """Sync files into newly started containers, and follow their logs."""
         self._catch_up(self._list(), overlays)
 
     def _list(self) -> list[Container]:
-        """The containers of the selected services. What is recorded about removed ones is dropped."""
+        """Return the selected services' containers, and forget any containers that no longer exist."""
         known = {*self._present, *self._followed}  # first, because another thread may add a container
         existing = containers_of(self._client, self.project.name, "")
         for key in known - {container.id for container in existing}:
@@ -157,7 +160,7 @@ class Containers:
         return True
 
     def _remove(self, container: Container, overlay: Overlay) -> None:
-        """Apply the deletions that a running container lacks. Raises NeedsRebuild."""
+        """Apply pending file deletions in a running container. Raises NeedsRebuild."""
         missing = overlay.missing_from(self._present[container.id])
         self._present[container.id] = dict(overlay.entries)
         for command in removal_commands(missing):
