@@ -66,7 +66,7 @@ def completed_copy(chart: Path) -> Iterator[Path]:
         root = Path(scratch).resolve()
 
         def copy_of(path: Path) -> Path:
-            """Mirror an absolute path under the temporary directory, so that relative paths between charts stay valid."""
+            """Mirror a path under the temporary directory, so that relative paths between charts still work."""
             return root / path.relative_to(path.anchor)
 
         ignore = shutil.ignore_patterns(".git", ".venv", "node_modules")

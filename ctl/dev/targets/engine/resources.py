@@ -240,7 +240,7 @@ class Resources:
         return [item for item in owned if TRANSFER not in item["Labels"]]
 
     def _all_labels(self) -> list[Labels]:
-        """Return the labels of each resource created by ``ctl dev``, except volumes that record an ownership transfer."""
+        """Return the labels of each ``ctl dev`` resource, except volumes that record an ownership transfer."""
         found = [container.labels for container in containers_of(self.client, "")]
         found += [item["Labels"] or {} for item in self.client.list_networks()]
         found += [item["Labels"] or {} for item in self.client.list_volumes()]
