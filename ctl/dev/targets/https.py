@@ -68,94 +68,16 @@ async def delete_aliases(client: Client, project: str, kept: Collection[str] = (
                 await client.delete(Service, metadata.name, metadata.namespace, uid=metadata.uid)
 
 
-class HttpsNames:
-    """Manages the HTTPS hostnames of the project in the current directory.
+class _RetryTimer:
+    """Decides when to make the next attempt, and warns if attempts keep failing."""
 
-    Failures only cause a warning, because the plain HTTP URLs still work.
-    """
-
-    def __init__(self, context: Context, client: Client) -> None:
-        self._context = context
-        self._client = client
-        self._desired: dict[Key, _Desired] = {}
-        self._unwritten: set[Key] = set()
-        self._names: dict[Key, list[DevName]] = {}
-        self._urls: dict[str, str] = {}
-        """The URLs that have been printed, keyed by hostname."""
-        self._ports: HttpsPorts | None = None
-        self._is_trusted = False
-        self._next_attempt = 0.0
-        self._next_recheck = 0.0
+    def __init__(self) -> None:
+        self.next_attempt = 0.0
         self._failing_since = -math.inf
         self._failed_at = -math.inf
         self._has_warned = False
 
-    @cached_property
-    def _origin(self) -> Origin:
-        return Origin(Path.cwd(), self._context.current_namespace())
-
-    @cached_property
-    def _project(self) -> str:
-        return project_id(*self._origin)
-
-    def expect(self, ports: Mapping[Key, Sequence[WebPort]]) -> None:
-        """Set the Service ports that need HTTPS hostnames. The Services do not have to exist yet."""
-        self._desired = {key: _Desired(ports[key]) for key in ports}
-        self._names = {key: names for key, names in self._names.items() if key in ports}
-        self._unwritten = set(ports)
-        self._next_attempt = 0.0
-
-    def expect_container(self, service: str, address: str, ports: Sequence[WebPort]) -> Key:
-        """Request HTTPS hostnames for a Compose container, and return the key of the Service that will point to it."""
-        key = Key("Service", self._origin.namespace, self._alias_name(service))
-        desired = _Desired(ports, address)
-        if self._desired.get(key) != desired:
-            self._desired[key] = desired
-            self._unwritten.add(key)
-        return key
-
-    def keep_containers(self, services: Collection[str]) -> None:
-        """Remove the HTTPS hostnames of all Compose services that are not in ``services``."""
-        kept = {self._alias_name(service) for service in services}
-        self._desired = {key: value for key, value in self._desired.items() if key.name in kept}
-        self._unwritten = {*self._desired}
-        with suppress(errors.ApiError):  # the engine works without the cluster
-            run_blocking(delete_aliases(self._client, self._project, kept))
-
-    def add_urls(self, status: ServiceStatus, plain: Sequence[str], keys: Collection[Key]) -> None:
-        """Set ``status.urls`` to the ``plain`` URLs plus the HTTPS URLs of the Services in ``keys``.
-
-        The HTTPS URLs come first if their certificates are trusted.
-        """
-        urls = []
-        for key in keys:
-            for name in self._names.get(key, ()):
-                if name.host in self._urls:
-                    urls.append(self._urls[name.host])
-        if self._is_trusted:
-            status.urls = [*urls, *plain]
-            status.untrusted_urls = ()
-        else:
-            status.urls = [*plain, *urls]
-            status.untrusted_urls = urls
-
-    def poll(self, ready: Mapping[Key, str]) -> None:
-        """Write pending hostnames to the cluster, and print any new URLs of ready Services.
-
-        ``ready`` maps each ready Service to the label to print before its URLs.
-        """
-        if time.monotonic() < self._next_attempt:
-            return
-        try:
-            if self._unwritten:
-                run_blocking(self._write_all())
-            for key, subject in ready.items():
-                for name in self._names.get(key, ()):
-                    self._announce(name.host, subject)
-        except (Unreachable, errors.ApiError, CtlError, OSError) as err:
-            self._note_failure(err)
-
-    def _note_failure(self, err: Exception) -> None:
+    def record_failure(self, err: Exception) -> None:
         """Schedule a retry. If the failures persist, warn once and retry less often."""
         now = time.monotonic()
         if now - self._failed_at > RECHECK_S:  # this is the start of a new series of failures
@@ -168,31 +90,70 @@ class HttpsNames:
             self._has_warned = True
         delay_s = CHECK_S if self._has_warned else RETRY_S
         self._failed_at = now
-        self._next_attempt = now + delay_s
+        self.next_attempt = now + delay_s
 
-    def _announce(self, host: str, subject: str) -> None:
+
+class _UrlPrinter:
+    """Checks that HTTPS URLs work, and prints each URL once."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._ports: HttpsPorts | None = None
+        self._next_recheck = 0.0
+        self.urls: dict[str, str] = {}
+        """The URLs that have been printed, keyed by hostname."""
+        self.is_trusted = False
+
+    def announce(self, host: str, subject: str) -> None:
         """Print the URL for ``host`` if it is new. If the HTTPS port changes, all URLs are printed again."""
-        if host in self._urls and time.monotonic() < self._next_recheck:
+        if host in self.urls and time.monotonic() < self._next_recheck:
             return
         self._ports = self._ports or HttpsPorts(self._context.layout)
         url = https_url(host, self._ports.find(host))
-        is_first = not self._urls
+        is_first = not self.urls
         self._next_recheck = time.monotonic() + RECHECK_S
-        self._is_trusted = is_trusted(self._ports.ca.pem)
-        if self._urls.get(host, url) != url:
-            self._urls.clear()
-        if host not in self._urls:
-            self._urls[host] = url
+        self.is_trusted = is_trusted(self._ports.ca.pem)
+        if self.urls.get(host, url) != url:
+            self.urls.clear()
+        if host not in self.urls:
+            self.urls[host] = url
             report_progress(f"{subject}: {url}")
         if not is_first:
             return
         if outdated := describe_outdated(self._ports.ca, read_record()):
             warn(f"{outdated}; {REMEDY}")
-        elif not self._is_trusted:
+        elif not self.is_trusted:
             report_progress(UNTRUSTED)
 
-    async def _write_all(self) -> None:
-        """Write the hostnames to the Services, and repeat until the chosen domain stops changing.
+
+class _ServiceWriter:
+    """Chooses the project's domain, and stores its HTTPS hostnames in the cluster's Services."""
+
+    def __init__(self, context: Context, client: Client) -> None:
+        self._context = context
+        self._client = client
+
+    @cached_property
+    def _origin(self) -> Origin:
+        return Origin(Path.cwd(), self._context.current_namespace())
+
+    @cached_property
+    def _project(self) -> str:
+        return project_id(*self._origin)
+
+    def alias_key(self, service: str) -> Key:
+        """Return the key of the ExternalName Service that points to a Compose service's container."""
+        name = f"{object_name(service)[:54]}-{image_owner(self._project)}"
+        return Key("Service", self._origin.namespace, name)
+
+    def owns(self, service: Service) -> bool:
+        return service.metadata.labels.get(PROJECT) == self._project
+
+    async def delete_aliases_except(self, kept: Collection[str]) -> None:
+        await delete_aliases(self._client, self._project, kept)
+
+    async def write_all(self, desired: Mapping[Key, _Desired]) -> dict[Key, Service]:
+        """Write the hostnames until the chosen domain stops changing, and return all Services in the cluster.
 
         Two projects may choose the same domain at once. Both check again after writing, so at most one project keeps
         the domain.
@@ -200,21 +161,12 @@ class HttpsNames:
         observed = await self._observe()
         written_domain = ""
         while observed.domain != written_domain:
-            has_changed = await self._write(observed)
+            has_changed = await self._write(desired, observed)
             if not has_changed:
                 break
             written_domain = observed.domain
             observed = await self._observe()
-        self._names = {}
-        self._unwritten = set()
-        for key, desired in self._desired.items():
-            live = observed.services.get(key)
-            if live is None and desired.ports:
-                self._unwritten.add(key)
-            elif live is not None and self._is_own(live):
-                self._names[key] = names_of(live)
-        if self._unwritten:  # helm has not created them yet
-            self._next_attempt = time.monotonic() + CHECK_S
+        return observed.services
 
     async def _observe(self) -> _Observed:
         service_list = await self._client.list(Service)
@@ -226,7 +178,7 @@ class HttpsNames:
             key = Key("Service", service.metadata.namespace, service.metadata.name)
             services[key] = service
             domains = {name.domain for name in names_of(service)}
-            if self._is_own(service):
+            if self.owns(service):
                 own |= domains
             else:
                 taken |= domains
@@ -236,10 +188,10 @@ class HttpsNames:
         domain = choose_domain(self._origin.directory, self._origin.namespace, suffix, own, taken)
         return _Observed(services, domain)
 
-    async def _write(self, observed: _Observed) -> bool:
+    async def _write(self, desired: Mapping[Key, _Desired], observed: _Observed) -> bool:
         """Create or update the Services that hold the hostnames. Return whether anything changed."""
         has_changed = False
-        for key, (ports, address) in self._desired.items():
+        for key, (ports, address) in desired.items():
             names = [port.named(observed.domain) for port in ports]
             live = observed.services.get(key)
             if live is None and address and names:
@@ -252,7 +204,7 @@ class HttpsNames:
 
     def _needs_update(self, live: Service, address: str, names: Sequence[DevName]) -> bool:
         # A Service of another owner stays as it is, since --down would not remove the names.
-        if not self._is_own(live):
+        if not self.owns(live):
             return False
         has_moved = address != "" and live.spec.externalName != address
         return has_moved or names_of(live) != names
@@ -274,8 +226,87 @@ class HttpsNames:
         spec = {"type": "ExternalName", "externalName": address}
         return Service(metadata=metadata, spec=spec)
 
-    def _alias_name(self, service: str) -> str:
-        return f"{object_name(service)[:54]}-{image_owner(self._project)}"
 
-    def _is_own(self, service: Service) -> bool:
-        return service.metadata.labels.get(PROJECT) == self._project
+class HttpsNames:
+    """Manages the HTTPS hostnames of the project in the current directory.
+
+    Failures only cause a warning, because the plain HTTP URLs still work.
+    """
+
+    def __init__(self, context: Context, client: Client) -> None:
+        self._writer = _ServiceWriter(context, client)
+        self._printer = _UrlPrinter(context)
+        self._timer = _RetryTimer()
+        self._desired: dict[Key, _Desired] = {}
+        self._unwritten: set[Key] = set()
+        self._names: dict[Key, list[DevName]] = {}
+
+    def expect(self, ports: Mapping[Key, Sequence[WebPort]]) -> None:
+        """Set the Service ports that need HTTPS hostnames. The Services do not have to exist yet."""
+        self._desired = {key: _Desired(ports[key]) for key in ports}
+        self._names = {key: names for key, names in self._names.items() if key in ports}
+        self._unwritten = set(ports)
+        self._timer.next_attempt = 0.0
+
+    def expect_container(self, service: str, address: str, ports: Sequence[WebPort]) -> Key:
+        """Request HTTPS hostnames for a Compose container, and return the key of the Service that will point to it."""
+        key = self._writer.alias_key(service)
+        desired = _Desired(ports, address)
+        if self._desired.get(key) != desired:
+            self._desired[key] = desired
+            self._unwritten.add(key)
+        return key
+
+    def keep_containers(self, services: Collection[str]) -> None:
+        """Remove the HTTPS hostnames of all Compose services that are not in ``services``."""
+        kept = {self._writer.alias_key(service).name for service in services}
+        self._desired = {key: value for key, value in self._desired.items() if key.name in kept}
+        self._unwritten = {*self._desired}
+        with suppress(errors.ApiError):  # the engine works without the cluster
+            run_blocking(self._writer.delete_aliases_except(kept))
+
+    def add_urls(self, status: ServiceStatus, plain: Sequence[str], keys: Collection[Key]) -> None:
+        """Set ``status.urls`` to the ``plain`` URLs plus the HTTPS URLs of the Services in ``keys``.
+
+        The HTTPS URLs come first if their certificates are trusted.
+        """
+        urls = []
+        for key in keys:
+            for name in self._names.get(key, ()):
+                if name.host in self._printer.urls:
+                    urls.append(self._printer.urls[name.host])
+        if self._printer.is_trusted:
+            status.urls = [*urls, *plain]
+            status.untrusted_urls = ()
+        else:
+            status.urls = [*plain, *urls]
+            status.untrusted_urls = urls
+
+    def poll(self, ready: Mapping[Key, str]) -> None:
+        """Write pending hostnames to the cluster, and print any new URLs of ready Services.
+
+        ``ready`` maps each ready Service to the label to print before its URLs.
+        """
+        if time.monotonic() < self._timer.next_attempt:
+            return
+        try:
+            if self._unwritten:
+                self._write_names()
+            for key, subject in ready.items():
+                for name in self._names.get(key, ()):
+                    self._printer.announce(name.host, subject)
+        except (Unreachable, errors.ApiError, CtlError, OSError) as err:
+            self._timer.record_failure(err)
+
+    def _write_names(self) -> None:
+        services = run_blocking(self._writer.write_all(self._desired))
+        self._names = {}
+        self._unwritten = set()
+        for key, desired in self._desired.items():
+            live = services.get(key)
+            if live is None and desired.ports:
+                self._unwritten.add(key)
+            elif live is not None and self._writer.owns(live):
+                self._names[key] = names_of(live)
+        if self._unwritten:  # helm has not created them yet
+            self._timer.next_attempt = time.monotonic() + CHECK_S
