@@ -33,7 +33,7 @@ from knarr.ctl.dev.project.documents import (
     name_empty_images,
 )
 from knarr.ctl.dev.project.examples import file_not_found
-from knarr.ctl.dev.project.placeholders import find_own_templates, find_switch
+from knarr.ctl.dev.project.placeholders import find_enabling_value, find_own_templates
 from knarr.ctl.dev.project.subcharts import completed_copy, local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
@@ -124,7 +124,7 @@ def preview_objects(release: Release, number: str) -> Preview:
         add_metadata(document, "annotations", CHART, number)
     unknown = [document for document in objects if not in_namespace([document], release.namespace)]
     for document in unknown:
-        add_metadata(document, "annotations", UNKNOWN_KIND, find_switch(release.chart, document))
+        add_metadata(document, "annotations", UNKNOWN_KIND, find_enabling_value(release.chart, document))
     for document in objects:
         may_omit = is_optional(group_of(document["apiVersion"]), document["kind"])
         if may_omit and find_own_templates(release.chart, document):

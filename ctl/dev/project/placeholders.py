@@ -75,7 +75,7 @@ def _is_empty_part(name: str, image: str) -> bool:
     return name.lower().endswith("repository") and bool(re.search(r"(^|/)(:|$)", image))
 
 
-def find_switch(chart: str, document: Document) -> str:
+def find_enabling_value(chart: str, document: Document) -> str:
     """Return the Helm value that enables all templates for the object's kind, or an empty string.
 
     Each such template must start with ``{{ if .Values.NAME }}``.

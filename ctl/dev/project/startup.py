@@ -42,8 +42,8 @@ def settle_files(
         plain = replace(selection, may_use_skaffold=False, may_search=False)
         endangered = ""
         if find_own:
-            endangered = _endangered_object(selection, plain, directory, release, find_own)
-        reason = _unusable_part(choice, plain, directory, release) or endangered
+            endangered = _explain_deletion_risk(selection, plain, directory, release, find_own)
+        reason = _explain_unsupported_config(choice, plain, directory, release) or endangered
         if reason:
             unused = relpath(choice.skaffold_file)
             selection = plain
@@ -68,7 +68,7 @@ def own_annotations(client: Client, project: str, key: Key, api_version: str) ->
     return dict(obj.metadata.annotations)
 
 
-def _unusable_part(choice: Choice, plain: Selection, directory: Path, release: Release) -> str:
+def _explain_unsupported_config(choice: Choice, plain: Selection, directory: Path, release: Release) -> str:
     try:
         load_config(Path(choice.skaffold_file), directory, (), (), plain.images, set())
     except CtlError as err:  # without a reason, the load reports it
@@ -83,7 +83,7 @@ def _unusable_part(choice: Choice, plain: Selection, directory: Path, release: R
     return ""
 
 
-def _endangered_object(
+def _explain_deletion_risk(
     selection: Selection,
     plain: Selection,
     directory: Path,

@@ -23,7 +23,7 @@ from knarr.rpc.blocking_client import run_blocking
 
 RESETTABLE = (Deployment, StatefulSet, DaemonSet)
 """The workload kinds that can be reset, because their controller replaces deleted pods."""
-USERS = (*RESETTABLE, ReplicaSet, ReplicationController, Job, CronJob, Pod)
+KINDS_WITH_PODS = (*RESETTABLE, ReplicaSet, ReplicationController, Job, CronJob, Pod)
 BINDING = "pv.kubernetes.io/"
 """The prefix of the annotations that tie a claim to its volume."""
 
@@ -40,7 +40,7 @@ class PodService:
     def find_volumes(self) -> list[Volume]:
         """Return the workload's PersistentVolumeClaims and hostPath volumes."""
         everything = []
-        for kind in USERS:
+        for kind in KINDS_WITH_PODS:
             everything += self._list(kind)
         own = owned_by(self._workload, everything)
         others = [obj for obj in everything if obj.metadata.uid not in own]

@@ -139,7 +139,7 @@ class Builder:
         for name, bases in [*self._queued.items()]:
             if name not in self._queued or bases & self.outdated or len(self._jobs) >= PARALLEL_MAX:
                 continue
-            if any(_resources(self._project, name) & _resources(job.project, job.name) for job in self._jobs):
+            if any(_conflict_keys(self._project, name) & _conflict_keys(job.project, job.name) for job in self._jobs):
                 continue
             twins = sharing_build(self._project, name)
             job = _Job(self._project, name, [n for n in twins if n in self._queued or n in self._project.services])
@@ -233,7 +233,7 @@ class Builder:
         return replace(project, model={**project.model, "services": services}, inactive=inactive)
 
 
-def _resources(project: Project, name: str) -> set[str]:
+def _conflict_keys(project: Project, name: str) -> set[str]:
     """Return a build's repository and settings. Builds that share either must not run concurrently.
 
     They would overwrite each other's temporary tag, or repeat work that could be cached.

@@ -12,9 +12,9 @@ from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client
 from knarr.control.commands.apply import LAST_APPLIED, applied_text, apply_one, create_patch
 
-ANNOTATIONS_BYTES = 250 << 10
+ANNOTATIONS_BYTES_MAX = 250 << 10
 """The size budget for an object's annotations, slightly below the API server's limit of 256 KiB."""
-TEXT_CHARACTERS = 256
+TEXT_CHARACTERS_MAX = 256
 """The longest string kept in a shortened manifest. Names must fit, because they identify list items."""
 HEAD = ("apiVersion", "kind", "metadata")
 OMITTED = "knarr.dev/omitted"
@@ -79,7 +79,7 @@ def patch_between(last: Document, document: Document, live: Any) -> Patch:
 
 def _abridge(document: Document) -> Document:
     other_annotations = json.dumps(document["metadata"].get("annotations"))
-    available_bytes = ANNOTATIONS_BYTES - len(other_annotations)
+    available_bytes = ANNOTATIONS_BYTES_MAX - len(other_annotations)
     if len(applied_text(document).encode()) < available_bytes:
         return document
     shortened: Document = _without_long_texts(document)
@@ -94,6 +94,6 @@ def _without_long_texts(value: Any) -> Any:
         return {key: _without_long_texts(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_without_long_texts(item) for item in value]
-    if isinstance(value, str) and len(value) > TEXT_CHARACTERS:
+    if isinstance(value, str) and len(value) > TEXT_CHARACTERS_MAX:
         return ""
     return value
