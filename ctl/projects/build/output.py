@@ -32,9 +32,9 @@ class Output:
 
 def parse_output(text: str) -> Output:
     """Parse an ``--output`` value, which is ``DIR``, ``-`` or ``type=TYPE,dest=PATH``. Raises CtlError."""
-    if "=" not in text:
-        return Output("tar", "-") if text == "-" else Output("local", text)
-    fields = dict(part.partition("=")[::2] for part in text.split(","))
+    if "=" not in text and text != "-":
+        return Output("local", text)
+    fields = {"type": "tar"} if text == "-" else dict(part.partition("=")[::2] for part in text.split(","))
     kind = fields.pop("type", "")
     path = fields.pop("dest", "")
     push = kind == "registry" or (kind == "image" and fields.pop("push", "false") == "true")
@@ -46,7 +46,8 @@ def parse_output(text: str) -> Output:
         return Output("image", "", push)
     path = path or "-"
     if path == "-" and sys.stdout.isatty():
-        raise CtlError(f"--output {text}: refusing to write an archive to a terminal: use dest=FILE, or redirect")
+        remedy = f"use type={kind},dest=FILE, or redirect"
+        raise CtlError(f"--output {text}: refusing to write an archive to a terminal: {remedy}")
     return Output(kind, path)
 
 

@@ -34,6 +34,13 @@ def test_invalid_outputs_are_reported(text: str) -> None:
         parse_output(text)
 
 
+@pytest.mark.parametrize("text", ["-", "type=tar", "type=oci,dest=-"])
+def test_no_archive_is_written_to_a_terminal(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    with pytest.raises(CtlError, match="refusing to write an archive to a terminal"):
+        parse_output(text)
+
+
 def test_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "s"
     file.write_bytes(b"\0secret")
