@@ -105,7 +105,11 @@ def push(
     quiet: bool,
     ignores_failures: bool = cli.option("--ignore-push-failures", help="Succeed even if some images cannot be pushed."),
 ) -> int:
-    """Push the images of the services that have both an image name and a build section."""
+    """Push the images of the services that have both an image name and a build section.
+
+    \b
+        ctl compose push web
+    """
     project = session.project(names).choose(names, include_deps)
     quiet = quiet or session.is_quiet
     has_failed = False

@@ -176,7 +176,11 @@ def version(
     short: bool = cli.option("--short", help="Print only the version number."),
     form: str | None = cli.option("-f", "--format", type=cli.choice("pretty", "json"), help="The format [pretty]."),
 ) -> None:
-    """Print the version of knarr."""
+    """Print the version of knarr.
+
+    \b
+        ctl compose version --short
+    """
     from knarr.installation.release import VERSION
 
     if short:

@@ -126,7 +126,11 @@ def rm(
 @compose_command("pause")
 @SERVICES
 def pause(session: Session, names: Sequence[str]) -> None:
-    """Suspend all processes in the services' containers."""
+    """Suspend all processes in the services' containers.
+
+    \b
+        ctl compose pause db
+    """
     for container in session.replicas(names)[1]:
         if container.summary["State"] == "running":
             session.client.post(f"{container.path}/pause")
@@ -136,7 +140,11 @@ def pause(session: Session, names: Sequence[str]) -> None:
 @compose_command("unpause")
 @SERVICES
 def unpause(session: Session, names: Sequence[str]) -> None:
-    """Resume the services' paused containers."""
+    """Resume the services' paused containers.
+
+    \b
+        ctl compose unpause db
+    """
     for container in session.replicas(names)[1]:
         if container.summary["State"] == "paused":
             session.client.post(f"{container.path}/unpause")

@@ -89,8 +89,9 @@ def deliberate_difference(ours: Result, reference: Result) -> str | None:
 
 
 def _compare(ours: object, reference: object, path: str) -> Iterator[str]:
-    if path.endswith("extra_hosts") and isinstance(reference, list):
-        reference = [*dict.fromkeys(reference)]  # Compose repeats a host that two files spell differently
+    if path.endswith(("extra_hosts", "develop.watch")) and isinstance(reference, list):
+        # Compose may repeat an item that two files have, which has no effect in these lists.
+        reference = [item for index, item in enumerate(reference) if item not in reference[:index]]
     if isinstance(ours, dict) and isinstance(reference, dict):
         for key in ours | reference:
             yield from _compare(ours.get(key, ABSENT), reference.get(key, ABSENT), f"{path}.{key}")
