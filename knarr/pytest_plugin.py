@@ -200,8 +200,17 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if item.config.getoption("knarr_keep_failed"):
         report.knarr_kept = [cluster.keep()] if cluster else []  # pytest-xdist sends attributes to its controller
         if "knarr_cluster" in fixtures and _OWN in stash:
-            own, keeper = stash[_OWN]
-            report.knarr_kept.append(f"export KUBECONFIG={own.kubeconfig}\n{keeper.keep()}")
+            report.knarr_kept.append(_keep_own_cluster(*stash[_OWN]))
+
+
+def _keep_own_cluster(cluster: api.Cluster, keeper: Keeper) -> str:
+    """Keep the cluster of the ``knarr_cluster`` fixture, and return the commands that reach it and remove it."""
+    from knarr.ctl.testkit.cluster import OVERRIDING_VARIABLES
+    from knarr.ctl.testkit.remedies import export_command
+
+    variables: dict[str, str | None] = dict.fromkeys(OVERRIDING_VARIABLES)
+    variables["KUBECONFIG"] = str(cluster.kubeconfig)
+    return f"{export_command(variables, os.environ)}\n{keeper.keep()}"
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shlex
 import subprocess
 import time
 import warnings
@@ -21,6 +20,7 @@ from knarr.ctl.testkit.keeper import CHECKED, POLL_S, PREFIX, WARNINGS, Keeper
 from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.testkit.options import Options, resolve_options
 from knarr.ctl.testkit.portability import recorded_leniencies
+from knarr.ctl.testkit.remedies import export_command
 from knarr.ctl.testkit.rest import TIMEOUT_S, RestClient
 from knarr.installation import installed, portable
 
@@ -76,6 +76,7 @@ class TemporaryCluster:
         self._kept: set[str] = set()  # the names of namespaces
         self._reported: set[str] = set()  # the UIDs of events
         self._keeper = Keeper.temporary()
+        self._user_variables = set(os.environ)  # before the fixture knarr_env changes them
         self.project_dir: Path | None = None
         """The directory in which relative paths are looked up if the working directory does not contain them.
 
@@ -147,9 +148,7 @@ class TemporaryCluster:
         remove = self._keeper.keep()
         self._kept.update(namespace.namespace for namespace in self.namespaces)
         env = self.namespaces[-1].env if self.namespaces else self.env
-        names = [name for name in ("KUBECONFIG", "DOCKER_HOST") if env[name]]
-        exports = " ".join(f"{name}={shlex.quote(env[name] or '')}" for name in names)
-        return f"export {exports}\n{remove}"
+        return f"{export_command(env, self._user_variables)}\n{remove}"
 
     @classmethod
     def remove(cls, directory: str | os.PathLike[str]) -> None:

@@ -15,7 +15,6 @@ Its standard output and error are files that were locked for it, so other proces
 import fcntl
 import json
 import os
-import shlex
 import shutil
 import signal
 import sys
@@ -31,6 +30,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.testkit.control_plane import control_plane
 from knarr.ctl.testkit.options import Options
+from knarr.ctl.testkit.remedies import ctl_command, shell_command
 from knarr.ctl.testkit.rest import RestClient
 from knarr.ctl.testkit.snapshots.metadata import read_metadata
 from knarr.ctl.testkit.snapshots.readiness import wait_for
@@ -112,8 +112,8 @@ class Keeper:
 
     def keep(self) -> str:
         """Let the cluster outlive its owner. Returns the shell command that removes it."""
-        (self.directory / KEEP).touch()
-        return f"ctl test-cluster --remove {shlex.quote(str(self.directory))}"
+        (self.directory / KEEP).write_bytes(bytes(self.state_dir))  # an adopted cluster is in another directory
+        return ctl_command("test-cluster", "--remove", self.directory)
 
     @property
     def is_kept(self) -> bool:
@@ -136,8 +136,28 @@ class Keeper:
                 self._pid = 0
             problem = log.read().strip()
         if self.directory.exists():
-            remedy = f"ctl --state-dir {self.state_dir} down --purge"
-            raise CtlError(f"the test cluster was not removed completely; run '{remedy}'\n{problem}".rstrip())
+            message = f"the test cluster was not removed completely. To finish, run: {self._cleanup_command()}"
+            raise CtlError(f"{message}\n{problem}".rstrip())
+
+    def _cleanup_command(self) -> str:
+        """Return the shell command that removes what a failed or killed keeper has left behind."""
+        recorded = (self.directory / KEEP).read_bytes() if self.is_kept else b""
+        state_dir = Path(os.fsdecode(recorded) or self.state_dir)
+        remove_files = shell_command("rm", "-rf", self.directory)
+        if state_dir.parent == self.directory and not Layout(state_dir).lock.exists():  # it never ran containers
+            pids = _processes_logging_to(Layout(state_dir).logs)
+            return f"{shell_command('kill', '-KILL', *pids)}; {remove_files}" if pids else remove_files
+        return f"{ctl_command('--state-dir', state_dir, 'down', '--purge')} && {remove_files}"
+
+
+def _processes_logging_to(logs: Path) -> list[str]:
+    """Return the pids of a cluster's components, whose standard output is a file in ``logs``. This needs Linux."""
+    pids = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # it has exited, or belongs to another user
+            if (process / "fd/1").readlink().parent == logs.resolve():
+                pids.append(process.name)
+    return pids
 
 
 def main(directory: Path, arguments: Mapping[str, Any]) -> None:

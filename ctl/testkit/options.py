@@ -35,7 +35,7 @@ def resolve_options(
         raise CtlError(f"a cluster needs at least one node, not {nodes}")
     if snapshot is None:
         return Options(nodes, bool(containers), specs, "", *resolve_programs(kubernetes))
-    saved = read_metadata(Path(snapshot))
+    saved = read_metadata(Path(snapshot), containers, os.fspath(kubernetes or ""))
     if saved.containers and not containers:
         raise CtlError(f"the snapshot in {snapshot} is of a cluster with containers: save one without them")
     if 1 < nodes < saved.nodes:

@@ -265,7 +265,7 @@ def test_the_fixture_knarr_cluster_is_kept_after_a_failure(project: Project) -> 
         assert "Ready" in project.run("sh", "-c", f"{export}; ctl get nodes").stdout
     finally:
         project.run("sh", "-c", remove)
-    assert is_removed(export.partition("=")[2])
+    assert is_removed(re.findall(r"KUBECONFIG=([^ ;]+)", export)[0])
 
 
 @pytest.mark.parametrize(

@@ -4,13 +4,17 @@ from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, USER_NAMESPACE, WSL
-from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 from knarr.ctl.local.host.rootless.cgroup import REMEDY
 
 NEEDED = {"memory": "memory limits", "cpu": "CPU limits", "pids": "PID limits"}
 USER_REMEDY = (
     "ask an administrator to run 'systemctl edit user@.service' and add the lines [Service] and "
     "Delegate=cpu memory pids; then log in again"
+)
+UNIT_REMEDY = (
+    "run 'systemctl edit UNIT' for the unit that runs ctl, add the lines [Service] and Delegate=yes, "
+    "and restart the unit"
 )
 WSL_REMEDY = (
     "set systemd=true under [boot] in /etc/wsl.conf, and kernelCommandLine=cgroup_no_v1=all under [wsl2] in Windows' "
@@ -29,7 +33,7 @@ def version(facts: Facts) -> Iterator[Finding]:
             _delegation_remedy(facts),
         )
     elif not groups.kind:
-        yield error("no control groups are mounted", "mount -t cgroup2 none /sys/fs/cgroup")
+        yield error("no control groups are mounted", as_root("mount -t cgroup2 none /sys/fs/cgroup"))
     elif not groups.is_read_only:
         yield ok(f"control groups {groups.kind}")
     elif USER_NAMESPACE in facts.places:
@@ -37,7 +41,7 @@ def version(facts: Facts) -> Iterator[Finding]:
     elif CONTAINER in facts.places:
         yield error(f"{groups.top} is read-only", "start the container with --privileged")
     else:
-        yield error(f"{groups.top} is read-only", f"mount -o remount,rw {groups.top}")
+        yield error(f"{groups.top} is read-only", as_root(f"mount -o remount,rw {groups.top}"))
 
 
 def _delegation_remedy(facts: Facts) -> str:
@@ -65,9 +69,7 @@ def controllers(facts: Facts) -> Iterator[Finding]:
         if facts.user:
             yield warning(message, USER_REMEDY)
         elif not groups.is_root and CONTAINER not in facts.places:
-            yield warning(
-                message, "delegate it to the systemd unit that runs ctl: systemctl set-property UNIT Delegate=yes"
-            )
+            yield warning(message, UNIT_REMEDY)
         else:
             yield warning(message, _enable_remedy(name, facts))
     if not missing:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
-from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 
 TOLERANCE_S = 300
 ENABLE_NTP = "timedatectl set-ntp true"
@@ -15,11 +15,13 @@ def time(facts: Facts) -> Iterator[Finding]:
     if facts.now_s < issued_s:
         lag = _format_duration(issued_s - facts.now_s)
         message = f"the clock is {lag} behind the cluster's certificates, which are not valid yet"
-        yield error(message, f"if the clock is correct, '{facts.ctl} up' reissues them; otherwise set it: {ENABLE_NTP}")
+        yield error(
+            message, f"if the clock is correct, '{facts.ctl} up' reissues them; otherwise set it as root: {ENABLE_NTP}"
+        )
     elif facts.now_s < facts.store_written_s - TOLERANCE_S:
         lag = _format_duration(facts.store_written_s - facts.now_s)
         message = f"the clock is {lag} behind the last write of the cluster's store"
-        yield warning(message, f"if the clock is wrong, set it: {ENABLE_NTP}")
+        yield warning(message, f"if the clock is wrong, set it as root: {ENABLE_NTP}")
     else:
         yield ok("the clock is not behind the cluster's files")
 
@@ -29,7 +31,9 @@ def check_synchronization(facts: Facts) -> Iterator[Finding]:
     if facts.is_clock_synchronised:
         yield ok("the clock is synchronized")
     else:
-        yield note("the clock is not synchronized: registry certificates and logins fail once it drifts", ENABLE_NTP)
+        yield note(
+            "the clock is not synchronized: registry certificates and logins fail once it drifts", as_root(ENABLE_NTP)
+        )
 
 
 def _format_duration(seconds: float) -> str:

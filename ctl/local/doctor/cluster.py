@@ -24,7 +24,9 @@ def components(facts: Facts) -> Iterator[Finding]:
         yield ok("all running components are healthy")
     for name, state in unhealthy.items():
         message = f"the {name} is not running" if state == "Stopped" else f"the {name} is running but unhealthy"
-        yield error(message, f"{facts.ctl} up; the reason is in {facts.logs / name}.log")
+        # 'ctl up' alone would only wait for a component that is already running.
+        command = f"{facts.ctl} down && {facts.ctl} up" if "Unhealthy" in unhealthy.values() else f"{facts.ctl} up"
+        yield error(message, f"look for the cause in {facts.logs / name}.log, and then run: {command}")
 
 
 def kubernetes(facts: Facts) -> Iterator[Finding]:
@@ -33,7 +35,7 @@ def kubernetes(facts: Facts) -> Iterator[Finding]:
         yield ok("this host runs none of Kubernetes' own programs")
         return
     is_usable, detail = facts.kubernetes
-    remedy = f"restore the programs, or {facts.ctl} down and {facts.ctl} up --kubernetes VERSION"
+    remedy = f"restore the programs, or run: {facts.ctl} down && {facts.ctl} up --kubernetes VERSION"
     yield ok(f"the control plane is {detail}") if is_usable else error(detail, remedy)
 
 
@@ -60,7 +62,10 @@ def keys(facts: Facts) -> Iterator[Finding]:
     if not facts.exposed_keys:
         yield ok("the cluster's keys are not accessible to other users")
         return
-    remedy = f"{facts.ctl} up; if they may have been copied, {facts.ctl} recover --new-keys"
+    remedy = (
+        f"if the keys may have been copied, replace them with '{facts.ctl} recover --new-keys'. "
+        f"Otherwise, run: {facts.ctl} up"
+    )
     yield warning(f"other users may read or change {', '.join(map(str, facts.exposed_keys))}", remedy)
 
 

@@ -1,10 +1,11 @@
 """Checks of the state directory's disk. Pure."""
 
+import shlex
 from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER
-from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 
 UNSUPPORTED_FILESYSTEMS = {
     *("overlay", "aufs", "squashfs", "iso9660", "ecryptfs"),
@@ -63,7 +64,7 @@ def mount_options(facts: Facts) -> Iterator[Finding]:
         message = (
             f"{disk.mounted_on} is mounted with {', '.join(options)}: programs in a pod's volumes cannot be executed"
         )
-        yield warning(message, f"mount -o remount,exec,dev {disk.mounted_on}")
+        yield warning(message, as_root(f"mount -o remount,exec,dev {shlex.quote(disk.mounted_on)}"))
     elif options:
         yield note(f"{disk.mounted_on} is mounted with nodev: device files in volumes cannot be opened")
     else:

@@ -39,7 +39,7 @@ def dependencies(facts: Facts) -> Iterator[Finding]:
         if not installed or not satisfies(installed, requirement):
             bad += 1
             message = f"{requirement} is needed, and {f'{installed} is' if installed else 'none is'} installed"
-            yield error(message, f"{facts.interpreter} -m pip install '{requirement}'")
+            yield error(message, f"{facts.install_command} '{requirement}'")
     if not bad:
         yield ok(f"all {len(facts.requirements)} required packages are installed")
 

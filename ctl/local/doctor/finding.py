@@ -1,6 +1,7 @@
 """Defines findings and checks, and runs checks. Pure."""
 
 import errno
+import re
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
@@ -12,6 +13,12 @@ if TYPE_CHECKING:
     from knarr.ctl.local.doctor.facts import Facts
 
 REINSTALL = "reinstall knarr; if that does not help, report this as a bug"
+MISSING_LIBRARY = re.compile(r"(\S+): cannot open shared object file: No such|loading shared library (\S+): No such")
+"""The messages of glibc and of musl for a shared library that is not installed."""
+BUNDLED_LIBRARY = re.compile(r"/|-[0-9a-f]{8}\.")
+"""Matches a library that is part of a wheel. It is loaded by its path, or has a hash in its name."""
+LIBRARY_PACKAGES = {"libstdc++.so.6": ("libstdc++6", "libstdc++"), "libgcc_s.so.1": ("libgcc-s1", "libgcc")}
+"""The package that contains each library, first on Debian and then on Fedora and Alpine."""
 
 
 class Level(IntEnum):
@@ -74,6 +81,11 @@ def error(text: str, remedy: str) -> Finding:
     return Finding(Level.ERROR, text, remedy)
 
 
+def as_root(command: str) -> str:
+    """Return the remedy for a command that only root may run."""
+    return f"as root, run: {command}"
+
+
 def run_checks(checks: Iterable[Check], facts: "Facts") -> list[Result]:
     """Run ``checks`` in order. If a check fails or its facts are unavailable, report that and continue."""
     return [Result(check.name, finding) for check in checks for finding in _run_check(check, facts)]
@@ -99,7 +111,18 @@ def _run_check(check: Check, facts: "Facts") -> Sequence[Finding]:
 def cannot_import(cause: BaseException) -> Finding:
     """Create an error finding for a module that cannot be imported."""
     text = f"not checked: a module cannot be imported: {_describe(cause)}"
-    return Finding(Level.ERROR, text, REINSTALL, is_skipped=True)
+    return Finding(Level.ERROR, text, _import_remedy(cause), is_skipped=True)
+
+
+def _import_remedy(cause: BaseException) -> str:
+    match = MISSING_LIBRARY.search(str(cause))
+    if not match or BUNDLED_LIBRARY.search(library := match[1] or match[2]):
+        return REINSTALL
+    remedy = f"install the system package that contains {library}"
+    if library not in LIBRARY_PACKAGES:
+        return remedy
+    debian, other = LIBRARY_PACKAGES[library]
+    return f"{remedy}: as root, run 'apt-get install {debian}', 'dnf install {other}' or 'apk add {other}'"
 
 
 def _describe(err: BaseException) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, WSL
-from knarr.ctl.local.doctor.finding import Finding, error, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, ok, warning
 
 OLDEST = (5, 10)
 ARCHITECTURES = ("x86_64", "aarch64")
@@ -56,7 +56,7 @@ def namespaces(facts: Facts) -> Iterator[Finding]:
         yield warning("there are no user namespaces: pods with hostUsers: false do not start", _upgrade_remedy(facts))
     elif facts.user_namespaces_max == 0:
         message = "user namespaces are disabled: pods with hostUsers: false do not start"
-        yield warning(message, "sysctl -w user.max_user_namespaces=15000")
+        yield warning(message, as_root("sysctl -w user.max_user_namespaces=15000"))
     else:
         yield ok("all namespaces are available")
 
@@ -109,4 +109,4 @@ def _upgrade_remedy(facts: Facts) -> str:
 def _load_remedy(module: str, facts: Facts) -> str:
     if facts.has_modules and not facts.modules_on_disk and not {CONTAINER, WSL} & {*facts.places}:
         return "the running kernel's modules are not on the disk, as after an upgrade. Run: reboot"
-    return f"modprobe {module}" if module in facts.modules_on_disk else _upgrade_remedy(facts)
+    return as_root(f"modprobe {module}") if module in facts.modules_on_disk else _upgrade_remedy(facts)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
-from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 
 WARNING_RATIO = 0.8
 INOTIFY_INSTANCES_LOW, INOTIFY_WATCHES_LOW = 256, 16_384
@@ -15,7 +15,7 @@ def inotify(facts: Facts) -> Iterator[Finding]:
     instances = facts.inotify_instances_max
     watches = facts.inotify_watches_max
     used = facts.inotify_instances_used
-    remedy = f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}"
+    remedy = as_root(f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}")
     if used >= instances * WARNING_RATIO:
         yield warning(f"{used} of {instances} inotify instances are used", remedy)
     elif instances < INOTIFY_INSTANCES_LOW:
@@ -26,7 +26,7 @@ def inotify(facts: Facts) -> Iterator[Finding]:
         yield ok(f"{used} of {instances} inotify instances are used")
 
 
-_WATCHES = "sysctl -w fs.inotify.max_user_watches=524288"
+_WATCHES = as_root("sysctl -w fs.inotify.max_user_watches=524288")
 
 
 def open_files(facts: Facts) -> Iterator[Finding]:
@@ -36,9 +36,13 @@ def open_files(facts: Facts) -> Iterator[Finding]:
     host_limit = facts.files_max
     if limit < FILES_LOW:
         message = f"a process may have only {limit} open files, including connections"
-        yield (error if limit < FILES_MIN else warning)(message, "ulimit -n 65536")
+        # Only root may raise a hard limit, and sudo cannot run ulimit, which is built into the shell.
+        remedy = "ulimit -n 65536" if facts.has_root_shell else "sudo prlimit --pid $$ --nofile=65536"
+        yield (error if limit < FILES_MIN else warning)(message, remedy)
     elif used >= host_limit * WARNING_RATIO:
-        yield warning(f"{used} of {host_limit} files are open on this host", f"sysctl -w fs.file-max={host_limit * 2}")
+        yield warning(
+            f"{used} of {host_limit} files are open on this host", as_root(f"sysctl -w fs.file-max={host_limit * 2}")
+        )
     else:
         yield ok(f"a process may have {limit} open files")
 
@@ -48,7 +52,7 @@ def pids(facts: Facts) -> Iterator[Finding]:
     used = facts.threads_used
     limit = facts.threads_max
     if used >= limit * WARNING_RATIO:
-        remedy = f"sysctl -w kernel.pid_max={min(limit * 4, 4_194_304)} kernel.threads-max={limit * 4}"
+        remedy = as_root(f"sysctl -w kernel.pid_max={min(limit * 4, 4_194_304)} kernel.threads-max={limit * 4}")
         yield warning(f"{used} of {limit} threads are running", remedy)
     else:
         yield ok(f"{used} of {limit} threads are running")
@@ -59,7 +63,7 @@ def connections(facts: Facts) -> Iterator[Finding]:
     used = facts.conntrack_used
     limit = facts.conntrack_max
     if limit and used >= limit * WARNING_RATIO:
-        remedy = f"sysctl -w net.netfilter.nf_conntrack_max={limit * 4}"
+        remedy = as_root(f"sysctl -w net.netfilter.nf_conntrack_max={limit * 4}")
         yield warning(f"{used} of {limit} connections are tracked; beyond that, new ones are dropped", remedy)
     else:
         yield ok(f"{used} of {limit} connections are tracked" if limit else "no connections are tracked yet")

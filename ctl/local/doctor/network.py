@@ -1,11 +1,10 @@
 """Checks of ports, address ranges, packet filters, name servers and proxies. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network
 
 from knarr.ctl.local.doctor.facts import Facts
-from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
-from knarr.ctl.local.state.ranges import NETWORKS
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 from knarr.ctl.local.state.settings import Settings
 from knarr.linux import resolver
 from knarr.network.http_proxy import is_exempt
@@ -18,7 +17,10 @@ def ports(facts: Facts) -> Iterator[Finding]:
     for taken in facts.ports_taken:
         owner = taken.holder or "another program"
         yield error(f"{owner} is using port {taken.port}, which the {taken.component} needs", facts.port_offset_command)
-    if not facts.ports_taken:
+    if facts.http_api_command:
+        message = f"kubectl cannot reach the cluster, because port {facts.settings.port('rest')} was taken at the start"
+        yield warning(message, facts.http_api_command)
+    elif not facts.ports_taken:
         yield ok("the ports of the cluster's components are free or in use by them")
 
 
@@ -46,12 +48,7 @@ def ranges(facts: Facts) -> Iterator[Finding]:
     if not (overlaps := _overlaps(facts.settings, taken)):
         yield ok("no other network overlaps the cluster's address ranges")
         return
-    free = [number for number in range(NETWORKS) if not _overlaps(Settings("", "", network=number), taken)]
-    move = f"a new cluster can use other ranges: {facts.ctl} up --network {free[0]}" if free else ""
-    if facts.settings.pods or facts.settings.services:
-        move = f"a new cluster can use other ranges: {facts.ctl} up --pod-network-cidr CIDR --service-cidr CIDR"
-    if facts.settings.joined or facts.settings.members:  # all hosts use the same ranges
-        move = ""
+    move = _other_ranges_remedy(facts, taken)
     for other, overlapping in overlaps.items():
         message = f"{other} on {taken[other]} overlaps the cluster's addresses ({', '.join(map(str, overlapping))})"
         renumber = f"change the addresses of the network on {taken[other]}"
@@ -61,6 +58,28 @@ def ranges(facts: Facts) -> Iterator[Finding]:
             yield note(f"{message}: hosts with these addresses on that network are unreachable from here", move)
         else:
             yield warning(f"{message}: pods or services with these addresses are unreachable", move or renumber)
+
+
+def _other_ranges_remedy(facts: Facts, taken: Collection[IPv4Network]) -> str:
+    """Return advice on how to get a cluster that avoids the ``taken`` networks, or an empty string if there is none."""
+    settings = facts.settings
+    if settings.joined or settings.members:  # all hosts use the same ranges
+        return ""
+    free = [number for number in facts.unreserved_networks if not _overlaps(Settings("", "", network=number), taken)]
+    if settings.pods or settings.services:
+        command = f"{facts.ctl} up --pod-network-cidr CIDR --service-cidr CIDR"
+    elif free:
+        command = f"{facts.ctl} up --network {free[0]}"
+    else:
+        return ""
+    if settings.port_offset:
+        command += f" --port-offset {settings.port_offset}"
+    if not facts.has_been_up:
+        return f"a new cluster can use other ranges: {command}"
+    return (
+        "only a new cluster can use other ranges. To DELETE this cluster with its objects, images and volumes, "
+        f"and start an empty one, run: {facts.ctl} down --purge && {command}"
+    )
 
 
 def _overlaps(settings: Settings, taken: Iterable[IPv4Network]) -> dict[IPv4Network, list[IPv4Network]]:
@@ -79,8 +98,7 @@ def firewall(facts: Facts) -> Iterator[Finding]:
         yield ok("the host's packet filter treats the cluster like your other programs")
         return
     for obstacle in facts.obstacles:
-        message = f"{obstacle.consequence}: {obstacle.place} drops the packets"
-        yield warning(message, obstacle.remedy.removeprefix("Run: "))
+        yield warning(obstacle.problem, as_root(obstacle.remedy.removeprefix("Run: ")))
     if not facts.obstacles:
         yield ok("no packet filter blocks the cluster")
 

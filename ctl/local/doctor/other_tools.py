@@ -1,17 +1,18 @@
 """Checks for other container tools on the host. Pure."""
 
+import shlex
 from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
-from knarr.ctl.local.doctor.finding import Finding, note, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, note, ok, warning
 
 ENGINES = {
-    "dockerd": ("Docker", "docker save IMAGE | ctl image load"),
-    "podman": ("podman", "podman save IMAGE | ctl image load"),
-    "containerd": ("containerd", "ctr images export - IMAGE | ctl image load"),
-    "crio": ("CRI-O", "skopeo copy containers-storage:IMAGE docker-archive:/dev/stdout | ctl image load"),
+    "dockerd": ("Docker", "docker save IMAGE"),
+    "podman": ("podman", "podman save IMAGE"),
+    "containerd": ("containerd", "ctr images export - IMAGE"),
+    "crio": ("CRI-O", "skopeo copy containers-storage:IMAGE docker-archive:/dev/stdout"),
 }
-"""Maps a container engine's process name to its display name and a command that copies its images to knarr."""
+"""Maps a container engine's process name to its display name and a command that writes an image to stdout."""
 CLUSTERS = {
     "kubelet": "systemctl disable --now kubelet",
     "k3s-server": "systemctl disable --now k3s",
@@ -28,8 +29,11 @@ def engines(facts: Facts) -> Iterator[Finding]:
     if "dockerd" in installed and "containerd" in installed:
         installed.remove("containerd")  # it is part of Docker
     for name in installed:
-        engine, copy = ENGINES[name]
-        yield note(f"{engine} is also running, and has its own images", f"to copy one of them: {copy}")
+        engine, export = ENGINES[name]
+        yield note(
+            f"{engine} is also running, and has its own images",
+            f"to copy one of them: {export} | {facts.ctl} image load",
+        )
     if not installed:
         yield ok("no other container engine is running")
 
@@ -41,7 +45,7 @@ def clusters(facts: Facts) -> Iterator[Finding]:
         message = (
             f"this host is a node of another Kubernetes cluster ({name} is running): ports and /var/log/pods are shared"
         )
-        yield warning(message, CLUSTERS[name])
+        yield warning(message, as_root(CLUSTERS[name]))
     if not installed:
         yield ok("this host is not a node of another Kubernetes cluster")
 
@@ -52,8 +56,7 @@ def cni(facts: Facts) -> Iterator[Finding]:
         yield ok("a rootless cluster has its own network")
     elif facts.cni_files:
         message = f"/etc/cni/net.d has {', '.join(facts.cni_files)}: 'ctl up' creates its own network instead"
-        yield note(
-            message, "to use it, start the runtime alone: python -m knarr.cri_runtime --cni-conf-dir /etc/cni/net.d"
-        )
+        command = f"{shlex.quote(facts.interpreter)} -m knarr.cri_runtime --cni-conf-dir /etc/cni/net.d"
+        yield note(message, f"to use it, start the runtime alone: {command}")
     else:
         yield ok("no CNI configuration found in /etc/cni/net.d")

@@ -9,12 +9,14 @@
 """
 
 import json
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Checksum, is_checksums
 from knarr.ctl.local.backup.scratch import content_of, recover
+from knarr.ctl.testkit.remedies import ctl_command
 
 FORMAT = 2
 """The newest snapshot format, used only with upstream Kubernetes. Other clusters still write format 1."""
@@ -51,9 +53,24 @@ def write_metadata(directory: Path, snapshot: Snapshot) -> None:
     (directory / METADATA).write_text(json.dumps({"format": version, **asdict(snapshot)}, indent=2) + "\n")
 
 
-def read_metadata(directory: Path) -> Snapshot:
-    """Read ``snapshot.json``, ignoring fields that only a later version knows. Raises CtlError."""
-    remedy = f"create it with 'ctl test-cluster --save {directory} -- COMMAND'"
+def save_advice(directory: Path, containers: bool, kubernetes: str = "") -> str:
+    """Return the end of a sentence that tells the user how to save a snapshot for this kind of cluster."""
+    flags = [] if containers else ["--no-containers"]
+    if kubernetes:
+        flags += ["--kubernetes", kubernetes]
+    with suppress(OSError):
+        if not _is_replaceable(directory):
+            command = ctl_command("test-cluster", *flags, "--save", "DIR", "--", "COMMAND")
+            return f"in a new or empty directory with: {command}"
+    return f"with: {ctl_command('test-cluster', *flags, '--save', directory, '--', 'COMMAND')}"
+
+
+def read_metadata(directory: Path, containers: bool = True, kubernetes: str = "") -> Snapshot:
+    """Read ``snapshot.json``, ignoring fields that only a later version knows. Raises CtlError.
+
+    ``containers`` and ``kubernetes`` describe the requested cluster, for the command that an error suggests.
+    """
+    remedy = f"create it {save_advice(directory, containers, kubernetes)}"
     try:
         stored = json.loads((directory / METADATA).read_bytes())
     except (FileNotFoundError, NotADirectoryError):
@@ -90,8 +107,13 @@ def read_metadata(directory: Path) -> Snapshot:
 def check_destination(directory: Path) -> None:
     """Raise CtlError if saving to ``directory`` would replace something other than a snapshot."""
     recover(directory)
-    if not directory.exists():
-        return
-    names = content_of(directory) if directory.is_dir() else {directory.name}
-    if names and not (METADATA in names and names <= {METADATA, BACKUP, VOLUMES, "cri"} and directory.is_dir()):
+    if not _is_replaceable(directory):
         raise CtlError(f"{directory} exists, and is not just a snapshot: choose a new or empty directory")
+
+
+def _is_replaceable(directory: Path) -> bool:
+    """Return whether ``directory`` is missing, is empty, or contains only a snapshot."""
+    if not directory.is_dir():
+        return not directory.exists()
+    names = content_of(directory)
+    return not names or (METADATA in names and names <= {METADATA, BACKUP, VOLUMES, "cri"})

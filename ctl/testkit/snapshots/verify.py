@@ -9,7 +9,7 @@ from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Checksum, Damaged, verify_files
-from knarr.ctl.testkit.snapshots.metadata import VOLUMES, Snapshot
+from knarr.ctl.testkit.snapshots.metadata import VOLUMES, Snapshot, save_advice
 
 LARGE_BYTES = 16 << 20
 
@@ -25,7 +25,8 @@ def verify_snapshot(directory: Path, snapshot: Snapshot, user_dir: Path) -> None
         files = snapshot.files or _check_without_checksums(directory, snapshot)
         verify_files(directory, files, should_hash)
     except Damaged as err:
-        remedy = f"copy it again, or save it again with 'ctl test-cluster --save {directory} -- COMMAND'"
+        advice = save_advice(directory, snapshot.containers, snapshot.kubernetes_version)
+        remedy = f"copy it again, or save it again {advice}"
         raise CtlError(f"the snapshot in {directory} is damaged ({err}): {remedy}") from err
 
 

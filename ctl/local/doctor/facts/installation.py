@@ -2,14 +2,17 @@
 
 import os
 import re
+import shlex
+import shutil
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
+from importlib.util import find_spec
 from pathlib import Path
 
 from knarr.ctl.lib.defaults import rootless_user
-from knarr.ctl.lib.sudo import as_typed, with_sudo
+from knarr.ctl.lib.sudo import as_typed, caller, with_sudo
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
@@ -45,7 +48,8 @@ class Program:
 
     @property
     def _state_dir_args(self) -> list[str]:
-        return [] if self.layout.is_default else ["--state-dir", str(self.layout.state_dir)]
+        is_implied = self.layout.is_default and not os.environ.get("KNARR_STATE_DIR")
+        return [] if is_implied else ["--state-dir", str(self.layout.state_dir)]
 
     @cached_property
     def settings(self) -> Settings:
@@ -74,6 +78,26 @@ class Program:
     def interpreter(self) -> str:
         """The path of the running Python interpreter."""
         return sys.executable
+
+    @cached_property
+    def install_command(self) -> str:
+        """The command that installs a package for this interpreter. Environments that uv creates have no pip."""
+        python = shlex.quote(self.interpreter)
+        if find_spec("pip"):
+            return f"{python} -m pip install"
+        if shutil.which("uv"):
+            return f"uv pip install --python {python}"
+        return f"{python} -m ensurepip && {python} -m pip install"
+
+    @cached_property
+    def has_root_shell(self) -> bool:
+        """Whether the user's shell runs as root. This is false for ``sudo ctl``."""
+        return os.geteuid() == 0 and not rootless_user() and caller() is None
+
+    @cached_property
+    def has_been_up(self) -> bool:
+        """Whether the cluster has been started before, so that its address ranges can no longer change."""
+        return self.layout.config.exists()
 
     @cached_property
     def python(self) -> tuple[int, ...]:

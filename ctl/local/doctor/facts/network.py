@@ -2,6 +2,7 @@
 
 import errno
 import os
+import socket
 from functools import cached_property
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -11,6 +12,9 @@ from knarr.ctl.local.host import ports
 from knarr.ctl.local.state import addresses
 from knarr.ctl.local.state.components import components, proxy
 from knarr.ctl.local.state.errors import AddressTaken
+from knarr.ctl.local.state.ranges import NETWORKS
+from knarr.ctl.local.state.reservations import is_reserved
+from knarr.ctl.local.state.settings import PORTS, Settings
 from knarr.linux import resolver
 
 if TYPE_CHECKING:
@@ -59,7 +63,35 @@ class Network(Program):
     @cached_property
     def port_offset_command(self) -> str:
         """The command that starts the cluster on free ports."""
-        return f"{self.ctl} up --port-offset {ports.free_shift()}"
+        from knarr.ctl.local.host import processes
+
+        offset = ports.free_shift()
+        command = f"{self.ctl} up --port-offset {offset}"
+        if self.settings.api_port and self._is_http_port_taken:  # the offset does not apply to an explicit port
+            command += f" --apiserver-port {PORTS['rest'] + offset}"
+        listeners = [component for component in components(self.cluster) if component.listens]
+        is_running = any(processes.find(component, self.layout) for component in listeners)
+        return f"{self.ctl} down && {command}" if is_running else command
+
+    @cached_property
+    def http_api_command(self) -> str:
+        """The command that turns on the HTTP API if a port conflict has kept it off, or else an empty string."""
+        if not self.settings.rest_postponed:
+            return ""
+        return self.port_offset_command if self._is_http_port_taken else f"{self.ctl} down && {self.ctl} up"
+
+    @property
+    def _is_http_port_taken(self) -> bool:
+        """Whether a program other than this cluster's API server listens on the port of the HTTP API."""
+        port = self.settings.port("rest")
+        if self.settings.rest:
+            return any(int(taken.port) == port for taken in self.ports_taken)
+        return bool(ports.find_listener(port))
+
+    @cached_property
+    def unreserved_networks(self) -> list[int]:
+        """The values of ``--network`` that no cluster on this host has reserved."""
+        return [number for number in range(NETWORKS) if not is_reserved(Settings("", "", network=number).bridge)]
 
     @cached_property
     def routes(self) -> dict[IPv4Network, str]:
@@ -73,7 +105,7 @@ class Network(Program):
 
         if os.geteuid() != 0:
             raise PermissionError(errno.EPERM, "the packet filter", "the packet filter")
-        is_up = Path("/sys/class/net", self.settings.bridge).exists()
+        is_up = any(name == self.settings.bridge for _, name in socket.if_nameindex())
         return (firewall.obstacles if is_up else firewall.predict_obstacles)(self.settings)
 
     @cached_property

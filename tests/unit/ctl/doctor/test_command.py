@@ -7,10 +7,13 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 
 from knarr.ctl.admin.doctor import warn
+from knarr.ctl.local.doctor.environment import dependencies
+from knarr.ctl.local.doctor.facts import Facts, installation
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import PORTS, Settings
@@ -50,6 +53,25 @@ def test_up_warns_about_a_proxy_that_applies_to_the_cluster(
     captured = capfd.readouterr()
     assert "warning: https_proxy also applies to the cluster's 10.244.0.0/16" in captured.err and captured.out == ""
     assert "\n  export NO_PROXY=" in captured.err and "secret" not in captured.err
+
+
+@pytest.mark.slow
+def test_the_suggested_command_installs_a_package_without_pip(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "my venv"], check=True)
+    with ZipFile(tmp_path / "needed-2-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("needed.py", "")
+        wheel.writestr("needed-2.dist-info/METADATA", "Metadata-Version: 2.1\nName: needed\nVersion: 2\n")
+        wheel.writestr("needed-2.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr("needed-2.dist-info/RECORD", "")
+    monkeypatch.setattr(installation, "find_spec", lambda _: None)
+    monkeypatch.setenv("PATH", str(tmp_path))  # without uv
+    facts = Facts(Layout(tmp_path))
+    facts.interpreter = str(tmp_path / "my venv/bin/python")
+    facts.requirements = {"needed>=2": ""}
+    [finding] = dependencies(facts)
+    offline = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path)}
+    subprocess.run(["/bin/sh", "-c", finding.remedy], env=os.environ | offline, check=True)
+    subprocess.run([facts.interpreter, "-c", "import needed"], check=True)
 
 
 BROKEN_DOCTOR = """
