@@ -1,4 +1,4 @@
-"""``Pods.Intercept``: brings the claimed containers to the state in which a program of the host has their place."""
+"""Implement the ``Pods.Intercept`` RPC, which lets a program on the host run in place of selected containers."""
 
 from knarr.cri_runtime.pod.claims import is_selected, lease_terms
 from knarr.cri_runtime.pod.containers import Containers
@@ -10,7 +10,10 @@ from knarr.protos.knarr.pods_pb2 import InterceptRequest, InterceptResponse
 
 
 async def intercept(runtime: RuntimeState, containers: Containers, request: InterceptRequest) -> InterceptResponse:
-    """Take the next step for each selected container, and describe those that run. Raises WrongState, ShimFailed."""
+    """Start intercepting the selected containers, and return the state of each running container.
+
+    The client repeats this call to make progress. Raises WrongState, ShimFailed.
+    """
     selected = [container for container in runtime.containers.values() if is_selected(container.record, request)]
     running = [container for container in selected if container.record.status.state == "running"]
     runtime.claims.add(request)
@@ -46,7 +49,7 @@ async def _begin(runtime: RuntimeState, container: Container, request: Intercept
 
 
 def _is_backing_off(runtime: RuntimeState, container: Container, selected: list[Container]) -> bool:
-    """Whether a kubelet may wait for minutes before it replaces this container, unless it is removed."""
+    """Return whether a Kubernetes container has exited and may be waiting out the kubelet's restart backoff."""
     record = container.record
     sandbox = runtime.sandboxes.get(record.sandbox_id)
     if sandbox is None or not sandbox.record.ready or KUBELET_LABEL not in record.message.labels:

@@ -24,7 +24,10 @@ SHIM = Path(__file__).parent.parent / "shim"
 
 @functools.cache
 def _sealed_executable() -> tuple[int, list[str]]:
-    """A sealed copy of the file that the kernel executes, and its first arguments. A static Python is copied itself."""
+    """Return a sealed in-memory copy of the dynamic linker, and the arguments that make it run Python.
+
+    If Python is statically linked, Python itself is copied.
+    """
     python = Path(sys.executable).resolve()  # the linker takes $ORIGIN from this path, and would not follow a link
     with python.open("rb") as file:
         elf = read_elf(file)
@@ -44,9 +47,10 @@ def command() -> tuple[str, list[str]]:
 
 @contextmanager
 def program_for(request: dict[str, Any]) -> Iterator[int]:
-    """A program that starts a new interpreter for a request's process (``shim/__main__.py``). Raises OSError.
+    """Yield an in-memory executable that starts a new shim process to handle ``request``. Raises OSError.
 
-    Supervisors outlive an upgrade, and older ones do not fork: they execute a program that comes with the request.
+    This is needed for pod supervisors from older versions, which survive an upgrade and expect an executable with each
+    request.
     """
     executable, arguments = command()
     variables = (f"REQUEST={json.dumps(request)}".encode(), 0)

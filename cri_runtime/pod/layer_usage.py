@@ -8,9 +8,9 @@ from knarr.cri_runtime.pod.state import Container, RuntimeState
 from knarr.linux.trees import disk_usage
 
 TIMEOUT_S = 1.0
-"""How long a caller waits for a measurement, seconds; then it uses the result of the last one."""
+"""How many seconds to wait for a disk usage measurement before falling back to the previous result."""
 MEASUREMENTS_MAX = 4
-"""Parallel measurements. They have threads of their own, so that they do not delay other work of the daemon."""
+"""The number of threads that measure disk usage. A separate pool keeps slow scans from delaying other work."""
 
 
 class LayerUsage:
@@ -21,7 +21,7 @@ class LayerUsage:
         self._threads = ThreadPoolExecutor(MEASUREMENTS_MAX, thread_name_prefix="disk-usage")
 
     async def measure(self, container: Container) -> None:
-        """Start a measurement, unless one is in progress, and wait for it for at most TIMEOUT_S."""
+        """Measure a container's writable layer. After a short wait, the measurement continues in the background."""
         if container.pending_measurement is None:
             upper = self._runtime.container_home(container.record.id) / "upper"
             container.pending_measurement = asyncio.get_running_loop().run_in_executor(self._threads, disk_usage, upper)

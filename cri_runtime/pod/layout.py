@@ -12,7 +12,7 @@ from knarr.storage.files import sync_directory
 
 
 def layout_of(spec: Spec) -> ContainerLayout:
-    """The public part of a container's spec."""
+    """Extract the layers, mounts and other details that clients may see from a container's spec."""
     swap = IdSwap(*spec.get("swapped_ids", ()))
     return ContainerLayout(
         upper_dir=spec["upper"],
@@ -50,8 +50,10 @@ def move_layer(source: Path, target: Path) -> None:
 
 
 def _convert_layer(source: Path, target: Path) -> None:
-    """If keep-id differs between the containers, move the layer by copying it: an exchange of owners in place could not
-    be resumed after a crash."""
+    """Move a writable layer by copying it, if the two containers have different user ID mappings.
+
+    The owners are not changed in place, because that could not be resumed after a crash.
+    """
     old, new = read_spec(source), read_spec(target)
     if not (old and new and has_layer(source)) or old.get("swapped_ids") == new.get("swapped_ids"):
         return

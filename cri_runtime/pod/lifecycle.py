@@ -1,7 +1,7 @@
-"""The state machines of sandboxes and containers. Pure.
+"""The state transitions of CRI sandboxes and containers.
 
-Container: created -> running -> exited, never back; a failed start goes from created to exited. Sandbox: ready -> not
-ready, once. Source: CRI v1.
+A container goes from created to running to exited, or straight to exited if it fails to start. A sandbox goes from
+ready to not ready. Neither ever returns to an earlier state. Source: CRI v1. This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping
@@ -38,7 +38,7 @@ def require_running(record: ContainerRecord) -> None:
 
 
 def apply_report(record: ContainerRecord, report: Mapping[str, Any]) -> ContainerRecord:
-    """The record after the supervisor's ``report``. A report never moves a state back."""
+    """Return the container's record updated with a status report. The state never moves backwards."""
     if record.status.state == "exited" or report["state"] not in ("running", "exited"):
         return record
     if report["state"] == "running":
@@ -80,14 +80,14 @@ def start_error_text(error: Mapping[str, Any]) -> str:
 
 
 def mark_lost(record: ContainerRecord, now: int) -> ContainerRecord:
-    """The record of a container whose supervisor is gone: a running one was killed, with an unknown exit code."""
+    """Return the record marked as exited with an unknown reason, if it was running when its supervisor died."""
     if record.status.state != "running":
         return record
     return replace(record, status=Status("exited", 0, record.status.started_at, now, LOST_CODE, "Unknown", LOST_TEXT))
 
 
 def report_of(record: ContainerRecord) -> dict[str, Any]:
-    """The report with this record's status, for the disk if no supervisor can write it."""
+    """Convert a container's status to the format of the status file that the pod's supervisor normally writes."""
     status = record.status
     return {
         "state": status.state,

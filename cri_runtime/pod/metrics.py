@@ -19,7 +19,7 @@ from knarr.linux import procfs
 from knarr.protos.cri import runtime_pb2 as cri
 
 FILES_MAX = 20_000
-"""The maximum number of open files counted per container: it may have millions, and each takes microseconds."""
+"""The maximum number of open files to count per container, which limits the cost of collecting metrics."""
 LABELS = ("container", "id", "image", "name", "namespace", "pod")
 SECOND_NS = 1_000_000_000
 
@@ -78,10 +78,10 @@ TABLE: dict[str, tuple[int, tuple[str, ...], str]] = {
     "container_threads_max": (cri.GAUGE, (), "Maximum number of threads; 0 for no limit"),
     "container_ulimits_soft": (cri.GAUGE, ("ulimit",), "Soft limits of the container's first process"),
 }
-"""By name: type, label keys in addition to LABELS, help."""
+"""Maps each metric name to its type, its extra label keys and its help text."""
 
 Row = tuple[str, int, tuple[str, ...]]
-"""(name, value, values of the labels in addition to LABELS)"""
+"""One metric sample, as (metric name, value, values of the metric's extra labels)."""
 
 COUNTERS = {
     "container_cpu_cfs_periods_total": ("periods", 1),
@@ -98,11 +98,11 @@ COUNTERS = {
     "container_threads": ("threads", 1),
     "container_threads_max": ("threads_max", 1),
 }
-"""By name: the cgroup's counter and its divisor. A missing counter is 0."""
+"""Maps metric names to the cgroup counter to read and the divisor that converts its unit."""
 
 
 def descriptors() -> list[cri.MetricDescriptor]:
-    """All metrics that a pod or container may have. Pure."""
+    """Return descriptors for all pod and container metrics."""
     return [
         cri.MetricDescriptor(name=name, help=text, label_keys=(*LABELS, *extra_labels))
         for name, (_, extra_labels, text) in TABLE.items()
@@ -168,7 +168,7 @@ def _messages(rows: "list[Row] | Iterator[Row]", labels: tuple[str, ...]) -> lis
 
 
 def usage_rows(usage: Usage) -> Iterator[Row]:
-    """The metrics in a cgroup's usage. Pure."""
+    """Yield CPU and memory metrics from a cgroup's usage."""
     yield "container_cpu_usage_seconds_total", usage.cpu_ns // SECOND_NS, ("total",)
     yield "container_memory_usage_bytes", usage.memory_bytes, ()
     yield "container_memory_working_set_bytes", usage.working_set_bytes, ()
@@ -180,7 +180,7 @@ def usage_rows(usage: Usage) -> Iterator[Row]:
 
 
 def spec_rows(resources: cri.LinuxContainerResources) -> Iterator[Row]:
-    """The metrics of a container's limits. Pure."""
+    """Yield the ``container_spec_*`` metrics for a container's resource limits."""
     yield "container_spec_cpu_period", resources.cpu_period, ()
     yield "container_spec_cpu_shares", resources.cpu_shares, ()
     yield "container_spec_memory_limit_bytes", max(resources.memory_limit_in_bytes, 0), ()
@@ -203,7 +203,7 @@ def _network_rows(pid: int) -> Iterator[Row]:
 
 
 def pressure_rows(resource: str, lines: list[str]) -> Iterator[Row]:
-    """The metrics in the lines of a cgroup's ``<resource>.pressure``, whose totals are microseconds. Pure."""
+    """Yield pressure stall metrics from the lines of a cgroup's ``<resource>.pressure`` file."""
     for line in lines:
         kind, *fields = line.split()
         total = dict(field.split("=", 1) for field in fields).get("total", "0")
@@ -226,7 +226,7 @@ def _process_rows(first: int, pids: list[int]) -> Iterator[Row]:
 
 
 def _open_files(pids: list[int]) -> Iterator[str]:
-    """The targets of the processes' file descriptors. Skips what vanishes meanwhile."""
+    """Yield the open files of the given processes, skipping processes that have exited."""
     for pid in pids:
         with suppress(OSError):
             yield from procfs.open_files(pid)
@@ -243,7 +243,7 @@ def _disk_rows(home: Path, layer: tuple[int, int, int] | None) -> Iterator[Row]:
 
 
 def _lines(path: str) -> list[str]:
-    """The lines of a file in /proc or /sys; none if it is gone."""
+    """Read a file's lines, or return an empty list if the file cannot be read."""
     try:
         return Path(path).read_text().splitlines()
     except OSError:

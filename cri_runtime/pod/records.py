@@ -1,8 +1,8 @@
-"""The records of sandboxes and containers on disk: one JSON file per object in ``records/{sandboxes,containers}``.
+"""Store sandboxes and containers on disk, as one JSON file each in ``records/{sandboxes,containers}``.
 
-A record is durable before its object is announced, and it changes atomically. A file that a crash cut off while it was
-first written does not count as a record. One thread does all disk work for a record, in order. There are several
-threads, since the file system's journal commits together what is synced at the same time.
+A record is synced before clients can see its object, and is replaced atomically. A file that a crash truncated during
+its first write does not count as a record. Each record is assigned to one thread, which keeps its writes in order.
+Using several threads lets the file system commit concurrent syncs together.
 """
 
 import asyncio
@@ -24,7 +24,10 @@ T = TypeVar("T")
 
 THREADS = 4
 VERSION = 1
-"""The newest format that can be read. Records of version 1 omit the field, which the oldest release would reject."""
+"""The newest record format that this release can read.
+
+Version 1 records have no version field, because the oldest release would reject the field.
+"""
 
 
 @dataclass(frozen=True)
@@ -39,17 +42,17 @@ class SandboxRecord:
     host_network: bool
     ips: tuple[str, ...] = ()
     aftercare: tuple[str, ...] = ()
-    """The program to run when one of its containers has exited: see ``engine_activation.py``."""
+    """The Python arguments of the program to run when one of the pod's containers exits."""
 
     @property
     def message(self) -> cri.PodSandboxConfig:
-        """The config as a message."""
+        """The sandbox's config, parsed as a protobuf message."""
         return cri.PodSandboxConfig.FromString(self.config)
 
 
 @dataclass(frozen=True)
 class Status:
-    """A container's status as its supervisor reports it. ``state``: created, running or exited."""
+    """A container's status, as reported by the pod's supervisor. ``state`` is "created", "running" or "exited"."""
 
     state: str = "created"
     pid: int = 0
@@ -59,15 +62,14 @@ class Status:
     reason: str = ""
     message: str = ""
     holder_pid: int = 0
-    """While it is intercepted: the process that holds the lease."""
+    """The PID of the ``ctl intercept`` process that is intercepting the container, or 0."""
     is_idle: bool = False
-    """Whether its first process is the stand-in."""
+    """Whether ``ctl intercept`` has replaced the container's main process with an idle placeholder."""
 
 
 @dataclass(frozen=True)
 class ContainerRecord:
-    """A container. ``config`` and ``resources`` are the serialized ContainerConfig and current
-    LinuxContainerResources."""
+    """The stored record of a container. ``config`` and ``resources`` are serialized CRI messages."""
 
     id: str
     sandbox_id: str
@@ -88,11 +90,11 @@ class ContainerRecord:
 
     @property
     def message(self) -> cri.ContainerConfig:
-        """The config as a message."""
+        """The container's config, parsed as a protobuf message."""
         return cri.ContainerConfig.FromString(self.config)
 
     def images(self) -> list[str]:
-        """The ids of the images it uses: its own, and those mounted as volumes."""
+        """Return the IDs of the container's image and of any images mounted as volumes."""
         volumes = [mount.image.image_ref for mount in self.message.mounts if mount.image.image]
         return list(dict.fromkeys([self.image_id, *volumes]))
 
@@ -101,19 +103,19 @@ Record = SandboxRecord | ContainerRecord
 
 
 def encode(record: Record) -> bytes:
-    """The record as JSON, bytes as base64. Omits a container's status, which its supervisor keeps in a file."""
+    """Encode a record as JSON, with bytes in base64. A container's status is stored separately and is omitted."""
     row = {name: value for name, value in vars(record).items() if name != "status"}
     return json.dumps(row, default=lambda value: base64.b64encode(value).decode()).encode()
 
 
 def decode_sandbox(data: bytes) -> SandboxRecord:
-    """Raises ValueError, KeyError, TypeError if ``data`` is not a record."""
+    """Parse a sandbox record. Raises ValueError, KeyError or TypeError if the data is malformed."""
     row = {"aftercare": (), **json.loads(data)}  # records of earlier versions have no "aftercare"
     return from_stored(SandboxRecord, _decode_fields(row, ("config",), ("ips", "aftercare")))
 
 
 def decode_container(data: bytes) -> ContainerRecord:
-    """Raises ValueError, KeyError, TypeError if ``data`` is not a record."""
+    """Parse a container record. Raises ValueError, KeyError or TypeError if the data is malformed."""
     return from_stored(ContainerRecord, _decode_fields(json.loads(data), ("config", "resources"), ("groups",)))
 
 
@@ -123,7 +125,7 @@ def _decode_fields(row: dict[str, Any], binary: tuple[str, ...], tuples: tuple[s
 
 
 class Records:
-    """The records below ``root``. Close it after use."""
+    """The on-disk store of sandbox and container records. Call :meth:`close` when done."""
 
     def __init__(self, root: Path) -> None:
         self._sandboxes = root / "records" / "sandboxes"
@@ -133,8 +135,10 @@ class Records:
         self._threads = [ThreadPoolExecutor(1, thread_name_prefix=f"records-{n}") for n in range(THREADS)]
 
     def create(self, record: Record, *also: Callable[[], None]) -> "asyncio.Future[None]":
-        """Write a new record. On return a restarted daemon finds it. When the future is done, the functions ``also``
-        have run and the record survives a power failure. Raises OSError."""
+        """Write a new record, and return a future that completes when the record is synced to disk.
+
+        The callbacks in ``also`` run in a worker thread before the sync. Raises OSError.
+        """
         path = self._path(record)
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
@@ -160,14 +164,16 @@ class Records:
         return asyncio.get_running_loop().run_in_executor(thread, function, *args)
 
     def load(self) -> tuple[list[SandboxRecord], list[ContainerRecord], list[Path]]:
-        """All records, and the files that are not records (left by a crash, or damaged). Blocks: only for start-up.
-        Raises OSError, also for a record of a newer format."""
+        """Return all sandbox records, all container records, and the paths of unreadable files.
+
+        This blocks, so call it only at startup. Raises OSError on I/O errors, or if a record has a newer format.
+        """
         unreadable: list[Path] = []
         sandboxes = _load(self._sandboxes, decode_sandbox, unreadable)
         return sandboxes, _load(self._containers, decode_container, unreadable), unreadable
 
     def load_container(self, container_id: str) -> list[ContainerRecord]:
-        """The container's record, if it has one."""
+        """Return a list with the container's record, or an empty list if there is no record."""
         try:
             return [decode_container((self._containers / f"{container_id}.json").read_bytes())]
         except FileNotFoundError:

@@ -1,10 +1,12 @@
-"""Recovery at every start of the daemon: reconciles the records with the state of the kernel.
+"""Reconcile the stored records with the kernel's state each time the runtime starts.
 
-There is no other recovery. Its order: load the records; remove state directories without a record; reconnect to running
-supervisors, and stop the sandboxes whose supervisor died; remove incomplete containers, then stray cgroups; release
-unused addresses. Afterwards a task keeps the packet filter rules in place.
+1. Load the records, and remove state directories that have no record.
+2. Reconnect to the pods' supervisor processes, and stop sandboxes whose supervisor has died.
+3. Remove incomplete containers, stray cgroups and unused IP addresses.
+4. Start a task that keeps the packet filter rules in place.
 
-A container's files are never removed because its record or spec is unreadable: see :func:`_set_aside_damaged`.
+Files that a user may still need are kept even if their container's record is unreadable (see
+:func:`_set_aside_damaged`).
 """
 
 import logging
@@ -32,8 +34,10 @@ log = logging.getLogger(__name__)
 
 
 async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Containers) -> None:
-    """Recover all pods. A pod that cannot be stopped is logged and left to StopPodSandbox: one pod must not keep the
-    daemon from starting. Raises OSError, NetworkError."""
+    """Recover all pods after a restart of the runtime. Raises OSError, NetworkError.
+
+    Errors in cleaning up a single pod are only logged, so that they cannot prevent the runtime from starting.
+    """
     runtime.ancestors.load()
     sandbox_records, container_records, unreadable = runtime.records.load()
     preserved = _set_aside_damaged(runtime, container_records, unreadable)
@@ -54,8 +58,11 @@ async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Conta
 
 
 def _set_aside_damaged(runtime: RuntimeState, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:
-    """Remove the unreadable records that protect no data, such as those that a crash has interrupted. The others stay,
-    and ``runtime.unreadable`` lists them. Returns the ids of containers that are not loaded, but keep their files."""
+    """Delete unreadable records, unless they may belong to a container whose files must be kept.
+
+    The remaining records are listed in ``runtime.unreadable``. Return the IDs of the containers that cannot be loaded
+    but whose files are kept.
+    """
     damaged = {path.stem for path in unreadable if path.suffix == ".json"}
     preserved = {name for name in damaged if _has_files(runtime, name)}
     needed = set(damaged if preserved else ())  # any of them may be the sandbox of such a container
@@ -81,7 +88,7 @@ def _has_files(runtime: RuntimeState, container_id: str) -> bool:
 
 
 def _is_from_kubelet(record: ContainerRecord) -> bool:
-    """Whether a kubelet has created the container. It never starts one twice, so the files of a dead one are unused."""
+    """Return whether a kubelet created the container, in which case it will never be started again after exiting."""
     return KUBELET_LABEL in record.message.labels
 
 
@@ -140,8 +147,10 @@ async def _reconnect(runtime: RuntimeState, sandboxes: Sandboxes, containers: Co
 
 
 def _conflicts_with_host_network(runtime: RuntimeState, record: SandboxRecord) -> bool:
-    """Whether a sandbox of an earlier release has the node's address, or is in the host's network instead of the
-    node's. The kubelet replaces it once it is stopped."""
+    """Return whether a sandbox from an older release conflicts with the node's own network namespace.
+
+    A sandbox conflicts if it has the node's IP address, or if it uses hostNetwork but is outside that namespace.
+    """
     if (host := runtime.host_network) is None:
         return False
     if not record.host_network:
@@ -161,10 +170,10 @@ def _log_errors(name: str) -> Iterator[None]:
 
 
 async def _discard_incomplete(runtime: RuntimeState, containers: Containers, preserved: set[str]) -> None:
-    """Remove containers without a readable spec or a sandbox, and directories without a record, except ``preserved``.
+    """Remove containers and directories left by an interrupted creation or removal, or by a power failure.
 
-    Such a container was never announced, or a power failure destroyed the spec of a pod's container. One that its user
-    may restart stays if it has files. Such a directory is left over from an interrupted creation or removal.
+    The directories in ``preserved`` are kept. A Docker container that has lost its spec is also kept if it has written
+    any files.
     """
     for container in list(runtime.containers.values()):
         record = container.record

@@ -42,8 +42,11 @@ def apply(runtime: RuntimeState, container: Container, report: dict[str, Any]) -
 
 
 async def finalize_containers(runtime: RuntimeState, sandbox_id: str) -> None:
-    """Update the containers of a stopped pod from the last reports that the supervisor wrote. Without a report, and
-    without a supervisor, a container counts as killed with an unknown exit code."""
+    """Record the final status of each container in a stopped pod.
+
+    If the pod's supervisor died without reporting a container's exit, the container counts as killed with an unknown
+    exit code.
+    """
     for container in runtime.containers_of(sandbox_id):
         record = container.record
         if record.status.state == "exited":

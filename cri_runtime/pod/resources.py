@@ -19,8 +19,10 @@ log = logging.getLogger(__name__)
 async def update_resources(
     runtime: RuntimeState, name: str, change: cri.LinuxContainerResources, notify_plugins: bool = True
 ) -> None:
-    """Change limits, all or none; fields that are zero leave the limit as it is. Raises NotFound, WrongState,
-    InvalidConfig, ResourcesRefused, PluginRefused."""
+    """Update a container's resource limits, either completely or not at all. Fields that are zero stay unchanged.
+
+    Raises NotFound, WrongState, InvalidConfig, ResourcesRefused, PluginRefused.
+    """
     validate_resources(change, "linux")
     container = runtime.container(name)
     async with container.lock:
@@ -60,7 +62,7 @@ def limit_pod(runtime: RuntimeState, name: str, resources: cri.LinuxContainerRes
 
 
 async def _join_new_cgroups(runtime: RuntimeState, container: Container) -> None:
-    """If a new limit needed a cgroup in another v1 hierarchy, add it to the spec: later processes join it, too."""
+    """Add newly created cgroup v1 paths to the container's spec, so that future processes join these cgroups."""
     record = container.record
     home = runtime.container_home(record.id)
     document = read_spec(home)
@@ -74,8 +76,7 @@ async def _join_new_cgroups(runtime: RuntimeState, container: Container) -> None
 
 
 async def _set_oom_score(runtime: RuntimeState, record: ContainerRecord, adjustment: int) -> None:
-    """Set the first process's oom_score_adj, now or for its start. If the kernel refuses a lower value, the old one
-    stays."""
+    """Set the oom_score_adj of a container's main process. If the kernel rejects the value, log a warning."""
     if record.status.state == "created":
         home = runtime.container_home(record.id)
         if (document := read_spec(home)) is not None:

@@ -19,15 +19,15 @@ from knarr.linux.trees import remove_tree
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
 Bind = tuple[str, str, bool]
-"""(source on the host, target in the container, read-only)."""
+"""A bind mount, as (host path, container path, read-only flag)."""
 _DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 @contextmanager
 def mount_root(layout: ContainerLayout, binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
-    """Mount the layers of a container as one tree, with ``binds`` in it. Raises OSError.
+    """Mount a container's layers and ``binds``, and yield a file descriptor for the root. Raises OSError.
 
-    While the container is running, only a read-only tree without binds may be opened.
+    For a running container, the mount must be read-only and ``binds`` must be empty.
     """
     with ExitStack() as stack:
         with ThreadPoolExecutor(1, "root") as thread:  # a dedicated thread, because it unshares its mount namespace

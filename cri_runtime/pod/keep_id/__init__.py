@@ -1,7 +1,8 @@
-"""keep-id: makes a container's user the owner of the host user's files, on a rootless node with subordinate IDs.
+"""Let a non-root container user own the host user's files on a rootless node, like Podman's ``--userns=keep-id``.
 
-The host user is root of the node, so other users of a container cannot write to a bind mount, and the kernel refuses
-ID-mapped mounts. Such a container gets a user namespace of its own, in which its user and root trade places:
+In the node's user namespace, the host user is root. A container's other users therefore cannot write to bind mounts,
+and the kernel does not allow ID-mapped mounts. To solve this, the container gets its own user namespace, which swaps
+the IDs of the container's user and root:
 
 ================  ===========  ====================
 in the container  on the node  on the host
@@ -11,12 +12,12 @@ root              1000         a subordinate ID
 any other         the same     subordinate IDs
 ================  ===========  ====================
 
-The image's files must keep their owners, so the container runs on copies of the layers with the same exchange
-(``id_shifting.py``). Code that reads or writes owners from outside applies the exchange in its layout. The pod's other
-namespaces stay the node's, so capabilities have no effect on them.
+The image's files must keep their owners, so the container runs on copies of the layers in which the same IDs are
+swapped (``id_shifting.py``). Code that accesses the container's files from outside must apply the swap too. The pod's
+other namespaces still belong to the node's user namespace, so the container's capabilities have no effect on them.
 
-A volume stores the node's IDs, so its files have the right owners only under the mapping that wrote them. Therefore
-the containers that share it get one mapping if they can (``choice.py``), and a volume that no container is using is
-converted to the mapping of the next one (``volume_owners.py``). Bind mounts are never changed. ``mapping.py`` gathers
-the facts and applies both decisions.
+A volume stores the node's IDs, so its files have the right owners only under the mapping that wrote them. Containers
+that share a volume therefore get the same mapping where possible (``choice.py``), and an unused volume is converted to
+the mapping of the next container (``volume_owners.py``). Bind mounts are never changed. ``mapping.py`` applies both
+decisions.
 """

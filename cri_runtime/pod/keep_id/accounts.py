@@ -1,6 +1,6 @@
-"""Gives the users of a container with keep-id a name and a home, if its image has none for them.
+"""Add missing /etc/passwd and /etc/group entries for containers that use ``--userns=keep-id``.
 
-The entries are in a small layer above the image's, so they are neither changes of the container nor part of a commit.
+The entries go in a small extra layer above the image, so they do not appear in ``docker diff`` or ``docker commit``.
 
 Source: podman-run(1), ``--passwd``.
 """
@@ -20,12 +20,12 @@ from knarr.cri_runtime.pod.users import open_entry, open_in_layers
 from knarr.linux.paths import Held
 
 LAYER = "accounts"
-"""The layer's name in the directory of a container."""
+"""The subdirectory of a container's directory that holds the layer with the added accounts."""
 
 
 @dataclass(frozen=True)
 class HostUser:
-    """The user who runs the node. The texts are empty if the host has no entry for that user or group."""
+    """The host account that runs the node. String fields are empty if the account has no passwd or group entry."""
 
     ids: Ids
     name: str = ""
@@ -35,7 +35,7 @@ class HostUser:
 
 
 def complete(tables: Tables, users: Sequence[Ids], working_dir: str, mount_points: Sequence[str]) -> Tables:
-    """The tables of an image, with the entries that they lack for ``users``."""
+    """Return the contents of /etc/passwd and /etc/group, with entries added for any missing ``users``."""
     passwd, groups = tables
     host = _look_up(host_ids())
     for ids in users:
@@ -56,10 +56,10 @@ def _look_up(ids: Ids) -> HostUser:
 
 
 def add_user(passwd: str, ids: Ids, host: HostUser, working_dir: str, mount_points: Sequence[str]) -> str:
-    """Pure: the text of /etc/passwd with an entry for the user.
+    """Return the /etc/passwd content with an entry added for the UID, unless it already has an entry.
 
-    The host user keeps their name, and also their home if that is mounted. Another user is named by number, and the
-    home is otherwise the working directory.
+    The host user keeps their name, and keeps their home directory if it is mounted. Otherwise, the name is the numeric
+    UID and the home directory is ``working_dir``.
     """
     uid, gid = ids
     if _has(passwd, 2, str(uid)):
@@ -78,7 +78,7 @@ def add_user(passwd: str, ids: Ids, host: HostUser, working_dir: str, mount_poin
 
 
 def add_group(groups: str, ids: Ids, host: HostUser) -> str:
-    """Pure: the text of /etc/group with an entry for the user's group."""
+    """Return the /etc/group content with an entry added for the GID, unless it already has an entry."""
     uid, gid = ids
     if _has(groups, 2, str(gid)):
         return groups
@@ -98,9 +98,9 @@ def _append(table: str, line: str) -> str:
 
 
 def write_layer(layer: Path, lower: Sequence[Path], tables: Tables) -> list[Path]:
-    """Create a layer with ``tables`` in /etc, and return it with the layers below. Raises OSError.
+    """Create a layer with new /etc/passwd and /etc/group files, and return it prepended to ``lower``.
 
-    If the image's /etc is not a directory, a layer would hide it, so none is added.
+    No layer is added if the image's /etc is not a directory, because the layer would hide it. Raises OSError.
     """
     root = lower[0].stat()
     etc = _stat(open_entry(lower, "etc"))

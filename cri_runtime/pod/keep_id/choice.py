@@ -1,21 +1,18 @@
-"""Decides which user and group a container maps to the host user. Pure.
+"""Decide which of a rootless container's users and groups is mapped to the host user.
 
-A container either requires a mapping or follows others. The first row that applies wins:
+The first rule that applies wins:
 
-==========================================================  ==========================================
-the container                                               its mapping
-==========================================================  ==========================================
-requests one                                                that one
-has a non-root user and a bind mount that needs its owner   that user
-needs capabilities that have no effect with keep-id         none
-shares a volume with a running container                    that container's
-is in a pod or project of which a member requires one       that member's
-has a volume that was last used with one                    that one
-any other                                                   none
-==========================================================  ==========================================
+1. An explicitly requested mapping is used.
+2. A non-root user is mapped if the container has a bind mount that only the host user can use.
+3. There is no mapping if the container needs capabilities that would not work with a mapping.
+4. A container that shares a volume with a running container gets the same mapping.
+5. If another container in the pod or Compose project requires a mapping, that mapping is used.
+6. If one of the container's volumes was last used with a mapping, that mapping is used.
+7. Otherwise there is no mapping.
 
-Only the first row applies without the daemon's ``--keep-id``. Root with such a bind mount follows only if a member of
-its pod or project requires a mapping, because the files that it creates there would no longer be the host user's.
+Without the runtime's ``--keep-id`` flag, only rule 1 applies. A root container with a bind mount as in rule 2 adopts
+another mapping only if its pod or project requires a mapping, because its new files would no longer belong to the host
+user. This module is pure (it does no I/O).
 """
 
 from collections.abc import Sequence
@@ -27,22 +24,25 @@ UNMAPPED: Ids = (0, 0)
 
 @dataclass(frozen=True)
 class Needs:
-    """What one container needs, regardless of others."""
+    """A single container's requirements for its user ID mapping."""
 
     user: Ids
-    """The user and group that work in its bind mounts."""
+    """The UID and GID with which the container accesses its bind mounts."""
     requested: Ids | None = None
     has_own_files: bool = False
-    """Whether it has a bind mount that only the host user can use."""
+    """Whether the container has a bind mount that only the host user can use."""
     needs_capabilities: bool = False
 
     @property
     def bind_ids(self) -> Ids | None:
-        """The mapping that its bind mounts need; None if they work without one."""
+        """The UID and GID to map to the host user so that the bind mounts work, or None if no mapping is needed."""
         return self.user if self.has_own_files and self.user[0] else None
 
     def required(self, is_enabled: bool) -> Ids | None:
-        """The mapping that it must have; None if it can follow others. ``is_enabled``: the daemon's ``--keep-id``."""
+        """Return the ID mapping that the container must have, or None if it can adopt another container's mapping.
+
+        ``is_enabled`` is the runtime's ``--keep-id`` setting.
+        """
         if self.requested is not None:
             return self.requested
         if not is_enabled:
@@ -53,10 +53,11 @@ class Needs:
 
 
 def choose(own: Needs, peers: Sequence[Ids], running: Sequence[Ids], recorded: Sequence[Ids], is_enabled: bool) -> Ids:
-    """The mapping of a container.
+    """Choose the container UID and GID to map to the host user.
 
-    ``peers`` are the mappings that other members of its pod or project require, ``running`` those of the containers
-    that are using its volumes, and ``recorded`` those of the volumes themselves.
+    ``peers`` lists the mappings that other containers in the pod or Compose project require. ``running`` lists the
+    mappings of running containers that share a volume. ``recorded`` lists the mappings with which the volumes were last
+    used.
     """
     required = own.required(is_enabled)
     if own.requested is not None or required == UNMAPPED:
@@ -71,19 +72,22 @@ def choose(own: Needs, peers: Sequence[Ids], running: Sequence[Ids], recorded: S
 
 
 def _with_common_group(required: Ids, peers: Sequence[Ids], running: Sequence[Ids]) -> Ids:
-    """Bind mounts need only the right user, so containers that differ only in their group agree on one."""
+    """Pick a mapping with the required UID, and a GID that related containers can agree on.
+
+    The GID is negotiable because bind mounts need only the right UID.
+    """
     in_use = [ids for ids in running if ids[0] == required[0]]
     planned = [ids for ids in peers if ids[0] == required[0]]
     return max(in_use or [required, *planned])
 
 
 def describe(ids: Ids) -> str:
-    """A mapping, for a message."""
+    """Format a mapped user for a message, as "root" or "UID:GID"."""
     return "root" if ids == UNMAPPED else f"{ids[0]}:{ids[1]}"
 
 
 def conflict_warning(shared: str, own: Ids, other_name: str, other: Ids) -> str:
-    """The warning for two containers with different mappings. ``shared`` names the volume."""
+    """Format the warning that two containers with different user ID mappings share a volume."""
     mapped = max(own, other)
     return (
         f"With keep-id, this container maps {describe(own)} to you, but {other_name} maps {describe(other)}. "

@@ -1,7 +1,7 @@
-"""Chooses the mapping of a new container, and prepares its volumes for it.
+"""Choose the user ID mapping for a new rootless container, and adjust the file owners in its volumes to match.
 
-The locks of the volumes are held from the choice until the container is listed as their user. So two containers that
-are created at once see each other, and no volume is converted under a container.
+The volumes stay locked until the container is registered as their user. Containers that are created concurrently
+therefore see each other, and a volume is never converted while in use.
 """
 
 import logging
@@ -31,13 +31,13 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Mapping:
-    """The outcome for one container."""
+    """The user ID mapping chosen for a container, with any warnings."""
 
     ids: Ids = UNMAPPED
     bind_user: int = 0
-    """The user that its bind mounts need mapped, even if keep-id is off; 0 for none."""
+    """The UID that the container's bind mounts need mapped to the host user (even if mapping is off), or 0."""
     named_users: Sequence[Ids] = ()
-    """The users that get a name if the image has none for them."""
+    """The (UID, GID) pairs to add to /etc/passwd and /etc/group if the image lacks them."""
     warnings: Sequence[str] = ()
 
     @property
@@ -46,7 +46,7 @@ class Mapping:
         return self.ids != UNMAPPED
 
     def add_to(self, document: Spec) -> None:
-        """Record the outcome in the container's spec."""
+        """Record the mapping and its warnings in the container's spec."""
         if self.is_swapped:
             document["swapped_ids"] = self.ids
         if self.bind_user:
@@ -62,13 +62,16 @@ class _Use:
     volume: SharedVolume
     record: Record | None
     running: dict[str, Ids]
-    """The mapping of each container that runs or is about to, by a description of it."""
+    """The ID mapping of each running or starting container that mounts the volume, by display name."""
 
 
 async def assign(
     runtime: RuntimeState, container_id: str, config: cri.ContainerConfig, user: User, tables: needs.Tables
 ) -> Mapping:
-    """Choose the mapping, and enter the container in ``runtime.mapped_in_creation``. Raises InvalidConfig, OSError."""
+    """Choose a new container's user ID mapping, and prepare its volumes for that mapping.
+
+    The choice is registered in ``runtime.mapped_in_creation``. Raises InvalidConfig, OSError.
+    """
     process_user = [(user.uid, user.gid)] if user.uid else []
     if not PRIVILEGES.is_confined:
         return Mapping()
@@ -101,9 +104,9 @@ async def assign(
 
 
 def with_volume_group(user: User, ids: Ids, config: cri.ContainerConfig, pod: cri.PodSandboxConfig) -> User:
-    """Pure: the user, with the group that gives access to the volumes of a pod whose ``fsGroup`` is the mapped group.
+    """Add group 0 to the user if the pod's ``fsGroup`` is the GID that is swapped with root's.
 
-    The kubelet gives the files that group's ID on the node, which is group 0 in the container.
+    The kubelet gives volume files the ``fsGroup`` GID on the node, which then appears as GID 0 in the container.
     """
     is_volume_group = KUBELET_LABEL in pod.labels and ids[1] in config.linux.security_context.supplemental_groups
     if not is_volume_group or 0 in user.groups:
@@ -134,7 +137,10 @@ async def _required_by_peers(
 
 
 def _peer_conflicts(peers: Sequence[tuple[Member, Ids]], own: Ids) -> list[str]:
-    """Warn about peers that are not running yet, because a client shows warnings only when it creates a container."""
+    """Return warnings about containers that share a volume but will need a different user ID mapping.
+
+    This includes stopped containers, because clients show warnings only when they create a container.
+    """
     return [
         choice.conflict_warning("their common volumes", own, f"container {peer.name}", ids)
         for peer, ids in peers
@@ -162,11 +168,12 @@ def _is_active(runtime: RuntimeState, record: ContainerRecord) -> bool:
 
 
 def _mounts(config: cri.ContainerConfig, volume: SharedVolume) -> bool:
-    """Whether a container mounts a volume. The kubelet mounts a sub-path from elsewhere, so its annotation counts."""
+    """Return whether a container mounts a volume or a subpath of the volume."""
     if any(PurePath(mount.host_path).is_relative_to(volume.path) for mount in config.mounts):
         return True
     if not config.mounts:
         return False
+    # The kubelet mounts subpaths from another directory, so check the container's annotation too.
     shared = _sharing_of(config).volumes
     return any(other.path == volume.path for other in shared)
 
@@ -183,7 +190,7 @@ def _mapping_of(runtime: RuntimeState, record: ContainerRecord) -> Ids:
 
 
 async def _prepare(runtime: RuntimeState, use: _Use, ids: Ids, may_write: bool) -> list[str]:
-    """Bring a volume to the mapping ``ids`` if it is idle. Returns warnings."""
+    """Convert a volume's file owners to the mapping ``ids``, unless the volume is in use. Return any warnings."""
     volume = use.volume
     path = Path(volume.path)
     others = {name: other for name, other in use.running.items() if other != ids}
@@ -210,7 +217,10 @@ async def _prepare(runtime: RuntimeState, use: _Use, ids: Ids, may_write: bool) 
 
 
 def _is_known_to_fit(runtime: RuntimeState, use: _Use, ids: Ids) -> bool:
-    """Whether a volume without a record is new, or all containers of an earlier release had this mapping for it."""
+    """Return whether a volume with no recorded ID mapping can be used with ``ids`` without changing file owners.
+
+    This is true if the volume is new, or if all of its containers from older releases used the same mapping.
+    """
     if volume_owners.is_new(Path(use.volume.path)):
         return True
     earlier = set()

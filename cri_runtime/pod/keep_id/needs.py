@@ -1,4 +1,4 @@
-"""Finds out what a container and its peers need, from their settings, their images and their bind mounts."""
+"""Determine which user ID mapping a container needs, from its settings, its image and its bind mounts."""
 
 import json
 from contextlib import suppress
@@ -20,14 +20,14 @@ Tables = tuple[str, str]
 
 
 def host_ids() -> Ids:
-    """The user and group of the host that are root of this node."""
+    """Return the host UID and GID that are mapped to root in this node's user namespace."""
     if not PRIVILEGES.is_confined:
         return 0, 0
     return _host_id_of_root("uid"), _host_id_of_root("gid")
 
 
 def _host_id_of_root(kind: str) -> int:
-    """The ID outside this user namespace to which its "uid" or "gid" 0 is mapped."""
+    """Return the host ID that root is mapped to. ``kind`` is "uid" or "gid"."""
     lines = Path(f"/proc/self/{kind}_map").read_text().splitlines()
     rows = map(str.split, lines)
     [host_id] = (int(outside) for inside, outside, _ in rows if inside == "0")
@@ -35,7 +35,7 @@ def _host_id_of_root(kind: str) -> int:
 
 
 def of_container(config: cri.ContainerConfig, user: User, tables: Tables) -> Needs:
-    """The needs of the container that is being created. Raises InvalidConfig."""
+    """Determine the ID mapping requirements of a new container. Raises InvalidConfig."""
     security = config.linux.security_context
     namespaces = security.namespace_options
     # Root would lose its privileges over the processes of other containers, and over the node's ports.
@@ -56,9 +56,10 @@ def of_container(config: cri.ContainerConfig, user: User, tables: Tables) -> Nee
 
 
 async def of_peer(peer: Member, images: Images, fallback: Tables) -> Needs | None:
-    """The needs of another member of the pod or project; None if its user is unknown or its settings are invalid.
+    """Determine the ID mapping requirements of another container in the same pod or Compose project.
 
-    If its image has not been pulled yet, a user that it names is looked up in ``fallback``.
+    If its image is not available, user names are looked up in ``fallback``. Return None if the user is unknown or the
+    settings are invalid.
     """
     name, _, group = peer.user.partition(":")
     tables = fallback

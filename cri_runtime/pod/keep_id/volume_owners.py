@@ -1,13 +1,13 @@
-"""Keeps the owners in a volume right when the next container has another mapping than the last.
+"""Convert the file owners in a volume when a container with a different user ID mapping is about to use it.
 
-A record beside the volume names the mapping that its files are stored for. Converting a volume exchanges IDs, which
-cannot be repeated after a crash. So the new owner of each file is first written to the record, durably; applying that
-list is idempotent, and the list is dropped once the changes are on disk. :func:`read` completes a list that it finds.
+A record next to the volume stores the volume's current mapping. A conversion swaps IDs, so it cannot simply be repeated
+after a crash. Instead, the list of new owners is first saved in the record. Applying the list is idempotent, and
+:func:`read` finishes any list that it finds.
 
-The mapping is unknown for a volume of an earlier release, and for one that two mappings have used at once. Its user's
-files may then be stored under either ID, so the user gets both: see :func:`plan_owner`.
+The mapping is unknown if the volume comes from an older release, or was used with two mappings at once. The user's
+files may then have either ID, so the user becomes the owner of both kinds (see :func:`plan_owner`).
 
-All functions block and raise OSError. The caller ensures that no container is using a volume that it converts.
+The I/O functions block and may raise OSError. A volume must not be in use while it is converted.
 """
 
 import errno
@@ -38,11 +38,11 @@ OUT_OF_REACH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV)
 
 @dataclass(frozen=True)
 class Record:
-    """The mapping that a volume's files are stored for."""
+    """The user ID mapping under which a volume's files have the correct owners."""
 
     ids: Ids
     is_mixed: bool = False
-    """Whether a container with another mapping may also have written to it."""
+    """Whether a container with a different ID mapping may also have written to the volume."""
 
 
 class Change(NamedTuple):
@@ -56,10 +56,10 @@ class Change(NamedTuple):
 
 
 def plan_owner(owner: Ids, source: Ids | None, target: Ids) -> Ids:
-    """Pure: the owner on the node under the mapping ``target``, of a file that was written under ``source``.
+    """Return a file's new owner on the node when its volume changes from the ID mapping ``source`` to ``target``.
 
-    If ``source`` is unknown, the files that would appear as root's go to the mapped user. No file goes to root, so a
-    wrong guess never creates a setuid-root program.
+    If ``source`` is None (unknown), files that would appear to belong to root are given to the mapped user. No file is
+    given to root in that case, so a wrong guess cannot create a setuid-root program.
     """
     if source is None:
         uid, gid = owner
@@ -71,7 +71,10 @@ def plan_owner(owner: Ids, source: Ids | None, target: Ids) -> Ids:
 
 
 def read(volume: Path) -> Record | None:
-    """The record of a volume, after completing an interrupted conversion. None if it is missing or damaged."""
+    """Return a volume's recorded ID mapping, or None if the record is missing or damaged.
+
+    An interrupted change of file owners is completed first.
+    """
     path = record_path(volume)
     try:
         row = json.loads(path.read_bytes())
@@ -89,7 +92,7 @@ def read(volume: Path) -> Record | None:
 
 
 def write(volume: Path, record: Record, changes: Sequence[Change] = (), is_durable: bool = True) -> None:
-    """Replace the record of a volume."""
+    """Save a volume's ID mapping, along with any pending changes of file owners."""
     uid, gid = record.ids
     row = {"version": VERSION, "uid": uid, "gid": gid, "is_mixed": record.is_mixed, "changes": changes}
     parent = volume.parent.stat()
@@ -105,7 +108,7 @@ def is_new(volume: Path) -> bool:
 
 
 def convert(volume: Path, source: Ids | None, target: Ids) -> int:
-    """Store a volume for the mapping ``target``. Returns the number of files whose owner has changed."""
+    """Change a volume's file owners to match the ID mapping ``target``, and return the number of files changed."""
     if source is None and target == UNMAPPED:
         return 0  # the mapping stays unknown
     changes = []
