@@ -1,9 +1,8 @@
-"""A warm pool: sandboxes that are created before pods ask for them.
+"""A pool of pod sandboxes that are created in advance, which cuts a pod's start time by about a third.
 
-The slow parts of a sandbox are the same for all pods of a kind: the supervisor, namespaces with their mounts, a network
-device and an address. So once all requested pods run, the pool creates as many sandboxes as were requested at once, and
-the next pods take them, which saves a third of a pod's start. They have no records: after a crash, recovery removes
-them like any incomplete sandbox.
+The slow parts of a sandbox (its supervisor process, namespaces, network interface and IP address) are the same for
+similar pods. After a burst of pods has started, the pool therefore creates the same number of spare sandboxes. Spare
+sandboxes have no records on disk, so crash recovery removes them.
 """
 
 import asyncio
@@ -23,14 +22,16 @@ log = logging.getLogger(__name__)
 POOL_SIZE_MAX = 16
 """The size limit of the pool. Each sandbox in it holds about 2 MiB and an address."""
 SURPLUS_S = 60.0
-"""How long the pool keeps more than one sandbox after a burst of pods, seconds."""
+"""How many seconds after a burst of pod starts the pool shrinks back to one sandbox."""
 
 CreationTask = asyncio.Task[Sandbox | None]
 
 
 class SandboxPool:
-    """A pool of sandboxes of one kind. ``make`` gets the kind (see :func:`kind_of`) and creates one; ``destroy``
-    removes one. Both may raise PodError, NetworkError or OSError."""
+    """A pool of pre-created sandboxes that all have the same namespace options.
+
+    ``make`` creates a sandbox, and ``destroy`` removes a sandbox. Both may raise PodError, NetworkError or OSError.
+    """
 
     def __init__(
         self, make: Callable[[cri.PodSandboxConfig], Awaitable[Sandbox]], destroy: Callable[[Sandbox], Awaitable[None]]
@@ -45,8 +46,10 @@ class SandboxPool:
         self._removals: set[asyncio.Task[None]] = set()
 
     async def take(self, config: cri.PodSandboxConfig) -> Sandbox | None:
-        """Take a sandbox for this pod from the pool, if there is one; then it belongs to the caller. If the pool has
-        sandboxes of another kind, remove them, since they hold addresses."""
+        """Remove and return a pre-created sandbox that suits the pod, or None if the pool has none.
+
+        Pooled sandboxes with different namespace options are destroyed, to free their IP addresses.
+        """
         self._requests += 1
         if kind_of(config) != self._kind:
             self._shrink(0)
@@ -65,7 +68,7 @@ class SandboxPool:
         return sandbox
 
     def prepare(self, config: cri.PodSandboxConfig) -> None:
-        """Fill the pool for more pods like this one. Called when all requested pods run."""
+        """Refill the pool with sandboxes that suit ``config``. Call this once all requested pods are running."""
         if self._requests >= self._target_size:
             self._target_size = min(self._requests, POOL_SIZE_MAX)
             self._shrink_later()
@@ -81,7 +84,7 @@ class SandboxPool:
             self._discard(creation)
 
     def _create_next(self) -> None:
-        """Create the next sandbox: one at a time, and none while pods are being created, which need the CPU."""
+        """Start creating one more sandbox, unless the pool is full or another sandbox is being created."""
         busy = self._requests or (self._pool and not self._pool[-1].done())
         if self._kind is None or busy or len(self._pool) >= self._target_size:
             return
@@ -140,8 +143,10 @@ def _is_dead(sandbox: Sandbox | None) -> bool:
 
 
 def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
-    """The part of the config that a pre-created sandbox must match: the namespace options. None for pods that cannot
-    use one, because they need another network than the pod network, a certain address, or special namespaces."""
+    """Return a config with only the pod's namespace options, which a pre-created sandbox must match.
+
+    Return None if the pod cannot use a pre-created sandbox, for example because it uses the host network.
+    """
     options = config.linux.security_context.namespace_options
     special = extensions.UTS, extensions.IPC, extensions.SHM_SIZE, extensions.LINEAGE
     is_special = any(name in config.annotations for name in special)

@@ -35,14 +35,14 @@ from knarr.protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 HANDLERS: Collection[str] = ("", "knarr", "runc")
-"""Names of the only runtime handler; RuntimeClasses that were written for other clusters mostly name runc."""
+"""The accepted runtime handler names. "runc" is an alias so that RuntimeClasses from other clusters work."""
 SHM_BYTES = 64 << 20
 KILLED = 137
 """The exit code of commands that were killed with their pod."""
 
 
 class Sandboxes:
-    """Operations on sandboxes. Each either completes or leaves nothing behind, even if it is canceled."""
+    """Creates, stops and removes pod sandboxes. A canceled operation is either completed or rolled back."""
 
     def __init__(self, runtime: RuntimeState, containers: Containers) -> None:
         self._runtime = runtime
@@ -54,8 +54,11 @@ class Sandboxes:
         await self._pool.aclose()
 
     async def run(self, config: cri.PodSandboxConfig, handler: str, aftercare: tuple[str, ...] = ()) -> str:
-        """Create and start a sandbox; returns its id. ``aftercare``: the program to run when a container has exited.
-        Raises InvalidConfig, NameTaken, NetworkError, ShimFailed."""
+        """Create and start a sandbox, and return its ID.
+
+        ``aftercare`` is the program to run when one of its containers exits. Raises InvalidConfig, NameTaken,
+        NetworkError, ShimFailed.
+        """
         validate_sandbox(config, handler, HANDLERS)
         record = replace(_new_record(config, handler), aftercare=aftercare)
         name = sandbox_name(record)
@@ -91,8 +94,10 @@ class Sandboxes:
         return record.id
 
     def prepare_next(self, container_name: str) -> None:
-        """A container has started: pre-create the sandbox of the next pod, unless other pods or containers are being
-        created, which need the CPU."""
+        """Pre-create sandboxes for future pods after a container has started.
+
+        This is skipped while other pods or containers are being created, to avoid competing for the CPU.
+        """
         runtime = self._runtime
         container = runtime.containers.get(container_name)
         sandbox = container and runtime.sandboxes.get(container.record.sandbox_id)
@@ -100,8 +105,10 @@ class Sandboxes:
             self._pool.prepare(sandbox.record.message)
 
     async def _precreate(self, kind: cri.PodSandboxConfig) -> Sandbox:
-        """Pre-create a sandbox for a later pod of this kind. If it raises ShimFailed, NetworkError or OSError, nothing
-        is left of it."""
+        """Create a spare sandbox for a future pod, rolling back on failure.
+
+        Raises ShimFailed, NetworkError, OSError.
+        """
         sandbox = Sandbox(_new_record(kind, ""))
         try:
             await self._start_supervisor(sandbox, None)
@@ -113,7 +120,7 @@ class Sandboxes:
         return sandbox
 
     async def _make(self, sandbox: Sandbox, requested: SandboxRecord) -> None:
-        """Create the ``requested`` sandbox, from a pre-created one if ``sandbox`` has a supervisor."""
+        """Set up ``sandbox``, which may be new or pre-created, to match the ``requested`` record."""
         record = sandbox.record = replace(requested, id=sandbox.record.id, ips=sandbox.record.ips)
         config = record.message
         joined = self._network_donor(config)
@@ -142,8 +149,10 @@ class Sandboxes:
         await durable
 
     async def set_network(self, name: str, is_attached: bool, mappings: Iterable[cri.PortMapping]) -> tuple[str, ...]:
-        """Connect a ready sandbox to the pod network with these host ports, or disconnect it. Returns its addresses.
-        Raises NotFound, WrongState, InvalidConfig, NetworkError."""
+        """Connect a sandbox to the pod network or disconnect it, and return the sandbox's IP addresses.
+
+        ``mappings`` are the host ports to publish. Raises NotFound, WrongState, InvalidConfig, NetworkError.
+        """
         sandbox = self._runtime.sandbox(name)
         async with sandbox.lock:
             before = sandbox.record
@@ -179,12 +188,18 @@ class Sandboxes:
         sandbox.record = replace(record, ips=tuple(network.ips))
 
     async def protect(self, record: SandboxRecord) -> None:
-        """Close the unpublished ports of a Docker container to other hosts. Pods stay open. Raises NetworkError."""
+        """Block other hosts from reaching a Docker container's unpublished ports.
+
+        Kubernetes pods are not affected. Raises NetworkError.
+        """
         if record.ips and extensions.is_restartable(record.message) and _has_own_address(record):
             await self._runtime.network.make_private(record.id)
 
     def _network_donor(self, config: cri.PodSandboxConfig) -> SandboxRecord | None:
-        """The sandbox whose network this one shares, or None. Raises InvalidConfig, NotFound, WrongState."""
+        """Return the sandbox whose network the config asks to join, if any.
+
+        Raises InvalidConfig, NotFound, WrongState.
+        """
         network = extensions.requested_network(config)
         if network in ("", "none"):
             return None
@@ -196,8 +211,10 @@ class Sandboxes:
         return record
 
     async def _start_supervisor(self, sandbox: Sandbox, hostname: str | None) -> None:
-        """Fork the pod's supervisor; its namespaces exist on return. ``hostname`` None: the sandbox is pre-created, and
-        the supervisor learns the pod's details later. Raises ShimFailed."""
+        """Start the pod's supervisor process, and wait until the pod's namespaces exist. Raises ShimFailed.
+
+        ``hostname`` is None for a pre-created sandbox, which is configured later.
+        """
         record = sandbox.record
         state = self._runtime.sandbox_state(record.id)
         state.mkdir(parents=True, mode=0o700)
@@ -212,14 +229,15 @@ class Sandboxes:
         sandbox.supervisor = await Supervisor.start(self._runtime.zygote, pod, state, *self.callbacks(sandbox))
 
     def callbacks(self, sandbox: Sandbox) -> tuple[Any, Any]:
-        """The callbacks for a connection to the sandbox's supervisor: for events, and for when it closes."""
+        """Return the event handler and the disconnect handler for the connection to a sandbox's supervisor."""
         return (
             functools.partial(on_event, self._runtime, sandbox),
             functools.partial(self._on_supervisor_exit, sandbox),
         )
 
     def _on_supervisor_exit(self, sandbox: Sandbox) -> None:
-        """Handle the exit of a supervisor. If it was asked to quit, ``sandbox.supervisor`` is already None."""
+        """Stop a pod whose supervisor process has exited unexpectedly."""
+        # If the supervisor was asked to quit, sandbox.supervisor is already None.
         if sandbox.supervisor is None or sandbox.record.id not in self._runtime.sandboxes:
             self._pool.discard_dead()
             return
@@ -230,7 +248,7 @@ class Sandboxes:
         self._runtime.spawn(self._stop(sandbox))
 
     async def stop(self, name: str) -> None:
-        """Kill the containers and remove network and namespaces; the sandbox is NOTREADY then. Ignores unknown ids."""
+        """Kill a sandbox's containers, and release its network and namespaces. Unknown IDs are ignored."""
         try:
             sandbox = self._runtime.sandbox(name)
         except NotFound:
@@ -238,18 +256,18 @@ class Sandboxes:
         await asyncio.shield(self._stop(sandbox))
 
     async def _stop(self, sandbox: Sandbox) -> None:
-        """Must not be canceled while it holds the lock: the sandbox would be half stopped."""
+        """Stop a sandbox under its lock. Do not cancel this call, or the sandbox may be left half stopped."""
         async with sandbox.lock:
             if not sandbox.ended:
                 await self.end(sandbox)
 
     async def end(self, sandbox: Sandbox) -> None:
-        """Stop a sandbox, whatever is left of it. The caller holds its lock. Idempotent.
+        """Stop a sandbox, even if it is already partly stopped. The caller must hold the sandbox's lock.
 
-        The NOTREADY record is saved concurrently: if the daemon crashes, its next start stops the sandbox again. Raises
-        OSError, and NetworkError if the pod's network cannot be released.
+        Raises OSError, or NetworkError if the pod's network cannot be released.
         """
         record = sandbox.record = replace(sandbox.record, ready=False)
+        # The record can be saved concurrently, because recovery stops the sandbox again after a crash.
         await run_all(self._stop_containers(sandbox), self._detach(record), self._save_stopped(record))
         await self._stop_supervisor(sandbox)
         _abort_execs(sandbox)
@@ -283,7 +301,7 @@ class Sandboxes:
         unmount(self._runtime.sandbox_state(sandbox.record.id))
 
     async def _roll_back(self, sandbox: Sandbox) -> None:
-        """Remove a sandbox that was never announced."""
+        """Remove a sandbox that clients have never seen, because it is a spare or its creation failed."""
         try:
             await self._detach(sandbox.record)
         except NetworkError as err:  # the network tries again at the next start
@@ -335,7 +353,7 @@ class Sandboxes:
     # --- after a restart
 
     async def discard_leftover(self, state: Path) -> None:
-        """Remove what is left of a sandbox without a record: it was never announced, or its removal was interrupted."""
+        """Clean up a sandbox that has no record, because its creation or removal was interrupted."""
         supervisor = await Supervisor.find(state, lambda event: None, lambda: None)
         if supervisor is not None:
             await supervisor[0].kill_containers()
@@ -345,7 +363,7 @@ class Sandboxes:
 
 
 def _abort_execs(sandbox: Sandbox) -> None:
-    """Complete all waits for the pod's commands with the exit code of SIGKILL."""
+    """Report all of the pod's running exec commands as killed by SIGKILL."""
     for waiting in sandbox.execs.values():
         if not waiting.done():
             waiting.set_result(KILLED)
@@ -381,7 +399,7 @@ def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig, host: HostNet
 
 
 def _shares_uts(config: cri.PodSandboxConfig, host: HostNetwork | None) -> bool:
-    """Whether the pod is in the host's UTS namespace. A node with its own host network has another host name."""
+    """Return whether the pod shares the host's UTS namespace. It never does if the node has its own hostname."""
     return host is None and extensions.uses_node_hostname(config)
 
 
@@ -408,13 +426,13 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str, host: HostN
 
 
 def _pod_settings(record: SandboxRecord, hostname: str, host: HostNetwork | None) -> dict[str, Any]:
-    """The supervisor's settings for the pod besides its namespaces."""
+    """Return the pod's ID, hostname and sysctls for the supervisor process."""
     own_name = "" if _shares_uts(record.message, host) else hostname
     return {"id": record.id, "hostname": own_name, "sysctls": dict(record.message.linux.sysctls)}
 
 
 def _sysctl_error(err: ShimFailed) -> ShimFailed | InvalidConfig:
-    """The error to raise for a failed sandbox: InvalidConfig if the kernel refused a sysctl, else ``err``."""
+    """Convert a rejected sysctl to InvalidConfig, and return any other error unchanged."""
     _, separator, name = err.step.partition(SYSCTL_STEP)
     return InvalidConfig(f'config.linux.sysctls["{name}"]', f"rejected by the kernel: {err.text}") if separator else err
 

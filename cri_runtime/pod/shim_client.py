@@ -1,4 +1,4 @@
-"""The daemon's side of the shim's protocol: the zygote (fork server), and one connection per supervisor."""
+"""The runtime's clients for the per-pod supervisor processes, and for the fork server that starts them."""
 
 import asyncio
 import logging
@@ -33,17 +33,20 @@ KIND = ("network", "uts", "join", "ipc", "pid", "userns")
 
 STDERR_FD = 2
 STOP_TIMEOUT_S = 30.0
-"""How long a supervisor may take to kill its containers before the daemon terminates it, seconds."""
+"""How many seconds to wait for a pod's supervisor to kill its containers."""
 RECONNECT_TIMEOUT_S = 30.0
-"""How long a supervisor may take to respond to a restarted daemon before it is killed: a hung one must not block it."""
+"""How many seconds a restarted runtime waits for a pod's supervisor to respond before killing it."""
 PID = "supervisor.pid"
-"""The file in the state directory with the supervisor's process id, to kill one that does not respond."""
+"""The name of the supervisor's PID file, which is used to kill an unresponsive supervisor."""
 QUIT_TIMEOUT_S = 10.0
-"""How long a supervisor may take to unmount and exit before it is killed, seconds. The caller then unmounts."""
+"""How many seconds to wait for a pod's supervisor to clean up and exit before killing it."""
 
 
 class Connection:
-    """Requests, responses and events over one socket. Calls ``on_event(message)``, and ``on_end()`` when it closes."""
+    """A request/response connection to a pod's supervisor process.
+
+    ``on_event`` is called for each event from the supervisor, and ``on_end`` is called if the connection is lost.
+    """
 
     def __init__(
         self, sock: socket.socket, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
@@ -104,7 +107,7 @@ class Connection:
                 future.exception()  # mark as retrieved: a canceled request never does
 
     def _end(self) -> None:
-        """Close the connection and report its end, once. A write may notice a dead peer before a read does."""
+        """Close a lost connection and call ``on_end``. Later calls do nothing."""
         if not self.closed:
             self.close()
             self._on_end()
@@ -135,7 +138,10 @@ class Connection:
 
 
 class Zygote:
-    """The fork server for supervisors. Start it before any thread exists. If it has died it is started again."""
+    """The fork server that creates pod supervisor processes. It is restarted automatically if it dies.
+
+    Start the server before creating any threads.
+    """
 
     def __init__(self, launcher: str = "") -> None:
         """``launcher`` is a program that executes its arguments. Containers inherit its AppArmor profile."""
@@ -143,7 +149,7 @@ class Zygote:
         self._process: subprocess.Popen[bytes] | None = None
         self._socket: socket.socket | None = None
         self._output: IO[bytes] | None = None
-        """What the process has printed during its start. After that, it writes to the daemon's log."""
+        """The fork server's stderr output during startup, used to explain a failure."""
 
     def start(self) -> None:
         """Start the process, unless it would not be allowed to create namespaces. Raises OSError."""
@@ -166,7 +172,7 @@ class Zygote:
             )
 
     def failure(self) -> str:
-        """Why no pod can start, if the process has exited with an error of its own; otherwise an empty string."""
+        """Return an error message if the fork server has failed, and otherwise an empty string."""
         if self._socket is None or self._process is None or self._output is None:
             return ""
         if not has_peer_closed(self._socket.fileno()):
@@ -177,7 +183,7 @@ class Zygote:
         return f"the process that starts pods ({sys.executable}) {describe_failure(code, self._output)}"
 
     def supervisor(self, kind: Kind) -> socket.socket:
-        """Fork a supervisor without a pod; returns the connection to it, which the caller closes. Raises OSError."""
+        """Fork a new supervisor process, and return a socket connected to it. The caller closes it. Raises OSError."""
         if self._socket is None and not may_isolate():
             raise PermissionError(NO_CONTAINERS)
         daemon_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -210,15 +216,15 @@ class Zygote:
 
 
 class Supervisor:
-    """One pod's supervisor."""
+    """A handle for the process that supervises one pod's containers."""
 
     def __init__(self, connection: Connection, state: Path, pid: int = 0) -> None:
         self.connection = connection
         self.pid = pid
         self.forks = True
-        """False for a supervisor of an older version, which needs a program for each process."""
+        """Whether the supervisor forks container processes itself. Older versions must be sent an executable."""
         self.intercepts = True
-        """False for a supervisor of an older version, which the request "intercept" would crash."""
+        """Whether the supervisor supports the "intercept" request, which would crash older versions."""
         self._state = state
 
     @staticmethod
@@ -229,7 +235,7 @@ class Supervisor:
         on_event: Callable[[dict[str, Any]], None],
         on_end: Callable[[], None],
     ) -> "Supervisor":
-        """Start the supervisor of a pod; its namespaces exist on return. Raises ShimFailed, OSError."""
+        """Start a pod's supervisor, and wait until the pod's namespaces exist. Raises ShimFailed, OSError."""
         kind = {name: pod.get(name) or None for name in KIND}
         with bind_unix(str(state), SOCKET) as listener:
             connection = Connection(zygote.supervisor(kind), on_event, on_end)
@@ -247,8 +253,10 @@ class Supervisor:
     async def find(
         state: Path, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
     ) -> "tuple[Supervisor, dict[str, Any]] | None":
-        """The supervisor that an earlier daemon started, and its containers' reports. None if it is dead; one that does
-        not respond is killed."""
+        """Reconnect to a running supervisor, and return it with the status of its containers.
+
+        Return None if the supervisor is dead. An unresponsive supervisor is killed and counts as dead.
+        """
         try:
             sock = connect_unix(str(state), SOCKET)
         except OSError:
@@ -270,14 +278,14 @@ class Supervisor:
         return supervisor, ok["containers"]
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: object) -> Response:
-        """See :meth:`Connection.request`."""
+        """Send a request to the supervisor, and return the response. Raises ShimFailed."""
         if self.forks or op not in ("start", "exec"):
             return await self.connection.request(op, fds, **fields)
         with interpreter.program_for(fields) as program:
             return await self.connection.request(op, (program, *fds) if op == "exec" else (*fds, program), **fields)
 
     async def kill_containers(self) -> None:
-        """Make the supervisor kill all its containers, and wait until they exit, for at most STOP_TIMEOUT_S."""
+        """Ask the supervisor to kill all its containers, and wait for them to exit. A failure or timeout is logged."""
         try:
             async with asyncio.timeout(STOP_TIMEOUT_S):
                 await self.request("stop")
@@ -285,7 +293,7 @@ class Supervisor:
             log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
 
     async def quit(self) -> None:
-        """Make the supervisor unmount and exit; kill it if it does not. Returns when it is gone."""
+        """Ask the supervisor to exit, kill it if necessary, and wait until it is gone."""
         try:
             pidfd = compat.pidfd_open(self.pid)
         except ProcessLookupError:

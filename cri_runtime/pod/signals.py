@@ -25,7 +25,7 @@ def number_of(name: str) -> int:
 
 
 def from_cri(value: int) -> int:
-    """The number of a CRI ``Signal``; 0 for the runtime's default."""
+    """Convert a CRI ``Signal`` to a signal number, or to 0 for the runtime's default."""
     if value == cri.SIGNAL_RUNTIME_DEFAULT:
         return 0
     name = cri.Signal.Name(value).removeprefix("SIGNAL_")
@@ -41,7 +41,7 @@ def to_cri(number: int) -> int:
 
 
 def effective(configured: int, image: str) -> int:
-    """The signal that StopContainer sends: the config's, else the image's, else SIGTERM."""
+    """Return a container's stop signal. The CRI config overrides the image, and the default is SIGTERM."""
     if configured:
         return from_cri(configured)
     try:

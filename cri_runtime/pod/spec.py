@@ -1,6 +1,6 @@
-"""Translates CRI messages to the spec that the shim executes. Pure, except that it checks host paths and devices.
+"""Translate a CRI container config to the spec from which the shim starts the container.
 
-``shim/spec.py`` documents each field of the result.
+``shim/spec.py`` documents each field of the spec.
 """
 
 import errno
@@ -37,7 +37,7 @@ DEVICE_RULES = (
     DeviceRule("c", 5, 2, "rwm"),
     DeviceRule("c", 136, None, "rwm"),
 )
-"""The devices of the OCI runtime specification. A container may create nodes for others, but not use them."""
+"""The default device cgroup rules from the OCI runtime spec. Other device nodes may be created but not used."""
 
 PROPAGATION: dict[int, Propagation] = {
     cri.PROPAGATION_PRIVATE: "private",
@@ -46,7 +46,7 @@ PROPAGATION: dict[int, Propagation] = {
 }
 
 _CGROUP_FILE = re.compile(r"(cpu|cpuset|io|memory|hugetlb|pids|rdma|misc)(\.[A-Za-z0-9_]+)+")
-"""The files of cgroup v2 controllers. Excludes paths, and core files such as cgroup.procs, which moves processes."""
+"""Matches the names of cgroup v2 controller files, but not paths or core files such as cgroup.procs."""
 
 SECURITY = "config.linux.security_context"
 
@@ -56,9 +56,9 @@ class HostPaths:
     """The host paths that a spec refers to."""
 
     container: Path
-    """The container's directory: spec, status, upper, work."""
+    """The directory that holds the container's spec, status and writable layer."""
     shared: Path
-    """The files of all containers of the sandbox: hostname, hosts, resolv.conf, shm. No part of this path is a link."""
+    """The symlink-free path of the directory with the pod's hostname, hosts, resolv.conf and shm."""
     lower: Sequence[Path]
     cgroup_mounts: Sequence[tuple[str, str, str]]
     log: str
@@ -77,8 +77,11 @@ def build(
     available: int,
     emulates_ids: bool = False,
 ) -> Spec:
-    """The shim's spec. Its field ``cgroup`` is empty: set it once the cgroup exists (:func:`cgroup_spec`).
-    ``available``: mask of the capabilities that this host can grant. Raises InvalidConfig."""
+    """Build the spec from which the shim starts a container. Raises InvalidConfig.
+
+    ``available`` is a bit mask of the capabilities that the host can grant. The caller must fill in the ``cgroup``
+    field once the cgroup exists.
+    """
     security = config.linux.security_context
     options = sandbox.linux.security_context.namespace_options
     resources = config.linux.resources
@@ -118,12 +121,12 @@ def build(
 
 
 def cgroup_spec(cgroup: Join) -> Cgroup:
-    """The shim's field ``cgroup``."""
+    """Describe a container's cgroup in the format of the shim's spec."""
     return {"tasks": list(cgroup.tasks), "directory": cgroup.directory, "oom_file": cgroup.oom_file}
 
 
 def user_namespace(options: cri.NamespaceOption) -> UserNamespace | None:
-    """The pod's user namespace for the shim: the first host ids and the number of ids; None without one."""
+    """Return the host UID and GID ranges of the pod's user namespace, or None if it has no user namespace."""
     if not has_user_namespace(options):
         return None
     uids = options.userns_options.uids[0]
@@ -132,7 +135,7 @@ def user_namespace(options: cri.NamespaceOption) -> UserNamespace | None:
 
 
 def command_of(config: cri.ContainerConfig, image: ImageConfig) -> list[str]:
-    """The command to run: the config's command replaces the image's entrypoint and arguments. Raises InvalidConfig."""
+    """Combine the config's command and args with the image's ENTRYPOINT and CMD. Raises InvalidConfig."""
     if config.command:
         return [*config.command, *config.args]
     args = config.args or image.cmd or ()
@@ -159,8 +162,10 @@ def requested_user(config: cri.ContainerConfig, image: ImageConfig) -> UserReque
 def environment(
     config: cri.ContainerConfig, image: ImageConfig, user: User, hostname: str, unset: Sequence[str] = ()
 ) -> list[str]:
-    """The environment as ``NAME=value``. The config's variables override the image's, and these override defaults.
-    ``unset``: the image's variables to omit."""
+    """Return the container's environment as ``NAME=value`` strings.
+
+    The config overrides the image, which overrides the defaults. Image variables listed in ``unset`` are omitted.
+    """
     values = {"PATH": PATH, "HOSTNAME": hostname, "HOME": user.home}
     if config.tty:
         values["TERM"] = "xterm"
@@ -214,7 +219,10 @@ def _process(
 def seccomp_program(
     profile: tuple[int, str], names: frozenset[str], machine: str, extra: tuple[bpf.Rule, ...] = ()
 ) -> bytes:
-    """The seccomp filter, empty for none. ``extra`` extends the default profile. Raises InvalidConfig."""
+    """Compile a seccomp profile to BPF, or return empty bytes if it is unconfined. Raises InvalidConfig.
+
+    ``extra`` rules are added only to the default profile.
+    """
     kind, reference = profile
     if kind == cri.SecurityProfile.RuntimeDefault:
         return seccomp_profiles.default_program(names, machine, extra)
@@ -228,9 +236,9 @@ def seccomp_program(
 
 
 def _seccomp_profile(security: cri.LinuxContainerSecurityContext, sandbox: cri.PodSandboxConfig) -> tuple[int, str]:
-    """The type of the profile, and its file. In CRI a profile that is not set means unconfined.
+    """Return the type and file path of a container's seccomp profile. The default is unconfined.
 
-    A privileged container has none, except that Docker applies a profile which the user has provided.
+    Privileged containers are unconfined, except for Docker containers with a custom profile.
     """
     is_provided = extensions.is_restartable(sandbox) and security.seccomp.profile_type == cri.SecurityProfile.Localhost
     if security.privileged and not is_provided:
@@ -241,7 +249,7 @@ def _seccomp_profile(security: cri.LinuxContainerSecurityContext, sandbox: cri.P
 
 
 def _old_seccomp(path: str) -> tuple[int, str]:
-    """The deprecated string: ``runtime/default``, ``docker/default``, ``unconfined``, ``localhost/<path>``."""
+    """Parse the deprecated ``seccomp_profile_path`` field into a profile type and a file path."""
     if path in ("runtime/default", "docker/default"):
         return cri.SecurityProfile.RuntimeDefault, ""
     if path in ("", "unconfined"):
@@ -315,7 +323,7 @@ def _mount(mount: cri.Mount, index: int, submounts: str) -> Mount:
 
 
 def private_mount(path: Path) -> str:
-    """The mount point that a path is on if that mount is not shared with others (mount_namespaces(7)), else ""."""
+    """Return the mount point that contains ``path``, or an empty string if that mount has shared propagation."""
     opened = os.open(path, O_PATH | os.O_CLOEXEC)
     try:
         mount_id = procfs.mount_id(opened)
@@ -325,15 +333,13 @@ def private_mount(path: Path) -> str:
 
 
 def _device_nodes(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> list[Device]:
-    """Rows for the shim's ``Devices``. A privileged container gets every device of the host.
-
-    CRI ignores the devices that such a container requests. Docker adds those that it requests under another path.
-    """
+    """List the device nodes to create in a container. A privileged container gets all of the host's devices."""
     is_privileged = config.linux.security_context.privileged
     nodes: list[Device] = []
     for index, device in enumerate(config.devices):
         host = Path(device.host_path)
         inside = os.path.normpath(device.container_path or device.host_path)
+        # CRI ignores the devices that a privileged container requests. Docker adds them if their path differs.
         if is_privileged and (inside == str(host) or not extensions.is_restartable(sandbox)):
             continue
         if not inside.startswith("/dev/"):
@@ -376,8 +382,10 @@ def _node(path: Path, name: str) -> Device:
 
 
 def limits_of(resources: cri.LinuxContainerResources) -> Limits:
-    """CRI's resources as cgroup limits; zero means not given. Without a limit of memory and swap together, the memory
-    limit is used for that too, so that no container exceeds it by swapping. Raises InvalidConfig."""
+    """Convert CRI resources to cgroup limits, where zero means unset. Raises InvalidConfig.
+
+    The memory-plus-swap limit defaults to the memory limit, so that a container cannot exceed it by swapping.
+    """
     for name in resources.unified:
         if not _CGROUP_FILE.fullmatch(name):
             raise InvalidConfig(f'linux.resources.unified["{name}"]', "is not a cgroup v2 controller file")
@@ -408,7 +416,7 @@ _LIMIT_FIELDS = {
 
 
 def limit_error(err: CgroupError) -> CgroupError | InvalidConfig:
-    """The error to raise for a failed cgroup: InvalidConfig with the field that the kernel refused, else ``err``."""
+    """Convert a limit that the kernel rejected to InvalidConfig, and return any other error unchanged."""
     file = Path(err.filename or "").name
     if file.startswith("hugetlb.") and err.errno == errno.ENOENT:
         text = f"this node has no huge pages of {file.split('.')[1]}: /sys/kernel/mm/hugepages lists its sizes"
@@ -422,7 +430,7 @@ def limit_error(err: CgroupError) -> CgroupError | InvalidConfig:
 def device_rules(
     config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig, nodes: Sequence[Device]
 ) -> tuple[DeviceRule, ...] | None:
-    """The devices that the container may use; None for all (a privileged container)."""
+    """Return a container's device cgroup rules, or None for a privileged container, which may use any device."""
     if config.linux.security_context.privileged:
         return None
     access = {
@@ -442,7 +450,7 @@ def _access(access: Mapping[str, str], name: str) -> str:
 def merged_resources(
     old: cri.LinuxContainerResources, change: cri.LinuxContainerResources
 ) -> cri.LinuxContainerResources:
-    """``old`` with the fields that ``change`` sets; zero fields change nothing. Lists are replaced as a whole."""
+    """Return a copy of ``old`` updated with the nonzero fields of ``change``. Lists and maps are replaced entirely."""
     result = cri.LinuxContainerResources()
     result.CopyFrom(old)
     for changed, value in change.ListFields():

@@ -8,7 +8,7 @@ from knarr.storage.files import replace_file, sync_directory
 
 
 def write_spec(home: Path, document: Spec) -> None:
-    """Write the spec atomically, and durably if the container is durable. Raises OSError."""
+    """Write a container's spec atomically, and sync it if its ``durable`` field is set. Raises OSError."""
     replace_file(home / "spec.json", json.dumps(document), 0o644, durable=bool(document.get("durable")))
 
 
@@ -20,7 +20,7 @@ def write_durable(home: Path, document: Spec) -> None:
 
 
 def read_spec(home: Path) -> Spec | None:
-    """The spec that the shim executes; None if it is missing or incomplete."""
+    """Read a container's spec, or return None if the file is missing or damaged."""
     try:
         document: Spec = json.loads((home / "spec.json").read_bytes())
     except (OSError, ValueError):

@@ -42,18 +42,21 @@ class ImageLike(Protocol):
 
     @property
     def repo_digests(self) -> Sequence[str]:
-        """The image's names with digest."""
+        """The image's references by digest, such as ``repo@sha256:...``."""
 
     @property
     def config(self) -> ImageConfig:
-        """Entrypoint, environment, user and the like."""
+        """The image's config, including its entrypoint, environment and user."""
 
 
 class Images(Protocol):
-    """The part of :class:`knarr.cri_runtime.images.storage.store.ImageStore` that this package needs; see there."""
+    """The image store operations that are needed to run containers."""
 
     def get(self, reference: str, removed: bool = False) -> ImageLike:
-        """An :class:`ImageLike`. ``removed``: also a removed one that is pinned, by its id. Raises ImageNotFound."""
+        """Look up an image. Raises ImageNotFound.
+
+        If ``removed`` is true, a deleted image that a container still uses can be found by its ID.
+        """
 
     async def lower_dirs(self, image_id: str) -> Sequence[Path]:
         """The directories of the image's layers, topmost first."""
@@ -73,13 +76,13 @@ class Container:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     exited: asyncio.Event = field(default_factory=asyncio.Event)
     cpu_sample: tuple[int, int] = (0, 0)
-    """The last sample (time, CPU usage), nanoseconds: two samples give the rate."""
+    """The previous (timestamp, CPU time) sample in nanoseconds, used to compute the CPU usage rate."""
     layer: tuple[int, int, int] | None = None
     """The last measured size of the writable layer: time in nanoseconds, bytes, inodes."""
     pending_measurement: "asyncio.Future[tuple[int, int]] | None" = None
     """A measurement of the writable layer that is in progress."""
     early_pipes: dict[str, int] = field(default_factory=dict)
-    """While CREATED: the pipes of a client that attached before the start, by stream."""
+    """The output pipes of a client that attached before the container started, by stream name."""
 
     def close_early(self) -> None:
         """Close the pipes of a client that attached before the start. Idempotent."""
@@ -101,7 +104,7 @@ class Sandbox:
     record: SandboxRecord
     supervisor: Supervisor | None = None
     ended: bool = False
-    """True once it is NOTREADY and only its record and its containers' files are left."""
+    """Whether the sandbox has been fully stopped, leaving only its record and its containers' files."""
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     execs: dict[str, "asyncio.Future[int]"] = field(default_factory=dict)
     cpu_sample: tuple[int, int] = (0, 0)
@@ -109,7 +112,7 @@ class Sandbox:
     """The last CPU usage of each container, removed ones included, so that the sum never decreases."""
 
     def require_supervisor(self) -> Supervisor:
-        """Raises SupervisorExited."""
+        """Return the pod's supervisor, or raise SupervisorExited if that process is gone."""
         if self.supervisor is None:
             raise SupervisorExited
         return self.supervisor
@@ -117,7 +120,7 @@ class Sandbox:
 
 @dataclass
 class RuntimeState:
-    """All pods of a node, and what operations on them need."""
+    """The runtime's shared state: all sandboxes and containers on the node, and the services that manage them."""
 
     root: Path
     state: Path
@@ -127,7 +130,7 @@ class RuntimeState:
     network: Network
     zygote: Zygote
     cgroup_parent: str = field(init=False)
-    """The cgroup parent of pods that name none. Only this ``root`` uses it, so it can be removed with the last pod."""
+    """The default parent cgroup for pods. It is unique to this runtime, so it can be removed with the last pod."""
     ancestors: CgroupParents = field(init=False)
     events: Events = field(default_factory=Events)
     claims: Claims = field(default_factory=Claims)
@@ -135,31 +138,31 @@ class RuntimeState:
     sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     containers: dict[str, Container] = field(default_factory=dict)
     names: set[tuple[Any, ...]] = field(default_factory=set)
-    """Names in use, also those of objects that are being created."""
+    """The sandbox and container names that are taken, including those still being created."""
     available_capabilities: int = field(default_factory=bounding_set)
     emulates_ids: bool = False
-    """Whether containers get the filters of ``id_filters.py``. Never on a node with more than one ID."""
+    """Whether to emulate user and group IDs with seccomp, for rootless nodes that have no subordinate IDs."""
     keeps_id: bool = False
-    """Whether containers get keep-id without requesting it, if their bind mounts need it."""
+    """Whether to map a container's user to the host user automatically when its bind mounts need that."""
     layer_copying: KeyedLocks = field(default_factory=KeyedLocks)
     volume_mapping: KeyedLocks = field(default_factory=KeyedLocks)
-    """By the path of a volume: held while a container that mounts it gets its mapping for keep-id."""
+    """Locks by volume path, held while choosing the user ID mapping of a container that mounts the volume."""
     mapped_in_creation: dict[str, tuple[cri.ContainerConfig, tuple[int, int]]] = field(default_factory=dict)
-    """The config and that mapping of each container that is not in ``containers`` yet."""
+    """The config and user ID mapping of each container that is still being created, by container ID."""
     apparmor: AppArmor = field(default_factory=AppArmor)
     cdi_directories: Sequence[Path] = ()
     """The directories with CDI device specs."""
     host_network: HostNetwork | None = None
-    """The network of hostNetwork pods, if it is not the host's."""
+    """The network namespace for hostNetwork pods, or None if they use the host's real network."""
     unreadable: list[Path] = field(default_factory=list)
-    """The damaged records that recovery has kept, with the files of their containers."""
+    """The paths of damaged records that were kept at startup to protect their containers' files."""
 
     volume_filling: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while volumes get an image's files, because two pods may share a new volume."""
+    """A lock held while populating volumes from an image, because two pods may share a new volume."""
     removals: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REMOVALS_MAX))
     """Limits how many directories are removed at the same time."""
     tasks: asyncio.TaskGroup | None = None
-    """The parent of background tasks; set while the daemon runs."""
+    """The task group for background work, or None if the runtime is not serving."""
 
     def __post_init__(self) -> None:
         self.cgroup_parent = f"/knarr-{hashlib.sha256(os.fsencode(self.root)).hexdigest()[:8]}"
@@ -167,8 +170,10 @@ class RuntimeState:
         self.ancestors = CgroupParents(self.state, self.cgroups)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Future[None] | None":
-        """Run ``work`` in the background; returns None, without running it, if the daemon does not run. Errors are
-        logged: a failure in one pod must not stop the daemon."""
+        """Run ``work`` in the background, and log any error.
+
+        If the runtime is not serving, return None without running ``work``.
+        """
         if self.tasks is None or (task := start_task(self.tasks, _log_errors(work))).cancelled():
             work.close()
             return None
@@ -176,8 +181,11 @@ class RuntimeState:
         return task
 
     async def erase(self, *records: Record) -> None:
-        """Remove records, and then, in the background, their directories. If the daemon crashes before, its next start
-        removes them. Waits while too many removals are in progress. Raises OSError."""
+        """Delete sandbox or container records, and remove their directories in the background.
+
+        This waits if too many removals are in progress. Recovery removes any directories that a crash leaves. Raises
+        OSError.
+        """
         await self.records.delete(*records)
         for record in records:
             is_sandbox = isinstance(record, SandboxRecord)

@@ -20,7 +20,7 @@ class Stats:
         self._layers = layers
 
     async def container(self, container: Container) -> cri.ContainerStats:
-        """The container's current usage. If its writable layer takes long to measure, that part is the last result."""
+        """Return a container's resource usage. The writable layer's size may be stale if it is slow to measure."""
         await self._layers.measure(container)
         return self._container(container)
 
@@ -41,8 +41,7 @@ class Stats:
         return stats
 
     async def sandbox(self, sandbox: Sandbox) -> cri.PodSandboxStats:
-        """The pod's current usage: the sum over its running containers, and its network. CPU time is the sum over all
-        its containers, including exited ones."""
+        """Return a pod's resource usage, summed over its running containers. CPU time includes exited containers."""
         record = sandbox.record
         config = sandbox.record.message
         stats = cri.PodSandboxStats()
@@ -68,8 +67,10 @@ class Stats:
 def fill_usage(
     stats: cri.ContainerStats | cri.LinuxPodSandboxStats, usage: Usage, before: tuple[int, int]
 ) -> tuple[int, int]:
-    """Copy ``usage`` to ``stats``, with the CPU rate since the sample ``before``; returns the new sample. Pure, but
-    reads the clock."""
+    """Copy ``usage`` into ``stats``, and return a new (timestamp, CPU time) sample.
+
+    The CPU usage rate is computed relative to the previous sample, ``before``.
+    """
     now = time.time_ns()
     stats.cpu.timestamp = stats.memory.timestamp = now
     stats.cpu.usage_core_nano_seconds.value = usage.cpu_ns

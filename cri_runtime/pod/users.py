@@ -13,7 +13,7 @@ from knarr.linux.privileges import PRIVILEGES
 
 FILE_BYTES_MAX = 4 << 20
 STEPS_MAX = 400
-"""The maximum number of names and links to follow to find a file: links may form a loop."""
+"""The maximum number of steps in resolving a path, which guards against symlink loops."""
 ID_MAX = 0xFFFFFFFF - 1
 
 
@@ -29,8 +29,11 @@ class User:
 
 @dataclass(frozen=True)
 class UserRequest:
-    """The requested user: ``user`` and ``group`` are names or numbers, empty for none; ``groups`` are supplemental;
-    ``merge`` adds the user's groups from the image's /etc/group."""
+    """The user and groups that a process should run as.
+
+    ``user`` and ``group`` are names or IDs, and may be empty. ``groups`` lists supplemental GIDs. If ``merge`` is true,
+    the user's groups from /etc/group are added.
+    """
 
     user: str = ""
     group: str = ""
@@ -39,8 +42,10 @@ class UserRequest:
 
 
 def resolve(requested: UserRequest, passwd: str, group: str) -> User:
-    """Resolve the user with the text of /etc/passwd and /etc/group. Pure. Raises InvalidConfig for an unknown name or a
-    number out of range."""
+    """Resolve a user and groups to IDs, given the contents of /etc/passwd and /etc/group.
+
+    Raises InvalidConfig for an unknown name or an ID that is out of range.
+    """
     name = requested.user or "0"
     row = _find(passwd, name, 7, ids=(2, 3))
     if row is None and not _is_id(name):
@@ -58,9 +63,11 @@ def resolve(requested: UserRequest, passwd: str, group: str) -> User:
 
 
 def _find(table: str, key: str, columns: int, ids: tuple[int, ...] = (2,)) -> list[str] | None:
-    """The row with this name or number. Digits are always a number: otherwise an image could name its root user "1000"
-    and run as root where user 1000 was requested (CVE-2016-3697). Ignores rows without numbers in the columns
-    ``ids``."""
+    """Find a passwd or group entry by name or ID, skipping entries with invalid IDs in the columns ``ids``.
+
+    A numeric key is always treated as an ID. Otherwise, an image could name its root user "1000" and run as root when
+    user 1000 was requested (CVE-2016-3697).
+    """
     split = (line.split(":") for line in table.splitlines())
     rows = [row for row in split if len(row) >= columns and all(_is_id(row[column]) for column in ids)]
     column = 2 if _is_number(key) else 0
@@ -93,7 +100,7 @@ def read_tables(lower: Sequence[Path]) -> tuple[str, str]:
 
 
 def read_from_layers(lower: Sequence[Path], path: str) -> str:
-    """The text of file ``path`` in an image, given its layers topmost first; empty if there is none."""
+    """Read a text file from an image's layers (topmost first), or return "" if there is no such file."""
     fd = open_in_layers(lower, path)
     if fd < 0:
         return ""
@@ -113,8 +120,10 @@ def exists_in_layers(lower: Sequence[Path], path: str) -> bool:
 
 
 def open_in_layers(lower: Sequence[Path], path: str) -> int:
-    """A descriptor (O_PATH) of ``path`` as an overlay of the layers would show it, or -1. Links may lead from one layer
-    to another, but never out of the image."""
+    """Open a path in the merged view of image layers, and return an O_PATH descriptor, or -1 if it is missing.
+
+    Symlinks are followed across layers, but cannot escape the image.
+    """
     fd = open_entry(lower, path)
     if fd >= 0 and not stat.S_ISLNK(os.fstat(fd).st_mode):
         return fd
@@ -137,7 +146,7 @@ def open_in_layers(lower: Sequence[Path], path: str) -> int:
 
 
 def _link(lower: Sequence[Path], path: str) -> str:
-    """The target of the link ``path``; empty if it is not a link."""
+    """Return a symlink's target, or an empty string if ``path`` is not a symlink."""
     fd = open_entry(lower, path)
     if fd < 0:
         return ""
@@ -146,7 +155,7 @@ def _link(lower: Sequence[Path], path: str) -> str:
 
 
 def open_entry(lower: Sequence[Path], path: str) -> int:
-    """A descriptor of the topmost entry at ``path``, or -1. The entry may be a link, but no directory above it."""
+    """Open ``path`` in the topmost layer that has it, without following any symlinks. Return -1 if it is missing."""
     for layer in lower:
         with Held(os.open(layer, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
             try:
