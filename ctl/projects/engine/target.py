@@ -77,7 +77,7 @@ class Containers:
         """Create the services' containers, copy the synced files into them, and start them."""
 
         def recreates(name: str) -> bool | None:
-            """Return True to force recreation if a service's containers may hold obsolete synced files, or else None."""
+            """Return True if a service's containers may hold obsolete synced files, and None otherwise."""
             synced = {path for container in self._containers(name) for path in self._present.get(container.id, ())}
             return True if name in self._stale or synced - {*overlays[name].entries} else None
 
