@@ -33,11 +33,13 @@ def config(
     session: Session,
     names: Sequence[str],
     output: Path | None,
-    form: str | None = cli.option("--format", type=cli.choice("yaml", "json"), help="The format [yaml]."),
+    form: str | None = cli.option("--format", type=cli.choice("yaml", "json"), help="Output format [yaml]."),
     quiet: bool = cli.option("-q", "--quiet", help="Only validate the files."),
     no_interpolate: bool = cli.option("--no-interpolate", help="Merge the files, but leave their variables in place."),
     no_env_resolution: bool = cli.option("--no-env-resolution", help="Do not read the env files of the services."),
-    no_consistency: bool = cli.option("--no-consistency", help="Accept a project that is incomplete."),
+    no_consistency: bool = cli.option(
+        "--no-consistency", help="Skip consistency checks, such as for undefined volumes."
+    ),
     **lists: bool,
 ) -> None:
     """Print the project as one file, with variables interpolated and short syntax expanded."""

@@ -20,7 +20,7 @@ from knarr.ctl.projects.progress import report_progress
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 PREPARATION = cli.options(
     cli.option("--build", is_flag=True, help="Build all images, not only those that are missing."),
-    cli.option("--no-build", is_flag=True, help="Build no image, even if it is missing."),
+    cli.option("--no-build", is_flag=True, help="Do not build images, even if they are missing."),
     cli.option("--pull", type=cli.choice("always", "missing", "never", "build"), help="When to pull images."),
     cli.option("--quiet-pull", is_flag=True, help="Pull without progress output."),
     cli.option("--quiet-build", is_flag=True, help="Build without progress output."),

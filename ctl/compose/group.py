@@ -26,11 +26,18 @@ PROGRESS = cli.option(
 FLAGS = (
     cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="Compose file (- for stdin); repeatable."),
     cli.option("-p", "--project-name", default="", metavar="NAME", help="Project name [the directory's name]."),
-    cli.option("--project-directory", default="", metavar="DIR", help="Base of relative paths [the first file's]."),
+    cli.option(
+        "--project-directory",
+        default="",
+        metavar="DIR",
+        help="Directory for resolving relative paths [the first Compose file's directory].",
+    ),
     cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Environment file [.env]; repeatable."),
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
     cli.option("--all-resources", is_flag=True, help="With config, include the resources that no service uses."),
-    cli.option("--ansi", type=cli.choice("auto", "never", "always"), help="With never, print no colors [auto]."),
+    cli.option(
+        "--ansi", type=cli.choice("auto", "never", "always"), help="Set to never to disable colored output [auto]."
+    ),
     PROGRESS,
     cli.Ignored("--parallel"),
 )

@@ -10,7 +10,7 @@ from knarr.ctl.projects.compose.build import build as build_images
 from knarr.ctl.projects.engine.images import find
 from knarr.ctl.projects.progress import report_progress
 
-INCLUDE_DEPS = cli.option("--include-deps", is_flag=True, help="Include the services that the named ones depend on.")
+INCLUDE_DEPS = cli.option("--include-deps", is_flag=True, help="Include the services' dependencies.")
 QUIET = cli.option("-q", "--quiet", is_flag=True, help="Print no progress.")
 
 
@@ -30,7 +30,7 @@ def build(
     force_rm: bool,
     parallel: bool | None,
     arguments: Sequence[str] = cli.option(
-        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG; repeatable."
+        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Set a build argument (ARG); repeatable."
     ),
     agents: Sequence[str] = cli.option(
         "--ssh", multiple=True, metavar="default|ID=PATH", help="SSH agent for RUN --mount=type=ssh; repeatable."

@@ -21,7 +21,9 @@ COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service"
 LISTING = cli.options(
     cli.option("-a", "--all", "every", is_flag=True, help="Include stopped containers or projects."),
     cli.option("-q", "--quiet", is_flag=True, help="Show only IDs, or the names of projects."),
-    cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+    cli.option(
+        "--format", "form", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
 )
 
 
@@ -35,7 +37,7 @@ def ps(
     quiet: bool,
     form: str,
     states: Sequence[str] = cli.option(
-        "--status", multiple=True, metavar="STATE", help="Only containers in this state; repeatable."
+        "--status", multiple=True, metavar="STATE", help="Show only containers in this state; repeatable."
     ),
     services: bool = cli.option("--services", help="Show only the names of the services."),
     filters: Sequence[str] = cli.option("--filter", multiple=True, metavar="status=STATE", help="Same as --status."),
@@ -127,12 +129,19 @@ def logs(
     session: Session,
     names: Sequence[str],
     since: str = cli.option(
-        "--since", default="", metavar="TIME", help="Logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
+        "--since",
+        default="",
+        metavar="TIME",
+        help="Show logs since a timestamp (2026-01-31T12:00:00Z) or a relative time (42m).",
     ),
-    until: str = cli.option("--until", default="", metavar="TIME", help="Logs before a time or duration."),
+    until: str = cli.option(
+        "--until", default="", metavar="TIME", help="Show logs before a timestamp or a relative time."
+    ),
     no_color: bool = cli.option("--no-color", help="Disable colored output."),
     no_log_prefix: bool = cli.option("--no-log-prefix", help="Do not prefix lines with the container name."),
-    index: int = cli.option("--index", type=cli.at_least(0), default=0, metavar="N", help="Only this replica [all]."),
+    index: int = cli.option(
+        "--index", type=cli.at_least(0), default=0, metavar="N", help="Show the logs of only this replica [all]."
+    ),
     **query: object,
 ) -> None:
     """Print the logs of the services' containers."""
@@ -174,7 +183,7 @@ def port(
 def version(
     session: Session,
     short: bool = cli.option("--short", help="Print only the version number."),
-    form: str | None = cli.option("-f", "--format", type=cli.choice("pretty", "json"), help="The format [pretty]."),
+    form: str | None = cli.option("-f", "--format", type=cli.choice("pretty", "json"), help="Output format [pretty]."),
 ) -> None:
     """Print the version of knarr.
 

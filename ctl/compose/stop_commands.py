@@ -27,12 +27,14 @@ def down(
     session: Session,
     names: Sequence[str],
     timeout: int | None,
-    volumes: bool = cli.option("-v", "--volumes", help="Also remove the project's volumes and anonymous ones."),
+    volumes: bool = cli.option("-v", "--volumes", help="Also remove the project's named and anonymous volumes."),
     remove_orphans: bool = cli.option(
         "--remove-orphans", envvar="COMPOSE_REMOVE_ORPHANS", help="Also remove orphan and one-off containers."
     ),
     rmi: str | None = cli.option(
-        "--rmi", type=cli.choice("local", "all"), help="Also remove images: those without a custom name, or all."
+        "--rmi",
+        type=cli.choice("local", "all"),
+        help="Also remove the services' images. With local, images that have a custom name are kept.",
     ),
 ) -> None:
     """Stop and remove the services' containers and networks. Volumes are kept unless --volumes is set.
@@ -112,7 +114,7 @@ def rm(
     names: Sequence[str],
     force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
     stops: bool = cli.option("-s", "--stop", help="Stop running containers first."),
-    volumes: bool = cli.option("-v", "--volumes", help="Also remove their anonymous volumes."),
+    volumes: bool = cli.option("-v", "--volumes", help="Also remove the containers' anonymous volumes."),
 ) -> None:
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)

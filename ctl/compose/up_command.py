@@ -35,10 +35,16 @@ def up(
     aborts_on_exit: bool = cli.option("--abort-on-container-exit", help="Stop the services when one exits."),
     aborts_on_failure: bool = cli.option("--abort-on-container-failure", help="Stop the services when one fails."),
     exit_code_from: str | None = cli.option(
-        "--exit-code-from", metavar="SERVICE", help="Stop the services when one exits, and return this one's exit code."
+        "--exit-code-from",
+        metavar="SERVICE",
+        help="Stop the services when a container exits, and exit with the exit code of SERVICE.",
     ),
-    attach: Sequence[str] = cli.option("--attach", multiple=True, metavar="SERVICE", help="Print only these logs."),
-    no_attach: Sequence[str] = cli.option("--no-attach", multiple=True, metavar="SERVICE", help="Omit these logs."),
+    attach: Sequence[str] = cli.option(
+        "--attach", multiple=True, metavar="SERVICE", help="Show the logs of only this service; repeatable."
+    ),
+    no_attach: Sequence[str] = cli.option(
+        "--no-attach", multiple=True, metavar="SERVICE", help="Hide the logs of this service; repeatable."
+    ),
     attach_dependencies: bool = cli.option("--attach-dependencies", help="Also print the logs of dependencies."),
     watch: bool = cli.option("-w", "--watch", help="Sync files or rebuild images when their sources change."),
     no_color: bool = cli.option("--no-color", help="Disable colored output."),

@@ -90,7 +90,7 @@ def rm(
 def prune(
     client: Client,
     filters: tuple[str, ...] = cli.option(
-        "--filter", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable."
+        "--filter", multiple=True, metavar="KEY=VALUE", help="Filter by until or label; repeatable."
     ),
     force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
 ) -> None:

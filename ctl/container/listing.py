@@ -36,9 +36,11 @@ FILTERS = (
 def ps(
     client: Client,
     filters: tuple[str, ...] = cli.option(
-        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable."
+        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"Filter by {', '.join(FILTERS)}; repeatable."
     ),
-    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+    form: str = cli.option(
+        "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
     sizes: bool = cli.option("-s", "--size", help="Show file sizes."),
     **options: Any,
 ) -> None:
@@ -76,7 +78,9 @@ def port(
 def inspect(
     client: Client,
     names: tuple[str, ...],
-    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+    form: str = cli.option(
+        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+    ),
     sizes: bool = cli.option("-s", "--size", help="Include file sizes."),
 ) -> None:
     """Display details of containers as docker's JSON. The Knarr field identifies the pod and the CRI container."""

@@ -18,8 +18,13 @@ if TYPE_CHECKING:
 FILTERS = ("container", "event", "image", "label", "network", "type", "volume")
 
 period = cli.options(
-    cli.option("--since", default="", metavar="TIME", help="Since a time (2026-01-31T12:00:00Z) or duration (42m)."),
-    cli.option("--until", default="", metavar="TIME", help="Until a time or duration."),
+    cli.option(
+        "--since",
+        default="",
+        metavar="TIME",
+        help="Show entries since a timestamp (2026-01-31T12:00:00Z) or a relative time (42m).",
+    ),
+    cli.option("--until", default="", metavar="TIME", help="Show entries before a timestamp or a relative time."),
 )
 
 
@@ -52,9 +57,11 @@ def events(
     since: str,
     until: str,
     filters: tuple[str, ...] = cli.option(
-        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable."
+        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"Filter by {', '.join(FILTERS)}; repeatable."
     ),
-    form: str = cli.option("--format", default="", metavar="json|TEMPLATE", help="json, or a Go template."),
+    form: str = cli.option(
+        "--format", default="", metavar="json|TEMPLATE", help="Output format: json, or a Go template."
+    ),
 ) -> None:
     """Stream container events until Ctrl-C. Use --filter type=... for images, networks and volumes.
 

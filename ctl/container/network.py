@@ -17,7 +17,7 @@ from knarr.ctl.lib.printing.docker_structs import decode_time
 COLUMNS = {"ID": "NETWORK ID", "Name": "NAME", "Driver": "DRIVER", "Scope": "SCOPE"}
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 PRUNE_FILTERS = ("label", "label!", "until")
-FILTER_HELP, PRUNE_FILTER_HELP = (f"{', '.join(names)}; repeatable." for names in (FILTERS, PRUNE_FILTERS))
+FILTER_HELP, PRUNE_FILTER_HELP = (f"Filter by {', '.join(names)}; repeatable." for names in (FILTERS, PRUNE_FILTERS))
 Texts = tuple[str, ...]
 
 network = cli.Group(
@@ -95,7 +95,9 @@ def ls(
     quiet: bool = cli.option("-q", "--quiet", help="Show only IDs."),
     no_trunc: bool = cli.option("--no-trunc", help="Do not truncate IDs."),
     filters: Texts = cli.option("-f", "--filter", multiple=True, metavar="KEY=VALUE", help=FILTER_HELP),
-    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+    form: str = cli.option(
+        "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
 ) -> None:
     """List networks."""
     records = [
@@ -119,7 +121,9 @@ def ls(
 def inspect(
     client: Client,
     names: Texts = cli.argument(nargs=-1, required=True, metavar="NETWORK..."),
-    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+    form: str = cli.option(
+        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+    ),
 ) -> None:
     """Display details of networks and their running containers, as docker's JSON."""
     show_documents(names, lambda name: client.get(f"/networks/{name}"), form, "Network")
@@ -128,7 +132,14 @@ def inspect(
 @engine_command("connect")
 @cli.option("--ip", default="", metavar="IP", help="IPv4 address; the network needs a --subnet.")
 @cli.option("--ip6", default="", metavar="IP", help="IPv6 address.")
-@cli.option("--gw-priority", "priority", type=int, default=0, metavar="N", help="The highest sets the default route.")
+@cli.option(
+    "--gw-priority",
+    "priority",
+    type=int,
+    default=0,
+    metavar="N",
+    help="Gateway priority. The network with the highest priority provides the default route.",
+)
 def connect(
     client: Client,
     name: str = cli.argument(metavar="NETWORK"),

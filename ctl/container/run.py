@@ -122,7 +122,10 @@ def exec_(
     name: str = cli.argument(metavar="CONTAINER"),
     **options: Any,
 ) -> None:
-    """Run a command in a running container, and exit with its exit code; 126 and 127 as for run."""
+    """Run a command in a running container, and exit with its exit code.
+
+    The exit code is 126 if the command cannot be invoked, and 127 if it is not found.
+    """
     if options["workdir"] and not options["workdir"].startswith("/"):
         fail(f"the working directory '{options['workdir']}' is invalid, it needs to be an absolute path")
     flags.parse_detach_keys(keys)

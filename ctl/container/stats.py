@@ -39,7 +39,7 @@ def stats(
     every: bool = cli.option("-a", "--all", help="Show all containers, not only running ones."),
     no_stream: bool = cli.option("--no-stream", help="Print once, and exit."),
     no_trunc: bool = cli.option("--no-trunc", help="Do not truncate IDs."),
-    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."),
 ) -> None:
     """Display a live stream of container resource usage."""
     form = form or preference("statsFormat")

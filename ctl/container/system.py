@@ -35,14 +35,18 @@ system = cli.Group(
     "Show and reclaim the disk space used by containers, images and volumes, and show engine information.",
     {name: f"knarr.ctl.container.system:{name}" for name in ("df", "info", "prune", "version")},
 )
-with_template = cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
+with_template = cli.option(
+    "-f", "--format", "form", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+)
 
 
 @engine_command("df", is_listing=True)
 def df(
     client: Client,
     verbose: bool = cli.option("-v", "--verbose", help="Show each image, container, volume and cached step."),
-    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+    form: str = cli.option(
+        "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
 ) -> None:
     """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
     usage = client.disk_usage()
@@ -116,7 +120,7 @@ def prune(
     every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
     with_volumes: bool = cli.option("--volumes", help="Also remove unused anonymous volumes."),
     filters: tuple[str, ...] = cli.option(
-        "--filter", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable."
+        "--filter", multiple=True, metavar="KEY=VALUE", help="Filter by until or label; repeatable."
     ),
     force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
 ) -> None:

@@ -32,7 +32,7 @@ def create(
     name: str = cli.argument(default="", metavar="[VOLUME]"),
     labels: tuple[str, ...] = cli.option("--label", multiple=True, metavar="NAME[=VALUE]", help="Set a label."),
     driver: str = cli.option(
-        "-d", "--driver", default="local", metavar="local", help="Only 'local': a directory of this node."
+        "-d", "--driver", default="local", metavar="local", help="Volume driver. Only 'local' is supported."
     ),
     options: tuple[str, ...] = cli.option(
         "-o", "--opt", multiple=True, metavar="KEY=VALUE", help="Mount options: type, device and o."
@@ -53,9 +53,11 @@ def ls(
     client: Client,
     quiet: bool = cli.option("-q", "--quiet", help="Show only names."),
     filters: tuple[str, ...] = cli.option(
-        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable."
+        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"Filter by {', '.join(FILTERS)}; repeatable."
     ),
-    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+    form: str = cli.option(
+        "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
 ) -> None:
     """List volumes."""
     volumes = client.list_volumes(filters=parse_filters(filters, FILTERS))
@@ -81,7 +83,9 @@ def row_of(document: "Volume") -> dict[str, str]:
 def inspect(
     client: Client,
     names: tuple[str, ...],
-    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+    form: str = cli.option(
+        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+    ),
 ) -> None:
     """Display details of volumes, as docker's JSON."""
     show_documents(names, lambda name: client.get(f"/volumes/{name}"), form, "Volume")
@@ -101,7 +105,7 @@ def prune(
     client: Client,
     every: bool = cli.option("-a", "--all", help="Also remove named volumes."),
     filters: tuple[str, ...] = cli.option(
-        "--filter", multiple=True, metavar="KEY=VALUE", help="label, label!; repeatable."
+        "--filter", multiple=True, metavar="KEY=VALUE", help="Filter by label=KEY or label!=KEY; repeatable."
     ),
     force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
 ) -> None:

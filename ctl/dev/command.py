@@ -41,7 +41,7 @@ def dev(
         "--filename",
         multiple=True,
         metavar="FILE",
-        help="A manifest, a directory of them, a Helm chart, a Compose file, or a skaffold.yaml.",
+        help="Deploy this manifest, directory, Helm chart, Compose file or skaffold.yaml; repeatable.",
     ),
     kustomization: str = cli.option(
         "-k", "--kustomize", default="", metavar="DIRECTORY", help="Deploy a kustomization."
@@ -58,12 +58,14 @@ def dev(
         metavar="KEY=VALUE",
         help="Set a value of the Helm chart; repeatable.",
     ),
-    release: str = cli.option("--release", default="", metavar="NAME", help="The release name [the chart's name]."),
+    release: str = cli.option(
+        "--release", default="", metavar="NAME", help="Name of the Helm release [the chart's name]."
+    ),
     images: Sequence[str] = cli.option(
         "--image",
         multiple=True,
         metavar="NAME[=PATH]",
-        help="Build this image from a directory or a Dockerfile [.].",
+        help="Build the image NAME from PATH, which is a directory or a Dockerfile [the current directory].",
     ),
     profiles: Sequence[str] = cli.option(
         "--profile",
@@ -76,7 +78,7 @@ def dev(
         multiple=True,
         commas=True,
         metavar="NAME",
-        help="Run only this Skaffold module and those it requires; repeatable.",
+        help="Run only this Skaffold module and its dependencies; repeatable.",
     ),
     logs: Sequence[str] = cli.option(
         "--logs",
@@ -94,38 +96,38 @@ def dev(
     exec_service: str | None = cli.option(
         "--exec",
         metavar="SERVICE",
-        help="Run the command that follows -- in this service, and exit with its code.",
+        help="Run a command (given after --) in the service's container, and exit with the command's exit code.",
     ),
     local: str | None = cli.option(
         "--local",
         metavar="SERVICE",
-        help="Run the command that follows -- on this host, in this service's place.",
+        help="Run a command (given after --) on this host instead of the service's container.",
     ),
     host_ports: Sequence[int] = cli.option(
         "--host-port",
         multiple=True,
         type=tcp_port,
         metavar="PORT",
-        help="With --local, let the program reach this TCP port of localhost; repeatable.",
+        help="With --local, let the program connect to this TCP port on the host's localhost; repeatable.",
     ),
     reset: str | None = cli.option(
         "--reset",
         metavar="SERVICE",
-        help="Delete the data of this service after asking, start it again, and exit.",
+        help="Ask for confirmation, delete the service's data, restart the service, and exit.",
     ),
-    yes: bool = cli.option("-y", "--yes", help="With --reset: do not ask."),
+    yes: bool = cli.option("-y", "--yes", help="With --reset, do not ask for confirmation."),
     ask: bool = cli.option("--ask", help="Forget your answers for this directory, and ask the questions again."),
     verbose: bool = cli.option("--verbose", help="Show the output of all builds, and each object that is applied."),
     dry_run: bool = cli.option(
         "--dry-run", help="Print what would be built, deployed, watched and forwarded, and why."
     ),
-    output: str | None = cli.option("-o", "--output", type=cli.choice("json"), help="With --dry-run: the format."),
+    output: str | None = cli.option("-o", "--output", type=cli.choice("json"), help="Output format for --dry-run."),
     down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
-    volumes: bool = cli.option("--volumes", help="With --down: also delete their volumes, and the data in them."),
+    volumes: bool = cli.option("--volumes", help="With --down, also delete the project's volumes and their data."),
     take_over: str | None = cli.option(
         "--take-over",
         metavar="DIRECTORY",
-        help="First take over the objects and data that were deployed from there.",
+        help="Take ownership of the objects and data that 'ctl dev' deployed from DIRECTORY.",
     ),
 ) -> None:
     """Build the application in this directory, run it in the local cluster, and update it when you
@@ -136,11 +138,11 @@ def dev(
     rebuilds the image, unless a rule in compose.yaml or skaffold.yaml syncs the file. The
     application keeps running after Ctrl-C.
 
-    It starts the cluster if necessary. In a terminal, it asks for what the project leaves open, and
-    remembers that.
+    It starts the cluster if necessary. In a terminal, it asks for any missing settings, and
+    remembers your answers.
 
-    With SERVICE names, it runs only those and their dependencies. In a terminal, press ? to list
-    the keys.
+    If you name services, only those services and their dependencies run. In a terminal, press ? to
+    list the keyboard shortcuts.
 
     \b
         ctl dev

@@ -29,9 +29,11 @@ async def save(
         "--format",
         type=cli.choice("docker", "oci", "oci-dir"),
         default="docker",
-        help="docker also has a manifest.json; oci-dir is an OCI layout, a directory.",
+        help="Write a Docker archive (with a manifest.json), an OCI archive, or an OCI layout directory.",
     ),
-    referrers: bool = cli.option("--referrers", help="Include referrers, such as signatures; not in a docker archive."),
+    referrers: bool = cli.option(
+        "--referrers", help="Include referrers, such as signatures. This requires an OCI format."
+    ),
 ) -> None:
     """Write images to a tar archive that docker, podman and skopeo read, or to an OCI layout directory."""
     if form == "oci-dir" and (output is None or Path(output).exists()):

@@ -28,5 +28,5 @@ image = cli.Group(
 
 def filter_option(*names: str) -> cli.Parameter:
     """Return the image filter option, using the given flag names."""
-    help_text = "dangling, reference, label, before, since or until; repeatable."
+    help_text = "Filter by dangling, reference, label, before, since or until; repeatable."
     return cli.option(*names, "filters", multiple=True, metavar="KEY=VALUE", help=help_text)

@@ -36,7 +36,9 @@ _COLUMNS = {
 _HISTORY = {"ID": "IMAGE", "CreatedSince": "CREATED", "CreatedBy": "CREATED BY", "Size": "SIZE", "Comment": "COMMENT"}
 
 _no_trunc = cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs and commands.")
-_format = cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
+_format = cli.option(
+    "--format", "form", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+)
 
 
 def short(digest: str, full: bool = False) -> str:
@@ -126,7 +128,9 @@ def format_time(created_s: int) -> str:
 async def inspect(
     images: "ImagesStub",
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
-    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+    form: str = cli.option(
+        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+    ),
 ) -> None:
     """Display details of images as JSON: docker's fields, and the OCI manifest."""
     responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]

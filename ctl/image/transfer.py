@@ -20,10 +20,13 @@ if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _credentials = cli.option(
-    "--creds", default="", metavar="USER[:PASSWORD]", help="Log in to the registry; asks for a missing password."
+    "--creds",
+    default="",
+    metavar="USER[:PASSWORD]",
+    help="Registry credentials. If you omit the password, ctl prompts for it.",
 )
 _referrers = cli.option(
-    "--referrers", is_flag=True, help="Include its referrers, such as signatures and SBOMs, and theirs."
+    "--referrers", is_flag=True, help="Include the image's referrers, such as signatures and SBOMs, recursively."
 )
 _quiet = cli.option("-q", "--quiet", is_flag=True, help="Print only the name.")
 
@@ -126,8 +129,10 @@ async def referrers(
     images: ImagesStub,
     creds: str,
     name: str = cli.argument(metavar="IMAGE"),
-    artifact_type: str = cli.option("--artifact-type", default="", metavar="TYPE", help="Only this artifact type."),
-    remote: bool = cli.option("--remote", help="List those in the registry instead of the local ones."),
+    artifact_type: str = cli.option(
+        "--artifact-type", default="", metavar="TYPE", help="Show only artifacts of this type."
+    ),
+    remote: bool = cli.option("--remote", help="List the referrers in the registry instead of the local store."),
     form: str = cli.option("--format", type=cli.choice("table", "json"), default="table", help="Output format."),
 ) -> None:
     """List the referrers of an image or artifact: signatures, SBOMs, attestations."""

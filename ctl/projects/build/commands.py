@@ -52,7 +52,7 @@ _EPOCH_ARG = "SOURCE_DATE_EPOCH"
     "--network",
     type=cli.choice("default", "none", "host"),
     default="default",
-    help="Network mode of RUN [an isolated pod network]; host also allows RUN --network=host.",
+    help="Network for RUN instructions [an isolated pod network]. Choosing host also allows RUN --network=host.",
 )
 @cli.option(
     "--add-host",
@@ -60,7 +60,7 @@ _EPOCH_ARG = "SOURCE_DATE_EPOCH"
     multiple=True,
     commas=True,
     metavar="NAME=ADDRESS",
-    help="Add to /etc/hosts of RUN; repeatable.",
+    help="Add an entry to /etc/hosts for RUN instructions; repeatable.",
 )
 @cli.Implied("--load", is_flag=True, help="Accepted for compatibility; the image is always loaded.")
 @cli.Implied("--rm", "--force-rm", "rm", is_flag=True, help="Accepted for compatibility; no containers remain.")
@@ -78,10 +78,10 @@ async def build(
         "-t", "--tag", multiple=True, metavar="NAME[:TAG]", help="Name and tag of the image; repeatable."
     ),
     dockerfile: str | None = cli.option(
-        "-f", "--file", metavar="FILE", help="The Dockerfile [DIR/Dockerfile]; - is stdin."
+        "-f", "--file", metavar="FILE", help="Path of the Dockerfile, or - for stdin [DIR/Dockerfile]."
     ),
     build_args: tuple[str, ...] = cli.option(
-        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG."
+        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Set a build argument (ARG); repeatable."
     ),
     labels: tuple[str, ...] = cli.option(
         "--label", multiple=True, metavar="NAME[=VALUE]", help="A label for the image."
@@ -103,13 +103,13 @@ async def build(
         "--output",
         multiple=True,
         metavar="DIR|-|type=TYPE[,dest=PATH]",
-        help="Also write the result: local (a directory), tar, oci or docker (archives); - is stdout; repeatable.",
+        help="Also export to a directory (type=local), an archive (tar, oci, docker) or stdout (-); repeatable.",
     ),
     on_error: str = cli.option(
         "--on-error",
         type=cli.choice("fail", "shell"),
         default="fail",
-        help="When a RUN fails: exit, or open a shell in the failed step, with its environment and directory.",
+        help="Whether to exit when a RUN fails, or to open a shell with the failed step's environment and directory.",
     ),
     style: str | None = cli.option(
         "--progress",
