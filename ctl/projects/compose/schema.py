@@ -1,4 +1,4 @@
-"""The Compose file schema. ``Expander`` validates fields and expands short syntax to long syntax. Pure.
+"""The Compose file schema. ``Expander`` validates fields and expands short syntax to long syntax.
 
 A shape describes what a field may hold:
 
