@@ -8,7 +8,7 @@ The phases are:
 - ``STARTED``: The containers are monitored and receive synced files.
 - ``ABORTED``: The pull or the start failed.
 
-``schedule`` moves a service from any phase to ``PENDING``.
+``schedule`` moves a service from any phase to ``PENDING``. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Mapping, Sequence
