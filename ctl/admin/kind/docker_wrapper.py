@@ -141,7 +141,7 @@ def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
     if unsupported := [name for name, _ in request.options if name not in SUPPORTED]:
         raise CtlError(f"'docker exec' on a node of knarr does not support the option {unsupported[0]}.\n{REAL_KIND}")
     if not {*request.values("u", "user")} <= {"root", "0", "0:0", "root:root"}:
-        raise CtlError("'docker exec' on a node of knarr runs commands only as root.\n{REAL_KIND}")
+        raise CtlError(f"'docker exec' on a node of knarr runs commands only as root.\n{REAL_KIND}")
     if not request.argv:
         raise CtlError("'docker exec' requires at least 2 arguments: a node and a command")
     if request.argv[0] == "crictl":
