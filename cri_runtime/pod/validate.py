@@ -1,4 +1,4 @@
-"""Checks CRI requests before anything is created. Pure, except that it looks for host paths and for SELinux."""
+"""Validate CRI requests before anything is created."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ def _validate_selinux(options: cri.SELinuxOption, field: str) -> None:
 
 
 def validate_resources(resources: cri.LinuxContainerResources, field: str) -> None:
-    """Check what the kernel would refuse only at the container's start. Raises InvalidConfig."""
+    """Validate ``oom_score_adj`` early, as the kernel checks it only at container start. Raises InvalidConfig."""
     if abs(resources.oom_score_adj) > OOM_SCORE_MAX:
         raise InvalidConfig(f"{field}.oom_score_adj", f"must be from -{OOM_SCORE_MAX} to {OOM_SCORE_MAX}")
 

@@ -1,1 +1,1 @@
-"""``ctl kind``: kind's commands and configuration, translated to those of ``ctl up``. See README.md."""
+"""``ctl kind``, a replacement for the kind CLI that creates knarr clusters. See README.md."""

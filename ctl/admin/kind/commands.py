@@ -1,4 +1,7 @@
-"""The commands of ``ctl kind``. They have kind's flags, print results on stdout and all else on stderr."""
+"""The subcommands of ``ctl kind``, which accept the same flags as kind.
+
+Results go to stdout, and all other messages go to stderr.
+"""
 
 import functools
 import io
@@ -25,7 +28,7 @@ from knarr.installation.release import release
 from knarr.linux.architecture import architecture
 
 KIND_VERSION = "0.33.0"
-"""The release of kind whose commands these are. Scripts compare it with the oldest that they support."""
+"""The kind version that ``ctl kind`` emulates and reports. Scripts check it against their minimum version."""
 NAME_VARIABLE = "KIND_CLUSTER_NAME"
 
 QUIET = cli.option("-q", "--quiet", is_flag=True, help="Print nothing on stderr.")
@@ -42,7 +45,7 @@ def _begin(context: Context, **options: Any) -> None:
 
 
 def _command(name: str) -> Callable[[Callable[..., None]], cli.Command]:
-    """Declare a command that has the two common flags, and reports errors as kind does."""
+    """Declare a subcommand that accepts ``--quiet`` and ``--verbosity``, and reports errors in kind's format."""
 
     def declare(function: Callable[..., None]) -> cli.Command:
         @functools.wraps(function)
@@ -79,7 +82,7 @@ def _name(flag: str | None) -> str:
 
 
 def _requested_name(flag: str | None) -> str:
-    """As in kind, even an empty flag overrides the variable."""
+    """Return the cluster name from ``--name`` or $KIND_CLUSTER_NAME. As in kind, the flag wins even if empty."""
     return os.environ.get(NAME_VARIABLE, "") if flag is None else flag
 
 

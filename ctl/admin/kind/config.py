@@ -1,7 +1,7 @@
-"""Reads and validates kind's configuration file, version v1alpha4. Pure.
+"""Parse and validate kind's configuration file (v1alpha4).
 
-It accepts and rejects what kind does: unknown keys are errors, and any scalar may be the value of a string.
-The fields have the names of the keys, so that the classes are also the schema.
+As in kind, unknown keys are errors, and string fields accept any scalar. The dataclass fields are named after the YAML
+keys, so the classes also serve as the schema. This module is pure (it does no I/O).
 """
 
 import math
@@ -24,7 +24,7 @@ NAME = r"^[a-z0-9.-]+$"
 
 @dataclass
 class Mount:
-    """An item of ``extraMounts``."""
+    """A host path to mount into a node (``extraMounts`` in a kind config)."""
 
     containerPath: str = ""
     hostPath: str = ""
@@ -35,7 +35,7 @@ class Mount:
 
 @dataclass
 class PortMapping:
-    """An item of ``extraPortMappings``. A host port of 0 or -1 stands for any free one."""
+    """A node port to publish on the host (``extraPortMappings``). A host port of 0 or -1 selects a free port."""
 
     containerPort: int = 0
     hostPort: int = 0
@@ -55,7 +55,7 @@ class JsonPatch:
 
 @dataclass
 class Node:
-    """An item of ``nodes``."""
+    """A node in a kind config."""
 
     role: str = ""
     image: str = ""
@@ -68,7 +68,7 @@ class Node:
 
 @dataclass
 class Networking:
-    """The value of ``networking``."""
+    """The ``networking`` section of a kind config."""
 
     ipFamily: str = ""
     apiServerPort: int = 0
@@ -82,7 +82,7 @@ class Networking:
 
 @dataclass
 class Config:
-    """The whole file."""
+    """A kind cluster configuration."""
 
     kind: str = ""
     apiVersion: str = ""
@@ -98,7 +98,7 @@ class Config:
 
 
 def parse(text: str, warn: yaml_reader.Warn) -> Config:
-    """The first document of a file. Raises CtlError."""
+    """Parse the first YAML document in ``text`` as a kind config. Raises CtlError."""
     try:
         document = yaml_reader.compose_first(text, yaml_reader.GO_YAML_3, warn)
         members = document.value if document is not None and isinstance(document.value, dict) else {}
@@ -126,7 +126,7 @@ def complete(config: Config, name: str, image: str) -> None:
 
 
 def _decode(node: yaml_reader.Node | None, kind: Any, path: str) -> Any:
-    """The value of type ``kind`` at ``path``. Raises ValueError."""
+    """Convert a YAML node to the type ``kind``. ``path`` is used in error messages. Raises ValueError."""
     origin = get_origin(kind) or kind
     if node is None or node.value is None:
         return origin()
@@ -189,7 +189,7 @@ def _network_problems(networking: Networking) -> Iterator[str]:
 
 
 def _version_of(cidr: str) -> int:
-    """The IP version of a CIDR; 0 if it is invalid."""
+    """Return the IP version of a CIDR, or 0 if the CIDR is invalid."""
     try:
         return ip_network(cidr, strict=False).version if cidr.partition("/")[2].isdecimal() else 0
     except ValueError:
@@ -218,7 +218,7 @@ def _node_problems(node: Node) -> Iterator[str]:
 
 
 def listen_address(mapping: PortMapping) -> str:
-    """The host's address of a mapping, with 0.0.0.0 for all addresses; empty if it is invalid."""
+    """Return a port mapping's listen address (0.0.0.0 by default), or an empty string if it is invalid."""
     try:
         address = ip_address(mapping.listenAddress or "0.0.0.0")
     except ValueError:
@@ -227,5 +227,5 @@ def listen_address(mapping: PortMapping) -> str:
 
 
 def protocol_of(mapping: PortMapping) -> str:
-    """TCP, UDP or SCTP."""
+    """Return a port mapping's protocol in upper case. The default is TCP."""
     return mapping.protocol.upper() or "TCP"

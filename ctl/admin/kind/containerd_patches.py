@@ -17,9 +17,9 @@ TLS_FILES = {"ca_file": "ca", "cert_file": "cert", "key_file": "key"}
 
 
 class Registries:
-    """Collects the tables of the file, and warnings.
+    """Builds knarr's ``registries.toml`` from containerd settings, and collects warnings for ignored settings.
 
-    ``host_path`` returns where a path of the node is on the host. ``tables`` are those that the file already has.
+    ``host_path`` converts a node path to a host path. ``tables`` is the file's existing content.
     """
 
     def __init__(self, host_path: Callable[[str], str], tables: Mapping[str, dict[str, Any]] | None = None) -> None:
@@ -27,10 +27,10 @@ class Registries:
         self._tables = dict(tables or {})
         self.warnings: list[str] = []
         self.breaking: list[str] = []
-        """Those of the warnings that will probably break a script."""
+        """The subset of warnings that will probably break a script written for kind."""
 
     def read(self, key: str, text: str) -> None:
-        """Add the settings of a patch or a file, whose name in messages is ``key``. Raises CtlError."""
+        """Add the settings from a containerd config or patch. ``key`` identifies it in messages. Raises CtlError."""
         try:
             body = tomllib.loads(text)
             body.pop("version", None)
@@ -47,7 +47,7 @@ class Registries:
                 self.breaking.append(warning)
 
     def render(self) -> str:
-        """The text of the file; empty if it would have no settings."""
+        """Return the content of ``registries.toml``, which is empty if there are no settings."""
         lines = []
         for registry, table in self._tables.items():
             if table:
@@ -84,7 +84,7 @@ def _mirror_url(endpoint: str) -> str:
 
 
 def _from_host(address: str) -> str:
-    """The runtime pulls from the host's network, where a container's name for the host is not known."""
+    """Replace names such as ``host.docker.internal`` with 127.0.0.1, because images are pulled from the host."""
     name, colon, port = address.partition(":")
     return f"127.0.0.1{colon}{port}" if name in HOST_ALIASES else address
 
@@ -97,5 +97,5 @@ def _take_login(auth: dict[str, Any]) -> dict[str, Any]:
 
 
 def _toml(value: object) -> str:
-    """Strings, Booleans and lists are the same in JSON."""
+    """Format a string, boolean or list as TOML, which uses the same syntax as JSON for these types."""
     return json.dumps(value, ensure_ascii=False)

@@ -1,4 +1,4 @@
-"""The entries of a named cluster in kubectl's config, which have kind's names."""
+"""Manage the kubeconfig entries of ``ctl kind`` clusters, which are named ``kind-NAME`` as in kind."""
 
 import socket
 from collections.abc import Callable
@@ -17,18 +17,21 @@ CONNECT_S = 1.0
 
 
 def name_of(cluster_name: str) -> str:
-    """The name of a cluster's context, and of its other entries."""
+    """Return the kubeconfig context name for a cluster, such as ``kind-dev``."""
     return CONTEXT_PREFIX + cluster_name
 
 
 def server_of(cluster: LocalCluster, is_internal: bool) -> str:
-    """The URL of the API server. The internal one also works in containers."""
+    """Return the API server's URL. If ``is_internal`` is true, the URL also works from containers."""
     settings = cluster.settings
     return f"https://{settings.at(settings.ip_for_pods if is_internal else '127.0.0.1', 'rest')}"
 
 
 def check_replaceable(cluster_name: str, path: str | None, warn: Callable[[str], None]) -> None:
-    """Raise CtlError if the context's name belongs to a running cluster of kind itself; warn if to a stopped one."""
+    """Check whether the cluster's kubeconfig context would overwrite a context that knarr did not create.
+
+    Raise CtlError if the other cluster may be running, and warn if it is stopped.
+    """
     file = Path(cluster_kubeconfig.caller_file(path).path)
     name = name_of(cluster_name)
     try:
@@ -46,7 +49,7 @@ def check_replaceable(cluster_name: str, path: str | None, warn: Callable[[str],
 
 
 def foreign_server(config: Config, name: str) -> str:
-    """The server of an entry that knarr did not write, and that entries with this name would replace; else "". Pure."""
+    """Return the server URL of the kubeconfig cluster or context ``name``, or "" if knarr wrote it or it is absent."""
     clusters = entries(config, "clusters")
     of_context = str(entries(config, "contexts").get(name, {}).get("cluster"))
     foreign = (clusters[key] for key in (name, of_context) if key in clusters and not mark_of(clusters[key]))
@@ -55,7 +58,7 @@ def foreign_server(config: Config, name: str) -> str:
 
 
 def _may_be_running(server: str) -> bool:
-    """Only a server on this host is contacted."""
+    """Return whether an API server may be running. Local servers are probed, and remote ones are assumed to run."""
     try:
         url = urlsplit(server)
         if url.hostname in ("127.0.0.1", "0.0.0.0", "localhost", "::1"):

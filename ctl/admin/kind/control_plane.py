@@ -1,4 +1,4 @@
-"""Chooses the control plane of a new cluster, and downloads that of Kubernetes if it is needed."""
+"""Choose between knarr's control plane and upstream Kubernetes for a new cluster, downloading binaries if needed."""
 
 import os
 import re
@@ -19,7 +19,10 @@ Report = Callable[[str], None]
 
 
 def choose_control_plane(plan: Plan, info: Report, warn: Report) -> list[str]:
-    """Report the control plane, and return its flags. A download needs the host's network. Raises CtlError."""
+    """Choose the control plane, tell the user, and return the matching ``ctl up`` flags. Raises CtlError.
+
+    Call this in the host's network namespace, because it may download Kubernetes.
+    """
     chosen = os.environ.get(KUBERNETES_VARIABLE, "")
     reason = f"the image {plan.image}" if plan.image else plan.kubernetes_key
     if chosen:
@@ -62,7 +65,7 @@ def _substitution(plan: Plan, running: str) -> str:
 
 
 def _keep_known_gates(gates: dict[str, bool], binaries: Binaries, warn: Report) -> dict[str, bool]:
-    """The gates were written for another version. A server exits if it gets one that it has removed or locked."""
+    """Drop the feature gates that this Kubernetes version has removed or locked, which would stop it from starting."""
     usage = subprocess.run([binaries.directory / "kube-apiserver", "--help"], capture_output=True, check=False).stdout
     known = set(re.findall(r"(\w+)=true\|false", usage.decode(errors="replace")))
     for name in sorted(gates.keys() - known):

@@ -14,7 +14,7 @@ from knarr.ctl.lib.errors import CtlError
 
 
 def run(*words: str) -> str:
-    """The output of ``docker words...``. Without docker, ``ctl`` runs the command. Raises CtlError with its errors."""
+    """Run a docker command and return its output, using ``ctl`` if docker is not installed. Raises CtlError."""
     program = ["docker"] if shutil.which("docker") else [sys.executable, "-P", "-m", "knarr.ctl"]
     result = subprocess.run([*program, *words], stdin=DEVNULL, capture_output=True, text=True, check=False)
     if result.returncode:
@@ -23,7 +23,7 @@ def run(*words: str) -> str:
 
 
 def daemon_socket() -> str:
-    """The path of the socket of the daemon that ``run`` uses; empty if that is on another host, or unknown."""
+    """Return the socket path of the user's Docker daemon, or an empty string if the daemon is remote or unknown."""
     if not shutil.which("docker"):
         return str(Context().layout.engine_socket)
     try:
@@ -35,12 +35,15 @@ def daemon_socket() -> str:
 
 @contextmanager
 def creating_network(warn: Callable[[str], None]) -> Iterator[None]:
-    """Create the network ``kind`` while the block runs, unless it exists. As with kind, it outlives the clusters."""
+    """Create the Docker network ``kind``, if it is missing, in parallel with the ``with`` block.
+
+    As with kind, the network remains after clusters are deleted.
+    """
     if not shutil.which("docker"):
         yield
         return
-    # A shell, because a process that enters the namespaces of a rootless cluster cannot have threads. The last check
-    # is for two clusters that are created at once.
+    # Use a shell instead of a thread, because a process with threads cannot enter a rootless cluster's namespaces. The
+    # final check handles two clusters being created at once.
     exists = f"docker network inspect {NETWORK} 2>/dev/null"
     script = f"! docker version 2>/dev/null || {exists} || docker network create --driver bridge {NETWORK} || {exists}"
     with subprocess.Popen(["/bin/sh", "-c", script], stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE, text=True) as shell:

@@ -1,7 +1,8 @@
-"""``python -m knarr.ctl.admin.kind.docker_wrapper DOCKER ARG...``: the ``docker`` of ``ctl env --kind``.
+"""A wrapper for the docker CLI that makes knarr's nodes look like kind's node containers.
 
-Scripts treat kind's nodes as containers. This serves ``exec``, ``cp``, ``inspect``, ``port`` and ``ps`` for the nodes
-of named clusters, and leaves every other command line to the real program DOCKER.
+``ctl env --kind`` puts it on the PATH, and it runs as ``python -m knarr.ctl.admin.kind.docker_wrapper DOCKER
+ARG...``. The wrapper handles ``exec``, ``cp``, ``inspect``, ``port`` and ``ps`` for nodes, and passes commands for real
+containers to the program DOCKER.
 """
 
 import os
@@ -30,7 +31,7 @@ SUPPORTED = {"i", "interactive", "t", "tty", "privileged", "e", "env", "w", "wor
 
 @dataclass
 class Exec:
-    """The command line of ``docker exec``. ``options`` has names without dashes, and their values."""
+    """A parsed ``docker exec`` command line. ``options`` holds (name, value) pairs, without leading dashes."""
 
     options: list[tuple[str, str]] = field(default_factory=list)
     container: str = ""
@@ -42,7 +43,7 @@ class Exec:
 
 
 def parse_exec(words: Sequence[str]) -> Exec:
-    """Read the words after ``docker exec``. Pure."""
+    """Parse the arguments of ``docker exec``."""
     result = Exec()
     rest = list(words)
     while rest and rest[0].startswith("-") and rest[0] != "--":
@@ -96,9 +97,9 @@ def run(docker: str, words: Sequence[str]) -> int:
 
 
 def _network_flags(arguments: Sequence[str]) -> list[str]:
-    """Return the flags with which a new container in the network ``kind`` resolves the nodes. Raises CtlError.
+    """Return ``--add-host`` flags that let a container on the ``kind`` network resolve node names. Raises CtlError.
 
-    Only Docker's own daemon needs them, because knarr's engine knows the nodes.
+    knarr's own engine needs no flags, because it resolves the names itself.
     """
     words = [part for word in arguments for part in word.split("=", 1)]
     networks = [value for flag, value in pairwise(words) if flag in ("--net", "--network")]
@@ -115,8 +116,9 @@ def _network_flags(arguments: Sequence[str]) -> list[str]:
 
 
 def _report_unreachable(cluster: LocalCluster, command_line: str) -> None:
-    """Most containers in the network are registries, which need not reach a node. Others usually name the node."""
+    """Tell the user that a new container cannot reach the nodes of a rootless cluster."""
     text = f"without root, a container cannot reach the nodes of the cluster {cluster.settings.cluster_name}"
+    # Warn only if the command mentions a node. Most containers here are registries, which need not reach a node.
     named = [node for node in nodes(cluster.settings) if node.name in command_line or node.ip in command_line]
     if named:
         node_audit.report(cluster, named[0], [text])
@@ -167,7 +169,7 @@ def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
 
 
 def _copy(cluster: LocalCluster, node: Node, paths: Sequence[str], follows_links: bool) -> int:
-    """``cp -R`` has the rules of ``docker cp`` for existing destinations, and for sources that end with ``/.``."""
+    """Emulate ``docker cp`` between the host and a node, and return the exit code."""
     prefix = f"{node.name}:"
     is_upload = paths[1].startswith(prefix)
     local, remote = paths if is_upload else reversed(paths)
@@ -179,6 +181,7 @@ def _copy(cluster: LocalCluster, node: Node, paths: Sequence[str], follows_links
     if local == ".":
         suffix = "/."
     operands = [f"{{shared}}/{path.name}{suffix}", remote]
+    # cp -R treats existing destinations, and sources that end in "/.", just as docker cp does.
     flags = ["-R", "-H" if follows_links else "-P", "--preserve=mode,timestamps", "--"]
     argv = ["cp", *flags, *(operands if is_upload else reversed(operands))]
     with inside(cluster.layout, "docker cp"):

@@ -15,7 +15,7 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 def select_runtimes(cluster: LocalCluster, names: Sequence[str]) -> dict[str, str]:
-    """The endpoints of the runtimes of the nodes ``names``, or of all, by node. Raises CtlError."""
+    """Map each selected node to its runtime endpoint. An empty ``names`` selects all nodes. Raises CtlError."""
     endpoints = {node.name: node.files(cluster.layout).runtime_endpoint for node in nodes(cluster.settings)}
     if unknown := [name for name in names if name not in endpoints]:
         raise CtlError(f'unknown node: "{unknown[0]}"')

@@ -22,9 +22,9 @@ DOMAIN = "cluster.local"
 
 
 def kubeadm_objects(settings: Settings, ca: str, is_routed: bool) -> Iterator[Any]:
-    """Yield the objects.
+    """Yield the Kubernetes objects that kubeadm would create in a new cluster.
 
-    ``ca`` is the cluster's CA certificate in base64, and ``is_routed`` says whether other clusters reach its nodes.
+    ``ca`` is the cluster's CA certificate in base64. ``is_routed`` says whether other clusters can reach the nodes.
     """
     yield from _cluster_info(settings, ca, is_routed)
     cluster = {
@@ -53,7 +53,7 @@ def kubeadm_objects(settings: Settings, ca: str, is_routed: bool) -> Iterator[An
 
 
 def _cluster_info(settings: Settings, ca: str, is_routed: bool) -> Iterator[Any]:
-    """Yield the public ConfigMap from which agents in other clusters learn the API server's URL, and its role."""
+    """Yield the ``cluster-info`` ConfigMap, which publishes the API server's URL, and its RBAC objects."""
     server = f"{settings.node_name}:{API_PORT}" if is_routed else settings.at(settings.ip_for_pods, "rest")
     for obj in cluster_info.objects(settings, ca):
         if obj.metadata.namespace == INFO_NAMESPACE:

@@ -1,6 +1,7 @@
-"""Reads what the kubeadm patches of a kind configuration request. Pure.
+"""Extract the supported settings from the kubeadm patches in a kind config.
 
-Each reader takes the keys that it supports out of a patch. All that remain are reported.
+The ``take_*`` functions remove the keys that they handle, so that the caller can warn about the rest. This module is
+pure (it does no I/O).
 """
 
 from collections.abc import Callable, Sequence
@@ -18,7 +19,7 @@ from knarr.ctl.local.upstream.binaries import Version
 
 Document = dict[str, Any]
 Warn = Callable[[str, str], None]
-"""Reports a key of the configuration, and what is lost of its value."""
+"""A callback that reports a warning, given a config key and a message."""
 
 PROGRAMS = {
     "apiServer": "kube-apiserver",
@@ -27,18 +28,18 @@ PROGRAMS = {
 }
 KUBEADM = "kubeadm.k8s.io"
 KUBEADM_VERSIONS = (((1, 36), "v1beta4"), ((1, 23), "v1beta3"), ((0, 0), "v1beta2"))
-"""The first version of Kubernetes for which kind writes each version of kubeadm's configuration."""
+"""Pairs of (minimum Kubernetes version, the kubeadm config version that kind uses), newest first."""
 OTHER_API_VERSIONS = {
     "KubeletConfiguration": "kubelet.config.k8s.io/v1beta1",
     "KubeProxyConfiguration": "kubeproxy.config.k8s.io/v1alpha1",
 }
 KUBELET_FIELDS = {setting.flag or setting.field: setting.field for setting in TABLE if setting.field}
-"""The fields of a KubeletConfiguration that knarr's kubelet has, by flag."""
+"""Maps kubelet flags to the KubeletConfiguration fields that knarr supports."""
 
 
 @dataclass
 class Patch:
-    """A merge patch, and the key of the configuration that has it."""
+    """A kubeadm merge patch. ``key`` is its location in the kind config, for use in messages."""
 
     key: str
     kind: str
@@ -48,7 +49,7 @@ class Patch:
 
 @dataclass
 class NodeRequests:
-    """``taints`` is None unless a patch replaces the default ones. ``kubelet`` has fields of its configuration."""
+    """The node settings that kubeadm patches request. ``taints`` is None if the default taints apply."""
 
     labels: dict[str, str] = field(default_factory=dict)
     taints: list[str] | None = None
@@ -58,7 +59,7 @@ class NodeRequests:
 
 @dataclass
 class ProgramRequests:
-    """The flags of one program, and its volumes: the path on the node for each path in its container."""
+    """The extra flags and volumes for a control plane component. ``volumes`` maps container paths to node paths."""
 
     flags: list[tuple[str, str]] = field(default_factory=list)
     volumes: dict[PurePosixPath, PurePosixPath] = field(default_factory=dict)
@@ -66,14 +67,14 @@ class ProgramRequests:
 
 @dataclass
 class ClusterRequests:
-    """``programs`` is by the program's name. ``names`` are for the API server's certificate."""
+    """The control plane settings that kubeadm patches request. ``names`` lists extra API server certificate SANs."""
 
     programs: dict[str, ProgramRequests] = field(default_factory=dict)
     names: list[str] = field(default_factory=list)
 
 
 def read_patches(prefix: str, texts: Sequence[str], json_patches: Sequence[JsonPatch], warn: Warn) -> list[Patch]:
-    """The patches of the cluster or of one node, whose keys begin with ``prefix``. Raises CtlError."""
+    """Parse kubeadm merge patches and JSON patches. ``prefix`` locates them in the kind config. Raises CtlError."""
     patches = []
     for index, text in enumerate(texts):
         key = f"{prefix}kubeadmConfigPatches[{index}]"
@@ -91,9 +92,9 @@ def read_patches(prefix: str, texts: Sequence[str], json_patches: Sequence[JsonP
 
 
 def written_versions(kind: str, kubernetes: Version | None) -> list[str]:
-    """The apiVersion in which kind writes this kind for a version of Kubernetes. It skips a patch that names another.
+    """Return the apiVersions that a patch for a kubeadm config object may have. The kind tool ignores other patches.
 
-    Without a node image, the version depends on the release of kind for which the configuration was written.
+    If the Kubernetes version is unknown, both v1beta3 and v1beta4 of kubeadm's API are accepted.
     """
     if kind in OTHER_API_VERSIONS:
         return [OTHER_API_VERSIONS[kind]]
@@ -114,7 +115,7 @@ def _documents(key: str, text: str, expected: type, warn: Warn) -> list[Any]:
 
 
 def _as_merge_patch(key: str, operation: object) -> Document:
-    """A JSON patch's ``add`` or ``replace``. An index stands for a new item, since the patched lists begin empty."""
+    """Convert a JSON patch ``add`` or ``replace`` operation to an equivalent merge patch."""
     if not isinstance(operation, dict) or not str(operation.get("path")).startswith("/"):
         raise CtlError(f"{key}: each operation needs an op, and a path that begins with /")
     if operation.get("op") not in ("add", "replace"):
@@ -122,12 +123,13 @@ def _as_merge_patch(key: str, operation: object) -> Document:
     value = operation.get("value")
     first, *steps = (step.replace("~1", "/").replace("~0", "~") for step in operation["path"].split("/")[1:])
     for step in reversed(steps):
+        # Any list index means a new item, because the patched lists start out empty.
         value = [value] if step == "-" or step.isdecimal() else {step: value}
     return {first: value}
 
 
 def take_node_requests(patch: Patch, requests: NodeRequests) -> None:
-    """Move what an Init-, Join- or KubeletConfiguration requests into ``requests``. Raises CtlError."""
+    """Move the supported node and kubelet settings from a kubeadm patch into ``requests``. Raises CtlError."""
     if patch.kind == "KubeletConfiguration":
         requests.pods_max = _text(patch.body.pop("maxPods", requests.pods_max))
         for name in patch.body.keys() & KUBELET_FIELDS.values():
@@ -152,7 +154,7 @@ def take_node_requests(patch: Patch, requests: NodeRequests) -> None:
 
 
 def take_cluster_requests(patch: Patch, requests: ClusterRequests) -> None:
-    """Move what a ClusterConfiguration requests into ``requests``. Raises CtlError."""
+    """Move the supported settings from a ClusterConfiguration patch into ``requests``. Raises CtlError."""
     for key, program in PROGRAMS.items():
         section = _section(patch, patch.body, key)
         own = requests.programs.setdefault(program, ProgramRequests())
@@ -180,7 +182,7 @@ def _mappings(patch: Patch, key: str, items: object) -> list[Document]:
 
 
 def _take_flags(patch: Patch, section: Document, key: str) -> list[tuple[str, str]]:
-    """Flags are a mapping up to kubeadm's v1beta3, and a list since v1beta4."""
+    """Remove and return the extra flags under ``key``, which are a mapping in kubeadm v1beta3 and a list in v1beta4."""
     flags = section.pop(key, None) or {}
     if isinstance(flags, dict):
         return [(str(name), _text(value)) for name, value in flags.items() if value is not None]

@@ -50,12 +50,12 @@ from knarr.linux.privileges import NO_CONTAINERS
 from knarr.storage.files import make_directory, replace_file
 
 PREFERRED_OFFSET = 12_000
-"""Near this offset, no port of a cluster is one that users' own servers commonly have."""
+"""The preferred amount to add to a new cluster's port numbers, chosen to avoid commonly used ports."""
 
 
 @dataclass(frozen=True)
 class Output:
-    """Where progress goes: ``info`` has kind's lines, and ``detail`` those of ``ctl up``."""
+    """Callbacks for progress messages. ``info`` prints kind-style messages, and ``detail`` prints verbose output."""
 
     info: Callable[[str], None]
     detail: Callable[[str], None]
@@ -122,7 +122,7 @@ def _create_mount_sources(plan: Plan) -> None:
 
 
 def _describe_network(cluster: LocalCluster, output: Output) -> None:
-    """Mention the limits of the nodes' network. They become warnings only when a script runs into one."""
+    """Tell the user about any limits on connectivity between the nodes, the host and containers."""
     if os.geteuid() != 0:
         output.info(
             " • Without root, the host, containers and other clusters cannot reach the addresses of nodes and load "
@@ -133,7 +133,7 @@ def _describe_network(cluster: LocalCluster, output: Output) -> None:
 
 
 def differences_of(cluster: LocalCluster) -> list[str]:
-    """Return everything that the cluster's nodes have ignored and that has probably broken the script."""
+    """Return the recorded incompatibilities with real kind that the cluster's nodes have run into."""
     directories = (node.files(cluster.layout).kubelet for node in nodes(cluster.settings))
     return [text for directory in directories for text in differences.read(directory)]
 
@@ -168,7 +168,7 @@ def _free_port() -> int:
 
 
 def _place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Settings:
-    """The first settings, with ports and ranges that no other cluster has, even if it is stopped."""
+    """Return a new cluster's initial settings, with ports and IP ranges that no running or stopped cluster uses."""
     others = [cluster.settings for cluster in named_clusters.find_all()]
     used_offsets = {0, *reservations.offsets(), *(other.port_offset for other in others)}
     offsets = sorted(set(PORT_OFFSETS) - used_offsets, key=lambda offset: abs(offset - PREFERRED_OFFSET))
@@ -200,7 +200,7 @@ def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
 
 
 def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Output) -> None:
-    """Run a command of ctl in this process, which saves the start of another. Raises CtlError."""
+    """Run a ctl command in the current process, to avoid the cost of starting Python again. Raises CtlError."""
     for variable in RUNTIME_CHOICES:  # 'ctl env' may have set them for another cluster
         os.environ.pop(variable, None)
     group = cli.Group("", {command.name: command})
@@ -218,7 +218,7 @@ def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Out
 
 
 def delete(name: str, kubeconfig: str | None) -> LocalCluster | None:
-    """Remove the cluster with this name, and its contexts. Returns it if it existed. Raises CtlError, OSError."""
+    """Delete a cluster and its kubeconfig entries, and return the cluster if it existed. Raises CtlError, OSError."""
     cluster = named_clusters.find(name)
     if cluster is not None:
         # In another process, since one that has entered the namespaces of a rootless cluster cannot enter another's.

@@ -10,7 +10,7 @@ from knarr.ctl.local.state.nodes import nodes, own_files
 
 
 def export_logs(cluster: LocalCluster, destination: Path) -> None:
-    """Write a directory for each node. The first one also has the logs of the control plane. Raises OSError."""
+    """Copy the logs into one directory per node, with the control plane's under the first node. Raises OSError."""
     layout = cluster.layout
     settings = cluster.settings
     remaining = set(layout.logs.glob("*.log"))
@@ -27,7 +27,7 @@ def export_logs(cluster: LocalCluster, destination: Path) -> None:
 
 
 def _copy_logs(source: Path, destination: Path, pods: Path) -> None:
-    """Copy the files in ``source``, and those to which it links within ``pods``. A pod may have added other links."""
+    """Copy log files, skipping any symlink that leads outside ``pods``, since a pod could have created it."""
     top = pods.resolve()
     for path in source.rglob("*"):
         target = destination / path.relative_to(source)

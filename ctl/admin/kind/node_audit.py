@@ -1,4 +1,4 @@
-"""Watches one ``docker exec`` or ``docker cp``, and reports what it did in vain because the node is not a real one."""
+"""Warn when a ``docker exec`` or ``docker cp`` on a node does not have the effect that it has with real kind."""
 
 import os
 import re
@@ -20,11 +20,11 @@ from knarr.ctl.local.state.nodes import Node, own_files
 KUBELET_CONFIG = KUBELET / "config.yaml"
 KUBEADM_DIRECTORY = PurePosixPath("/etc/kubernetes")
 KUBEADM_FILES = ("*.conf", "pki/*ca.*", "pki/sa.*", "pki/apiserver*")
-"""Patterns for the files in that directory that are only copies of the cluster's own."""
+"""Glob patterns for the files in a node's /etc/kubernetes that are only copies, so that edits have no effect."""
 
 
 def report(cluster: LocalCluster, node: Node, texts: Iterable[str]) -> None:
-    """Warn about differences that will probably break the script, and record them for ``ctl why``."""
+    """Warn about incompatibilities with real kind, and record them for ``ctl why``."""
     if found := list(texts):
         cli.echo(differences.warning(found), err=True)
         with suppress(OSError):  # the user has seen the warning
@@ -39,7 +39,10 @@ def refuse(cluster: LocalCluster, node: Node, text: str) -> NoReturn:
 
 
 class Audit:
-    """Create it before the command runs, and call :meth:`finish` afterwards. Both raise OSError."""
+    """Detects commands and file changes on a node that would work with real kind, but have no effect in knarr.
+
+    Create the object before running a command, and call :meth:`finish` afterwards. Both steps may raise OSError.
+    """
 
     def __init__(self, cluster: LocalCluster, node: Node) -> None:
         self._cluster = cluster
@@ -79,7 +82,7 @@ class Audit:
         return boundary.find_ignored_files(self._files, runs_static_pods=b"staticPodPath" in config)
 
     def _read(self, path: PurePosixPath) -> tuple[int, bytes]:
-        """Return the modification time and the content of a node's file. Both are empty if it does not exist."""
+        """Return the modification time and content of a file on the node, or ``(0, b"")`` if it does not exist."""
         file = self._files.locate(path).host_path
         return (file.stat().st_mtime_ns, file.read_bytes()) if file.is_file() else (0, b"")
 
@@ -100,7 +103,7 @@ class Audit:
 
 
 def explain_failure(argv: Sequence[str], code: int) -> Iterator[str]:
-    """Yield the differences from a real node that may have caused a command to fail. Pure."""
+    """Yield the differences from a real kind node that may explain why a command failed."""
     line = " ".join(argv)
     if code in (CANNOT_EXECUTE, NOT_FOUND):
         yield f"'{line}' needs a program that the node lacks: it has only those in the host's /usr/bin and /usr/sbin"
