@@ -17,7 +17,7 @@ MISSING = (
     *("apt", "apt-get", "dpkg", "iscsiadm", "service", "systemd"),
     *("containerd", "crictl", "ctr", "kubeadm", "kubelet", "runc"),
 )
-"""The programs that the wrappers refuse to run, because the host's copies cannot administer the node."""
+"""Programs that are reported as not found on a node, because the host's copies cannot administer the node."""
 _NETWORK = "affects only pods with hostNetwork, because the traffic of other pods does not pass through the node"
 _FILTERS = ("iptables", "iptables-legacy", "iptables-nft", "iptables-restore")
 LIMITED = {
@@ -26,7 +26,7 @@ LIMITED = {
     **dict.fromkeys(("pkill", "killall", "pgrep", "pidof", "nsenter"), "does not see the processes of the node"),
     **dict.fromkeys(("nohup", "setsid"), "starts a process that ends together with 'docker exec'"),
 }
-"""The programs that run, but with another effect than on a real node."""
+"""Maps programs that behave differently than on a real kind node to a description of the difference."""
 HARMLESS = {
     "sysctl": "changes network settings only for pods with hostNetwork",
     "ethtool": "affects only pods with hostNetwork",
@@ -38,7 +38,7 @@ _SAME_EFFECT = re.compile(
     r"|(iptables|ipvsadm).* (-[nv]*[LSCV]|--list|--version)"
     r"|mount$|mount --make-r?shared |sysctl(?!.* net[./]\S*=)"
 )
-"""Matches the command lines that only read, or that do the same as on a real node."""
+"""Matches commands that need no warning, because they are read-only or behave as on a real kind node."""
 WRAPPER = f"""\
 #!/bin/sh
 # Logs the command line for knarr, and runs the real program.
@@ -54,14 +54,14 @@ exit 127
 
 
 class Finding(NamedTuple):
-    """A difference from a real node, and whether it will probably break the script."""
+    """A difference from a real kind node, and whether it is likely to break the user's script."""
 
     text: str
     is_breaking: bool
 
 
 def classify(argv: Sequence[str]) -> Finding | None:
-    """Return how a command differs from the same one on a real node, or None if it does not. Pure."""
+    """Describe how a command behaves differently than on a real kind node, or return None if it behaves the same."""
     program = PurePosixPath(argv[0]).name
     line = " ".join([program, *argv[1:]])
     if _SAME_EFFECT.match(line):
@@ -77,7 +77,7 @@ def classify(argv: Sequence[str]) -> Finding | None:
 
 
 def install_wrappers(directory: Path) -> None:
-    """Write the wrappers into the host directory that is ``WRAPPERS`` on the node. Raises OSError."""
+    """Install the shell wrappers that log administrative commands run on a node. Raises OSError."""
     directory.mkdir(parents=True, exist_ok=True)
     for name in (*MISSING, *LIMITED, *HARMLESS):
         if not (directory / name).exists():

@@ -24,7 +24,7 @@ COLUMNS = {"ID": "CONTAINER ID", "Status": "STATUS", "Names": "NAMES"}
 
 
 def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
-    """The fields of ``docker inspect`` that a node has. Its ID is its name."""
+    """Describe a node in the format of ``docker inspect``, using the node's name as the container ID."""
     settings = cluster.settings
     spec = settings.spec_of(node.number)
     role = "control-plane" if CONTROL_PLANE in dict(spec.labels) else "worker"
@@ -47,7 +47,7 @@ def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
 
 
 def inspect(arguments: Sequence[str]) -> int:
-    """``docker inspect``. Raises CtlError."""
+    """Emulate ``docker inspect`` for nodes, and return the exit code. Raises CtlError."""
     from knarr.ctl.lib.printing.go_template import render
     from knarr.ctl.lib.printing.go_values import Fields
 
@@ -89,7 +89,7 @@ def _inspect_node(cluster: LocalCluster, node: Node, template: str) -> dict[str,
 
 
 def print_ports(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> int:
-    """``docker port``, with the words after the node's name. Raises CtlError."""
+    """Emulate ``docker port`` for a node, and return the exit code. Raises CtlError."""
     ports = describe(cluster, node)["NetworkSettings"]["Ports"]
     if arguments:
         requested = arguments[0] if "/" in arguments[0] else f"{arguments[0]}/tcp"
@@ -104,9 +104,9 @@ def print_ports(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> 
 
 
 def print_list(arguments: Sequence[str]) -> bool:
-    """Print the nodes for a ``docker ps`` that filters by labels. Returns whether that is the whole output.
+    """Print the nodes that match the label filters of a ``docker ps`` command.
 
-    Otherwise docker runs too, and adds the nodes of the real kind.
+    Return True if the output is complete, or False if the real docker should also run.
     """
     from knarr.ctl.lib.printing.docker_format import format_rows
 
@@ -128,7 +128,7 @@ def print_list(arguments: Sequence[str]) -> bool:
 
 
 def _report_unlisted(patterns: Sequence[str]) -> None:
-    """Say that ``docker ps`` omits the nodes. That breaks a script that searches for them with a name pattern."""
+    """Tell the user that ``docker ps`` omits the nodes, and warn if a name filter would have matched a node."""
     text = "'docker ps' lists the nodes only if it filters by kind's labels: use 'kind get nodes'"
     clusters = named_clusters.find_all()
     if clusters and not patterns:

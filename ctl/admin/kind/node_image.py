@@ -6,7 +6,7 @@ from knarr.ctl.local.state.settings import Settings
 from knarr.installation.release import KUBERNETES_MINOR
 
 IMAGE_FILE = "node-image"
-"""The file in a kubelet's directory with the node image that the configuration has requested."""
+"""The name of the file that stores a node's requested image, in the kubelet's directory."""
 
 
 def version_of(settings: Settings) -> str:

@@ -1,4 +1,4 @@
-"""Stands in for the programs of kind's nodes that scripts run most: ``crictl``, ``ctr images`` and ``systemctl``."""
+"""Emulate the programs that scripts most often run on kind nodes: ``crictl``, ``ctr images`` and ``systemctl``."""
 
 import asyncio
 import subprocess
@@ -86,7 +86,7 @@ def _list_images(cluster: LocalCluster, node: Node, is_quiet: bool) -> int:
 
 
 def install_systemctl(cluster: LocalCluster, node: Node) -> None:
-    """Put it on the node's PATH before the host's, unless the user has mounted that directory. Raises OSError."""
+    """Install a fake ``systemctl`` in the node's /usr/local/bin, unless the user mounted over it. Raises OSError."""
     files = own_files(cluster.layout, cluster.settings, node)
     script = files.locate("/usr/local/bin/systemctl").host_path
     if script.is_relative_to(files.tree) and script.parent.is_dir():
@@ -94,7 +94,10 @@ def install_systemctl(cluster: LocalCluster, node: Node) -> None:
 
 
 def restart_requested_units(cluster: LocalCluster, node: Node) -> None:
-    """Do what a command has asked of ``systemctl``. Raises CtlError, OSError."""
+    """Carry out the restarts that a command requested through the node's fake ``systemctl``.
+
+    Raises CtlError, OSError.
+    """
     requests = own_files(cluster.layout, cluster.settings, node).locate(REQUESTS).host_path
     if not requests.is_file():
         return
@@ -107,7 +110,10 @@ def restart_requested_units(cluster: LocalCluster, node: Node) -> None:
 
 
 def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
-    """The runtimes read these files at each pull, so they need no restart. All nodes share registries.toml."""
+    """Apply a node's containerd registry settings and CA certificates to knarr's runtime.
+
+    No restart is needed, because the runtime rereads them on each pull. The registry settings affect all nodes.
+    """
     from knarr.ctl.admin.kind.containerd_patches import Registries
     from knarr.formats.text import decode_text
 

@@ -38,7 +38,7 @@ CANNOT_EXECUTE, NOT_FOUND = 126, 127
 
 
 def find_node(name: str) -> tuple[LocalCluster, Node] | None:
-    """The named cluster that has a node with this name, and the node."""
+    """Find a node by name in the ``ctl kind`` clusters, and return (cluster, node) or None."""
     found = ((cluster, node) for cluster in named_clusters.find_all() for node in nodes(cluster.settings))
     return next(((cluster, node) for cluster, node in found if node.name == name), None)
 
@@ -53,9 +53,9 @@ def run_on_node(
     reads_input: bool = False,
     shared: Path | None = None,
 ) -> int:
-    """Run a command as the node's root, and return its exit code. Raises CtlError, OSError.
+    """Run a command as root on a node, and return its exit code. Raises CtlError, OSError.
 
-    ``shared`` is a directory of the host, which replaces ``{shared}`` at the start of a word of ``argv``.
+    Arguments that start with ``{shared}`` refer to the host directory ``shared``.
     """
     files = own_files(cluster.layout, cluster.settings, node)
     network = node.files(cluster.layout).host_netns
@@ -90,13 +90,16 @@ def _call(argv: Sequence[str], environment: Mapping[str, str], reads_input: bool
 
 
 def mount_proc() -> None:
-    """Only a process in the new PID namespace can mount its /proc. Some containers do not allow it at all."""
+    """Mount /proc if that is permitted. Call this from inside the new PID namespace."""
     with suppress(PermissionError):
         mount("proc", "/proc", "proc", linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC)
 
 
 def enter_namespaces(files: NodeFiles, network: Path, hostname: str) -> None:
-    """Join the node's network, create the other namespaces, and add the node's mounts to its tree. Raises OSError."""
+    """Join a node's network namespace, create new mount, UTS and PID namespaces, and set up the node's mounts.
+
+    Raises OSError.
+    """
     with netns.opened(network) as descriptor:
         setns(descriptor, linux.CLONE_NEWNET)
     unshare(linux.CLONE_NEWNS | linux.CLONE_NEWUTS | linux.CLONE_NEWPID)

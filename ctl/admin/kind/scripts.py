@@ -1,4 +1,4 @@
-"""Writes the directory that ``ctl env --kind`` puts on the PATH. Nothing else ever provides a program named kind."""
+"""Write the ``kind`` and ``docker`` wrapper scripts that ``ctl env --kind`` adds to the PATH."""
 
 import hashlib
 import os
@@ -25,10 +25,12 @@ esac
 exec {docker} "$@"
 """
 LINK_TARGETS = "for-links"
-"""The subdirectory with a second copy of the scripts, to which projects link. A download that is written through such a
-link then does not replace the command on the PATH."""
+"""A subdirectory with spare copies of the wrapper scripts, for use as symlink targets in projects.
+
+If a download overwrites a project's symlink target, the scripts on the PATH stay intact.
+"""
 FAR_FUTURE_S = 2**31 - 1
-"""The modification time of kind. A Makefile that has it as a target would replace one that is older than its bin/."""
+"""The modification time of the ``kind`` script, set far ahead so that Makefiles never consider it out of date."""
 
 
 def write_scripts() -> Path:
@@ -52,7 +54,7 @@ def write_scripts() -> Path:
 
 
 def _installed_docker() -> str:
-    """The first docker on PATH that is not such a wrapper, which would call itself; empty if there is none."""
+    """Return the path of the real docker executable, skipping knarr's wrappers, or "" if it is not installed."""
     for entry in os.get_exec_path():
         if (path := shutil.which("docker", path=entry)) and not _is_wrapper(Path(path)):
             return str(Path(path).absolute())

@@ -1,7 +1,7 @@
-"""Gives a new cluster the objects in kube-system that scripts for kind wait for, read and edit.
+"""Create the kube-system objects that scripts written for kind expect to find.
 
-The pods of coredns and kube-proxy stand for knarr's proxy, which does both jobs (``control/kubelet/componentpods.py``).
-Nothing reads the ConfigMaps, so an admission policy warns about each edit of these objects.
+The coredns and kube-proxy pods are placeholders for knarr's proxy, which does both jobs (see
+``control/kubelet/componentpods.py``). Editing these objects has no effect, so an admission policy warns about edits.
 """
 
 import asyncio
@@ -47,7 +47,10 @@ PODS_WAIT_S = 20.0
 
 
 async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
-    """Create the objects. The user's flags may have turned off an API or a controller, so failures are warnings."""
+    """Create kind's standard kube-system objects in a new cluster.
+
+    A failure to create them is only a warning, because the user may have disabled an API or a controller.
+    """
     async with client_of(cluster) as client:
         # kind has no default class, so the controller that a project installs gets the Ingresses that name none.
         annotations = {ingress.DEFAULT_CLASS: None, ingress.FALLBACK_CLASS: "true"}
@@ -67,7 +70,10 @@ async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
 
 
 async def _wait_for_dns_pod(client: Client) -> bool:
-    """``kubectl wait`` fails if no pod has the labels yet."""
+    """Wait for the coredns pod to be ready, and return False on timeout.
+
+    Scripts need the pod to exist, because ``kubectl wait`` fails if no pod matches its selector.
+    """
     with suppress(TimeoutError):
         async with asyncio.timeout(PODS_WAIT_S):
             while True:

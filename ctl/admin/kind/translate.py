@@ -1,6 +1,6 @@
-"""Translates a kind configuration into flags of ``ctl up`` and files of a state directory.
+"""Translate a kind config into ``ctl up`` flags and configuration files.
 
-It reaches the host only through :class:`Host`. Every error and warning names the key of the configuration.
+All access to the host goes through :class:`Host`. Errors and warnings mention the config key that caused them.
 """
 
 import json
@@ -32,9 +32,9 @@ from knarr.linux.host_access import shift_port
 from knarr.network.published_ports import PublishedPort
 
 KIND_SUBNETS = ("10.244.0.0/16", "10.96.0.0/16")
-"""kind's default ranges. Many configurations only repeat them."""
+"""kind's default pod and service subnets. Many configs just restate them, so a conflict is not fatal."""
 PATH_FLAGS = ("file", "config", "path", "dir", "ca", "certificate", "key", "authority", "kubeconfig")
-"""The last words of the flags whose values are paths."""
+"""Suffixes that identify control plane flags whose values are file paths."""
 DATA_PATHS = ("/var/lib/containerd", "/var/lib/etcd", "/var/local-path-provisioner")
 """Where kind's nodes keep their data. Configurations mount these paths to choose a faster or larger disk."""
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
@@ -43,10 +43,10 @@ CA_PATHS = ("/usr/local/share/ca-certificates", "/etc/ssl/certs")
 
 @dataclass(frozen=True)
 class Host:
-    """What a translation needs to know about the host.
+    """The host information and callbacks that are needed to translate a kind config.
 
-    ``read_yaml`` raises ValueError for a file that is missing or invalid, and ``check_address`` for an address of
-    another host. ``taken`` has the address ranges in use, each with its owner.
+    ``read_yaml`` raises ValueError for a missing or invalid file, and ``check_address`` raises it for a non-local
+    address. ``taken`` maps the IP ranges in use to their owners.
     """
 
     directory: Path
@@ -61,10 +61,10 @@ class Host:
 
 @dataclass
 class Plan:
-    """``kubernetes_key`` is the key that needs Kubernetes' own control plane. ``image`` is the node image whose tag
-    is ``version``.
+    """The ``ctl up`` flags, files and directories needed to create a cluster from a kind config.
 
-    ``files`` are to be written, and ``directories`` to be created unless they exist, before the start.
+    ``kubernetes_key`` is the first config key that requires the upstream control plane. ``version`` is the Kubernetes
+    version in the tag of the node image ``image``.
     """
 
     node_names: list[str] = field(default_factory=list)
@@ -79,16 +79,16 @@ class Plan:
     subnets: list[IPv4Network] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     breaking: list[str] = field(default_factory=list)
-    """The differences that will probably break the script. They are reported together with the real kind's command."""
+    """Warnings about differences from real kind that will probably break the user's script."""
 
 
 def translate(config: Config, layout: Layout, host: Host) -> Plan:
-    """The plan for a complete and valid configuration. Raises CtlError."""
+    """Translate a validated kind config into a plan for creating the cluster. Raises CtlError."""
     return _Translation(config, layout, host).run()
 
 
 def node_names(name: str, nodes: Sequence[Node]) -> list[str]:
-    """kind's names: NAME-ROLE, with a number from the second node of a role."""
+    """Name the nodes as kind does, for example ``NAME-control-plane``, ``NAME-worker`` and ``NAME-worker2``."""
     counts: Counter[str] = Counter()
     names = []
     for node in nodes:
@@ -98,7 +98,7 @@ def node_names(name: str, nodes: Sequence[Node]) -> list[str]:
 
 
 def version_of(image: str) -> str:
-    """The version of Kubernetes in the tag of a node image; empty if it has none."""
+    """Return the Kubernetes version in a node image's tag, or an empty string if the tag is not a version."""
     tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2]
     version = Version.parse(tag)
     if version is None:
@@ -109,7 +109,7 @@ def version_of(image: str) -> str:
 
 @contextmanager
 def _in_key(key: str) -> Iterator[None]:
-    """Report an invalid value with its key."""
+    """Convert a validation error to a CtlError that mentions the config key."""
     try:
         yield
     except (ValueError, SettingError) as err:
@@ -148,7 +148,7 @@ class _Translation:
         self._plan.warnings.append(f"{key}: {text}")
 
     def _warn_real(self, key: str, text: str) -> None:
-        """Warn about a difference that will probably break the script, and that the real kind does not have."""
+        """Record a warning about a difference from real kind that will probably break the user's script."""
         self._warn(key, text)
         self._plan.breaking.append(self._plan.warnings[-1])
 
@@ -177,7 +177,7 @@ class _Translation:
                 self._warn_real(f"image {image}", "only its tag is used, so the nodes lack the files that it adds")
 
     def _node(self, number: int, index: int, name: str) -> NodeFiles:
-        """Add the ``--node-spec`` flags and the kubelet's file of a node."""
+        """Add one node's ``--node-spec`` flags and kubelet configuration to the plan."""
         node = self._config.nodes[index]
         key = f"nodes[{index}]"
         requests = self._read_patches(node, key, is_first=number == 1)
@@ -299,7 +299,7 @@ class _Translation:
             yield mount
 
     def _mount_source(self, key: str, path: str) -> Path:
-        """Return the host path of a mount. As in ``docker run``, Docker's socket is that of the daemon in use."""
+        """Resolve a mount's ``hostPath``. /var/run/docker.sock resolves to the socket of the Docker daemon in use."""
         if os.path.normpath(path) not in DOCKER_SOCKETS:
             return self._host.directory / path
         if not self._host.docker_socket:
@@ -399,14 +399,16 @@ class _Translation:
                 flags.append(f"--apiserver-cert-extra-sans={options.host_names(','.join(self._cluster.names))}")
 
     def _file_of_program(self, files: NodeFiles, path: str) -> str:
-        """A flag that names the copy of a key gets the original, which ``ctl up`` may already pass in that flag."""
+        """Convert a node path in a control plane flag to a host path."""
         location = files.translate("/" / PurePosixPath(path))
+        # Use the original of a key or certificate instead of the node's copy, because ctl up may already pass the
+        # original in the same flag.
         original = original_keys(self._layout).get(location.node_path)
         is_copy = original is not None and location.host_path.is_relative_to(files.tree)
         return str(original if is_copy else location.host_path)
 
     def _scheduler_config(self, files: NodeFiles, path: Path) -> str:
-        """The scheduler runs on the host, so it gets a copy with the host's path of the kubeconfig."""
+        """Return the path of a scheduler config that works on the host, rewriting its kubeconfig path in a copy."""
         with _in_key(f"the scheduler's configuration {path}"):
             document = self._host.read_yaml(path)
         connection = document.get("clientConnection")
@@ -433,19 +435,19 @@ class _Translation:
 
 
 def _hides_kubelet_files(path: PurePosixPath) -> bool:
-    """Return whether a mount covers a part of the kubelet's directory, other than its logins and seccomp profiles."""
+    """Return whether a mount hides part of /var/lib/kubelet, other than registry credentials and seccomp profiles."""
     is_honored = path == LOGINS or path.is_relative_to(SECCOMP_PROFILES)
     return KUBELET.is_relative_to(path) or (path.is_relative_to(KUBELET) and not is_honored)
 
 
 def to_switches(key: str, values: Mapping[str, object]) -> str:
-    """The value of a flag such as ``--feature-gates``. Raises CtlError."""
+    """Format a mapping as ``name=value,...`` for a flag such as ``--feature-gates``. Raises CtlError."""
     with _in_key(key):
         return options.switches(",".join(f"{name}={value}" for name, value in values.items()))
 
 
 def _path_on_node(path: str, volumes: Mapping[PurePosixPath, PurePosixPath]) -> str:
-    """Where a path in the container of a control plane's program is on its node."""
+    """Convert a path in a control plane container to the path on the node, using the container's volumes."""
     for mount_path in sorted(volumes, reverse=True):
         if PurePosixPath(path).is_relative_to(mount_path):
             return str(volumes[mount_path] / PurePosixPath(path).relative_to(mount_path))

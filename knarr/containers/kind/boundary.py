@@ -32,7 +32,7 @@ UNREAD_PATHS = {
     "/usr/libexec/kubernetes": "knarr's kubelet runs no FlexVolume drivers",
     "/kind": "the node was not set up by kubeadm",
 }
-"""The paths that knarr does not use, each with the reason."""
+"""Maps node paths that matter in real kind, but that knarr ignores, to an explanation."""
 RESOLVER_FILES = ("/etc/hosts", "/etc/resolv.conf")
 HONORED_PATHS = (REGISTRY_HOSTS,)
 
@@ -58,12 +58,12 @@ HARMLESS_SETTINGS = (
 
 
 def is_harmless(setting: str) -> bool:
-    """Return whether scripts usually work without a setting, which is given as a dotted path. Pure."""
+    """Return whether a setting, given as a dotted path, can be ignored without breaking typical kind scripts."""
     return any(fnmatchcase(key, pattern) for key in setting.lower().split(".") for pattern in HARMLESS_SETTINGS)
 
 
 def setting_paths(value: object, path: str = "") -> Iterator[str]:
-    """Yield the dotted path of each value in nested dictionaries. Pure."""
+    """Yield the dotted path of each value in nested dictionaries."""
     if not isinstance(value, dict):
         yield path
         return
@@ -72,7 +72,7 @@ def setting_paths(value: object, path: str = "") -> Iterator[str]:
 
 
 def why_unread(path: str | PurePosixPath) -> str:
-    """Return why a node path has no effect in knarr, or "" if it is honored or is only data. Pure."""
+    """Return the reason why knarr ignores a configuration path on a node, or "" for any other path."""
     path = PurePosixPath(os.path.normpath(path))
     if path.is_relative_to("/var/run"):
         path = "/run" / path.relative_to("/var/run")
@@ -113,7 +113,7 @@ def _files_below(files: NodeFiles, top: PurePosixPath) -> Iterator[PurePosixPath
 
 
 def _ignored_runtime_settings(config: Path) -> Iterator[str]:
-    """Describe the settings other than those of registries, which ``systemctl restart containerd`` applies."""
+    """Yield warnings for the significant containerd settings that knarr ignores. Registry settings are skipped."""
     document = tomllib.loads(config.read_text("utf-8-sig")) if config.is_file() else {}
     for setting in setting_paths(document):
         if setting != "version" and ".registry." not in setting and not is_harmless(setting):
@@ -121,5 +121,5 @@ def _ignored_runtime_settings(config: Path) -> Iterator[str]:
 
 
 def describe_runtime_setting(source: str, setting: str) -> str:
-    """Describe a setting of containerd that has no effect. ``source`` is the file or patch that contains it. Pure."""
+    """Format the warning for an ignored containerd setting. ``source`` is the file or patch that contains it."""
     return f"{source}: {setting} has no effect: {_RUNTIME}"

@@ -1,8 +1,7 @@
-"""Keeps the list of a node's *differences*: what a script has asked for that only a node of the real kind would do.
+"""Record the incompatibilities with real kind that a script has run into on a node.
 
-Whichever process notices a difference that will probably break the script adds a file to a directory of the kubelet.
-The kubelet publishes these files as events and in an annotation of the Node, where ``ctl why`` finds them. A difference
-stays on the list until the cluster is deleted.
+Any process that detects an incompatibility writes a file in the kubelet's directory. The kubelet publishes these files
+as events and as a Node annotation, which ``ctl why`` reads. They remain until the cluster is deleted.
 """
 
 import hashlib
@@ -16,15 +15,15 @@ from knarr.storage.files import replace_file
 DIRECTORY = "differences"
 REASON = "NeedsRealKind"
 ANNOTATION = "knarr.dev/needs-real-kind"
-"""The annotation of a Node that lists its differences, one on each line."""
+"""The Node annotation that lists detected incompatibilities with real kind, one per line."""
 UNREAD_ANNOTATION = "knarr.dev/unread-data"
-"""The annotation of a ConfigMap that nothing reads. Its value is the digest of the ConfigMap's original data."""
+"""An annotation for placeholder ConfigMaps. It holds a digest of the original data, so that edits can be detected."""
 COUNT_MAX = 50
 LENGTH_MAX = 500
 
 
 def record(kubelet: Path, texts: Iterable[str]) -> None:
-    """Add differences to the list of the node whose kubelet has the directory ``kubelet``. Raises OSError."""
+    """Save messages about incompatibilities with real kind in a node's kubelet directory. Raises OSError."""
     directory = kubelet / DIRECTORY
     directory.mkdir(parents=True, exist_ok=True)
     for text in texts:
@@ -35,7 +34,7 @@ def record(kubelet: Path, texts: Iterable[str]) -> None:
 
 
 def read(kubelet: Path) -> list[str]:
-    """Return a node's differences in alphabetical order, or an empty list if they cannot be read."""
+    """Return a node's recorded incompatibilities with real kind, sorted. Return [] if they cannot be read."""
     with suppress(OSError):
         texts = (path.read_text("utf-8", "replace") for path in (kubelet / DIRECTORY).glob("*.txt"))
         return sorted(filter(None, texts))
@@ -43,11 +42,11 @@ def read(kubelet: Path) -> list[str]:
 
 
 def warning(texts: Iterable[str]) -> str:
-    """Return the warning that lists differences and says how to run the real kind. Pure."""
+    """Format a warning that lists incompatibilities and explains how to run real kind."""
     items = (f"  - {text}" for text in dict.fromkeys(texts))
     return "\n".join(["WARNING: this script probably needs the real kind:", *items, REAL_KIND])
 
 
 def digest_of(data: Mapping[str, str]) -> str:
-    """Return the value of ``UNREAD_ANNOTATION`` for the data of a ConfigMap. Pure."""
+    """Return a short digest of a ConfigMap's data, used to detect edits."""
     return hashlib.sha256(ascii(sorted(data.items())).encode()).hexdigest()[:16]

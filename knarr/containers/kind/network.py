@@ -22,7 +22,7 @@ from knarr.storage.stored_records import from_stored
 log = logging.getLogger(__name__)
 
 RECORD = "run/kind-nodes.json"
-"""The path of the record, relative to the cluster's state directory."""
+"""The file that lists a running cluster's nodes, relative to the cluster's state directory."""
 POINTER_SUFFIX = ".nodes"
 VERSION = 1
 
@@ -57,7 +57,7 @@ def read_records(paths: Iterable[Path]) -> list[ClusterRecord]:
 
 
 def follow_pointers(directory: Path) -> list[ClusterRecord]:
-    """Return the records of the running clusters that have a pointer in an engine's directory."""
+    """Return the node lists of the running clusters that have registered in the engine's ``directory``."""
     paths = []
     for pointer in sorted(directory.glob(f"*{POINTER_SUFFIX}")):
         with suppress(OSError):  # the cluster is being deleted
@@ -82,13 +82,13 @@ async def list_containers(docker_socket: Path, timeout_s: float) -> list[Contain
 
 
 def address_in_network(container: Container) -> str:
-    """Return a container's IPv4 address in the network ``kind``, or "" if it is not connected to it. Pure."""
+    """Return a container's IPv4 address on the ``kind`` network, or "" if it is not connected."""
     networks = container.get("NetworkSettings", {}).get("Networks") or {}
     return str(networks.get(NETWORK, {}).get("IPAddress") or "")
 
 
 def find_member(containers: Iterable[Container], name: str) -> Container | None:
-    """Return the container to which ``name`` or ``NAME.kind`` resolves in the network ``kind``. Pure."""
+    """Find the container on the ``kind`` network with the DNS name ``NAME`` or ``NAME.kind``."""
     wanted = {name.lower(), name.lower().removesuffix(f".{NETWORK}")}
     for container in filter(address_in_network, containers):
         if any(known.removeprefix("/").lower() in wanted for known in container["Names"]):
