@@ -50,7 +50,7 @@ class HijackedClient:
         await self._writer.drain()
 
     async def _wait_until_headers_read(self) -> None:
-        """Wait until the client has read the response headers, because docker-py drops output that arrives with them."""
+        """Wait until the client has read the response headers, because docker-py drops output sent with them."""
         with select.epoll() as poll:
             poll.register(self._fd(), select.EPOLLOUT | select.EPOLLET)
             # TIOCOUTQ counts the bytes of a Unix socket that the peer has not read. It briefly reports one byte too

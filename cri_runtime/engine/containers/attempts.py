@@ -87,7 +87,7 @@ class Attempts:
             await self.release(container)
 
     async def prepare(self, container: Container) -> None:
-        """Prepare a stopped container to start, by creating a new CRI container if needed and attaching its networks."""
+        """Prepare a stopped container to start, by creating a CRI container if needed and attaching its networks."""
         if not container.is_prepared:
             await self._renew(container)
         await systemd.check_cgroups(self._runtime, container)
