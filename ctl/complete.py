@@ -31,7 +31,7 @@ def complete(
 
 
 def render(candidates: Iterable[Candidate], cursor: Cursor, shell: str, breaks: str) -> str:
-    """Format the candidates that match the typed prefix for one shell. Pure."""
+    """Format the candidates that match the typed prefix for one shell."""
     descriptions = dict(candidates)
     directives = [name for name in descriptions if name.startswith(":")]
     words = [

@@ -1,5 +1,8 @@
 """Prints KYAML (``-o kyaml``), a flow-style subset of YAML: all strings are quoted, and indentation is not
-significant. Pure."""
+significant.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 import re

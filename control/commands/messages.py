@@ -1,4 +1,4 @@
-"""Messages of commands, identical to kubectl's. Pure."""
+"""Messages of commands, identical to kubectl's. This module is pure (it does no I/O)."""
 
 from knarr.control.api import errors
 from knarr.control.api.kind import Kind, label_of

@@ -1,4 +1,4 @@
-"""Formats objects as JSON or YAML, byte for byte as kubectl does. Pure."""
+"""Formats objects as JSON or YAML, byte for byte as kubectl does. This module is pure (it does no I/O)."""
 
 import json
 from typing import Any

@@ -1,4 +1,7 @@
-"""Explains why the API server rejects a workload's pods: quota, webhook, Pod Security or service account. Pure."""
+"""Explains why the API server rejects a workload's pods: quota, webhook, Pod Security or service account.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from shlex import quote

@@ -1,4 +1,7 @@
-"""Checks that clients would accept a TLS certificate for a hostname. Its issuer is not checked. Pure."""
+"""Checks that clients would accept a TLS certificate for a hostname. Its issuer is not checked.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 from shlex import quote

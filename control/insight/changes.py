@@ -1,4 +1,7 @@
-"""Summarizes the differences between two versions of an object: ``spec.replicas: 1 → 3``. Pure."""
+"""Summarizes the differences between two versions of an object: ``spec.replicas: 1 → 3``.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any

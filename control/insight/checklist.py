@@ -1,7 +1,9 @@
-"""The results of the checks of one object, from which its explanation is built. Pure.
+"""The results of the checks of one object, from which its explanation is built.
 
 An explanation may call an object healthy only with respect to what was checked. So each check records one of three
 outcomes: it has run, it has run and found an issue, or it could not run.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,8 @@
-"""Explains why a started container exits. Pure.
+"""Explains why a started container exits.
 
 These explanations use data from the node: the tail of a log, and the listening sockets.
+
+This module is pure (it does no I/O).
 """
 
 import re

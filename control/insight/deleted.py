@@ -1,4 +1,4 @@
-"""Explains the deletion of an object from its history and its events. Pure."""
+"""Explains the deletion of an object from its history and its events. This module is pure (it does no I/O)."""
 
 from collections.abc import Sequence
 

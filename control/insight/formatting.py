@@ -1,4 +1,4 @@
-"""Helpers that build explanations: responses, reasons, and formatted names and amounts. Pure."""
+"""Helpers that build explanations: responses, reasons, and formatted names and amounts."""
 
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,9 @@
-"""Read Gateway API objects for ``ctl why``, ``tree`` and ``url``. Pure.
+"""Read Gateway API objects for ``ctl why``, ``tree`` and ``url``.
 
 Whether an object works is taken from its status conditions and never recomputed. So the result needs no further
 permissions, and holds for the GatewayClasses of any controller.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Explain GatewayClasses and Gateways: their status conditions, listeners and certificates. Pure."""
+"""Explain GatewayClasses and Gateways: their status conditions, listeners and certificates."""
 
 import json
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Explains claims, nodes and namespaces, and has a generic explanation for all other kinds. Pure."""
+"""Explains claims, nodes and namespaces, and has a generic explanation for all other kinds."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""Explains an Ingress by following a request: class, listener, precedence, certificate, Service and pod. Pure."""
+"""Explains an Ingress by following a request: class, listener, precedence, certificate, Service and pod."""
 
 import shlex
 from collections.abc import Iterator

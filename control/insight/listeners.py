@@ -1,4 +1,4 @@
-"""Checks that the proxies listen on the ports of a Service. Pure."""
+"""Checks that the proxies listen on the ports of a Service."""
 
 import re
 from collections.abc import Collection, Iterator

@@ -1,4 +1,7 @@
-"""Explains the pods that ``ctl dev`` keeps after their container has completed, which is not a crash loop. Pure."""
+"""Explains the pods that ``ctl dev`` keeps after their container has completed, which is not a crash loop.
+
+This module is pure (it does no I/O).
+"""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Converts traces to the OpenTelemetry protocol (OTLP), for collectors. Pure."""
+"""Converts traces to the OpenTelemetry protocol (OTLP), for collectors. This module is pure (it does no I/O)."""
 
 from typing import Any
 

@@ -1,7 +1,4 @@
-"""Lists all objects that need attention, for ``ctl why`` without arguments.
-
-This module is pure (it does no I/O).
-"""
+"""Lists all objects that need attention, for ``ctl why`` without arguments."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -1,4 +1,4 @@
-"""Explains why a pod is pending, restarting, not ready, evicted or stuck terminating. Pure.
+"""Explains why a pod is pending, restarting, not ready, evicted or stuck terminating.
 
 The kubelet records its decisions in the pod's status and events, and this module interprets them.
 """

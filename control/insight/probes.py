@@ -1,4 +1,7 @@
-"""Explains why a probe fails, from its spec, the pod's sockets and the kubelet's events. Pure."""
+"""Explains why a probe fails, from its spec, the pod's sockets and the kubelet's events.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from dataclasses import dataclass

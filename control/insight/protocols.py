@@ -1,4 +1,7 @@
-"""Sends a request to a pod, and compares the protocol and the status of the response with what clients expect. Pure."""
+"""Sends a request to a pod, and compares the protocol and the status of the response with what clients expect.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""Builds the commands that explanations suggest for a pod. Changes target the workload that owns the pod. Pure."""
+"""Builds the commands that explanations suggest for a pod. Changes target the workload that owns the pod.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 from shlex import quote

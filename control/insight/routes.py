@@ -1,7 +1,4 @@
-"""Explains HTTPRoutes and GRPCRoutes by checking their Gateways, backend Services and pods.
-
-This module is pure (it does no I/O).
-"""
+"""Explains HTTPRoutes and GRPCRoutes by checking their Gateways, backend Services and pods."""
 
 from collections.abc import Iterator
 from difflib import get_close_matches

@@ -1,4 +1,7 @@
-"""Explains why a pod is unschedulable, or why it is on its node, by running the scheduler's own functions. Pure."""
+"""Explains why a pod is unschedulable, or why it is on its node, by running the scheduler's own functions.
+
+This module is pure (it does no I/O).
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

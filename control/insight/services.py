@@ -1,4 +1,4 @@
-"""Explains whether connections to a Service reach its pods. Pure."""
+"""Explains whether connections to a Service reach its pods."""
 
 import re
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The ports on which a pod listens, as its node reports them. Pure."""
+"""The ports on which a pod listens, as its node reports them. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterator
 

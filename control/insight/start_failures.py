@@ -1,6 +1,8 @@
-"""Explains why a container cannot start: its image, configuration, volumes or command. Pure.
+"""Explains why a container cannot start: its image, configuration, volumes or command.
 
 The kubelet's message identifies the cause. The patterns below also match the messages of the Kubernetes kubelet.
+
+This module is pure (it does no I/O).
 """
 
 import re

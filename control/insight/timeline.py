@@ -1,7 +1,9 @@
-"""``ctl trace``: a timeline of what all services did for a pod. Pure.
+"""``ctl trace``: a timeline of what all services did for a pod.
 
 Each API write records its time, and the durations of the request and of its commit. The time between two writes is
 attributed to the component that reacted to the first one.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""``ctl tree``: what an object owns, or the path of a request from a Gateway, Ingress or Service to pods. Pure."""
+"""``ctl tree``: what an object owns, or the path of a request from a Gateway, Ingress or Service to pods."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,6 +1,8 @@
-"""Finds amounts of memory and storage that are too small for any program, because their unit is mistyped. Pure.
+"""Finds amounts of memory and storage that are too small for any program, because their unit is mistyped.
 
 Docker's ``128m`` is 128 MiB, but in Kubernetes the suffix means a thousandth, as it does for CPUs.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,4 +1,4 @@
-"""``ctl why``: selects the explanation for an object and follows the chain of causes. Pure."""
+"""``ctl why``: selects the explanation for an object and follows the chain of causes."""
 
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,4 +1,4 @@
-"""Explains why a workload does not have its desired pods. Pure.
+"""Explains why a workload does not have its desired pods.
 
 The controllers record their decisions in conditions. The underlying causes are found in the pods.
 """

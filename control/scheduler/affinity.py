@@ -1,4 +1,4 @@
-"""Node selectors and node affinity, required and preferred. Pure."""
+"""Node selectors and node affinity, required and preferred. This module is pure (it does no I/O)."""
 
 from collections.abc import Mapping
 

@@ -1,6 +1,8 @@
-"""Choose a node for a pod, and record why each node was rejected or how it scored. Pure.
+"""Choose a node for a pod, and record why each node was rejected or how it scored.
 
 The messages in events and pod conditions are built from this record.
+
+This module is pure (it does no I/O).
 """
 
 import re

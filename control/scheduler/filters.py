@@ -1,7 +1,9 @@
-"""Filters that decide whether a pod can run on a node. Pure.
+"""Filters that decide whether a pod can run on a node.
 
 Each filter returns its reasons for rejecting the node, or an empty list. The reasons use Kubernetes' wording, because
 users and tools read them in FailedScheduling events.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Hashable

@@ -1,7 +1,9 @@
-"""Evaluate pod affinity, pod anti-affinity and topology spread constraints. Pure.
+"""Evaluate pod affinity, pod anti-affinity and topology spread constraints.
 
 All three work on topology domains, which are groups of nodes with the same value of a label. A required term becomes a
 rule that allows or forbids certain label values. A preferred term assigns points to label values.
+
+This module is pure (it does no I/O).
 """
 
 from collections import Counter

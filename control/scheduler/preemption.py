@@ -1,6 +1,8 @@
-"""Choose the pods to evict for a pod of higher priority that fits on no node. Pure.
+"""Choose the pods to evict for a pod of higher priority that fits on no node.
 
 Preemption frees resources, host ports and ReadWriteOncePod claims. It does not resolve conflicts of pod affinity.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -1,6 +1,8 @@
-"""Decide on which nodes a PVC's volume can be provisioned, given allowed topologies and storage capacity. Pure.
+"""Decide on which nodes a PVC's volume can be provisioned, given allowed topologies and storage capacity.
 
 Source: Kubernetes' pages "Storage Classes" (allowed topologies) and "Storage Capacity".
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,7 @@
-"""Scores rank the nodes that fit. Each score is 0 (worst) to 100 (best); the highest weighted sum wins. Pure."""
+"""Scores rank the nodes that fit. Each score is 0 (worst) to 100 (best); the highest weighted sum wins.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Callable, Sequence
 

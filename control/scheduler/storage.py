@@ -1,4 +1,4 @@
-"""Work out how a pod's PersistentVolumeClaims restrict the choice of node. Pure."""
+"""Work out how a pod's PersistentVolumeClaims restrict the choice of node. This module is pure (it does no I/O)."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

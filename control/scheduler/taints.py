@@ -1,4 +1,4 @@
-"""Match taints against tolerations, for the scheduler and the node controller. Pure."""
+"""Match taints against tolerations, for the scheduler and the node controller. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable
 

@@ -1,6 +1,8 @@
-"""Check the limit on how many volumes each CSI driver can attach to a node. Pure.
+"""Check the limit on how many volumes each CSI driver can attach to a node.
 
 Source: Kubernetes' page "Node-specific Volume Limits".
+
+This module is pure (it does no I/O).
 """
 
 from collections import Counter

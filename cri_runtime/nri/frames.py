@@ -1,8 +1,10 @@
-"""The two framings of an NRI connection. Pure.
+"""The two framings of an NRI connection.
 
 The outer one puts several logical connections on one socket. Each write is ``connection id, length`` (32 bits each,
 big-endian) and payload. The inner one is ttrpc: ``length, stream id`` (32 bits each), type and flags (8 each), and
 payload.
+
+This module is pure (it does no I/O).
 """
 
 import struct

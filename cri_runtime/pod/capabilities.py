@@ -1,4 +1,4 @@
-"""Capability names and sets. Pure."""
+"""Capability names and sets. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable
 

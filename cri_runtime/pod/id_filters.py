@@ -1,7 +1,9 @@
-"""The seccomp filters of ID emulation, for containers on a node that has only one user ID and one group ID. Pure.
+"""The seccomp filters of ID emulation, for containers on a node that has only one user ID and one group ID.
 
 A filter fakes only the calls that the container's capabilities would allow on any other node. ``shim/id_emulation.py``
 responds to those that change the user.
+
+This module is pure (it does no I/O).
 """
 
 import functools

@@ -1,4 +1,4 @@
-"""Converts signals between numbers, CRI's enum and the names in images. Pure."""
+"""Converts signals between numbers, CRI's enum and the names in images. This module is pure (it does no I/O)."""
 
 import signal
 

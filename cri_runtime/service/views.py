@@ -1,4 +1,4 @@
-"""Translates records to CRI messages, and applies CRI's filters. Pure."""
+"""Translates records to CRI messages, and applies CRI's filters. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

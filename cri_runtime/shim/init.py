@@ -304,17 +304,17 @@ def _execute(process: "Process", step: Steps) -> None:
 
 
 def environment_of(process: "Process") -> dict[str, str]:
-    """The environment of a program; the last value of each name wins. Pure."""
+    """The environment of a program; the last value of each name wins."""
     return {name: value for name, _, value in (pair.partition("=") for pair in process["env"]) if name}
 
 
 def candidate_paths(process: "Process") -> list[str]:
-    """Where the program may be: in each directory of PATH, unless its name has a slash. Pure."""
+    """Where the program may be: in each directory of PATH, unless its name has a slash."""
     name = process["args"][0]
     path = environment_of(process).get("PATH") or PATH
     return [name] if "/" in name else [f"{directory or '.'}/{name}" for directory in path.split(":")]
 
 
 def not_found_failure(program: str) -> Failure:
-    """The failure for a program that is in none of its candidate paths. Pure."""
+    """The failure for a program that is in none of its candidate paths."""
     return Failure(EXEC, errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))

@@ -151,7 +151,7 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
 
 
 def put(config: Config, section: str, name: str, value: Config | None) -> None:
-    """Replace an entry in place, or append a new one. If ``value`` is None, remove the entry. Pure."""
+    """Replace an entry in place, or append a new one. If ``value`` is None, remove the entry."""
     others = config.get(section) or []
     names = [str(entry.get("name")) for entry in others]
     index = names.index(name) if name in names else len(names)

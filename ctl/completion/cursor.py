@@ -1,4 +1,7 @@
-"""Locates the cursor in a command line: the command, the preceding words, and the kind of word being typed. Pure."""
+"""Locates the cursor in a command line: the command, the preceding words, and the kind of word being typed.
+
+This module is pure (it does no I/O).
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Converts a project to the data that ``docker compose config`` prints. Pure.
+"""Converts a project to the data that ``docker compose config`` prints.
 
 Scripts read this output, so it follows the way in which Docker Compose serializes its Go structs. A field is left out
 if it has the zero value of its type, and the tables below list the exceptions. Their paths have no list indexes, and no
 names of services, resources or other items.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator

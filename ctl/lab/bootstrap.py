@@ -15,7 +15,7 @@ HA_CONTROL_PLANES = 3
 
 
 def default_control_planes(machines: int) -> int:
-    """The default number of control planes for this many machines. Pure."""
+    """The default number of control planes for this many machines."""
     return HA_CONTROL_PLANES if machines >= HA_CONTROL_PLANES else 1
 
 

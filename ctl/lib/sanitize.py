@@ -1,7 +1,9 @@
-"""Makes untrusted text safe to print on a terminal. Pure.
+"""Makes untrusted text safe to print on a terminal.
 
 A name, a message or a label may contain control codes that color, move, rename or clear the reader's terminal. This
 module escapes them, in kubectl's form if it has one: ``^[`` for the escape character.
+
+This module is pure (it does no I/O).
 """
 
 BREAKS = ("\n", "\r", "\f")

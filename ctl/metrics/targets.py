@@ -1,4 +1,7 @@
-"""The metrics endpoints of a cluster's components, and the Prometheus configuration for them. Pure."""
+"""The metrics endpoints of a cluster's components, and the Prometheus configuration for them.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

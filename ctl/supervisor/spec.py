@@ -1,4 +1,7 @@
-"""The components and jobs that ``ctl up`` sends to the supervisor, and descriptions of process exits. Pure."""
+"""The components and jobs that ``ctl up`` sends to the supervisor, and descriptions of process exits.
+
+This module is pure (it does no I/O).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Renders ``ctl ui --text``: nodes with their pods, pending and failing pods with reasons, and services. Pure."""
+"""Renders ``ctl ui --text``: nodes with their pods, pending and failing pods with reasons, and services.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections import Counter, defaultdict

@@ -1,6 +1,8 @@
-"""Parses and formats container logs in CRI's format: ``<RFC 3339 time> <stdout|stderr> <P|F> <content>\\n``. Pure.
+"""Parses and formats container logs in CRI's format: ``<RFC 3339 time> <stdout|stderr> <P|F> <content>\\n``.
 
 The kubelet, the Docker engine and ``ctl cri logs`` share this module and ``logreader.py``.
+
+This module is pure (it does no I/O).
 """
 
 import re

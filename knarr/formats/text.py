@@ -1,4 +1,7 @@
-"""Decode text files in any Unicode encoding, with or without a byte order mark. Pure."""
+"""Decode text files in any Unicode encoding, with or without a byte order mark.
+
+This module is pure (it does no I/O).
+"""
 
 import codecs
 

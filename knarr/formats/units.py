@@ -1,6 +1,8 @@
-"""Parse and format Go-style durations and Docker-style sizes. Pure.
+"""Parse and format Go-style durations and Docker-style sizes.
 
 Kubernetes' quantities (``500m``, ``1Gi``) are in ``control/api/formats/quantity.py``.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,4 +1,7 @@
-"""The ranges of cpu.shares (cgroup v1) and cpu.weight (cgroup v2), and Kubernetes' conversion between them. Pure."""
+"""The ranges of cpu.shares (cgroup v1) and cpu.weight (cgroup v2), and Kubernetes' conversion between them.
+
+This module is pure (it does no I/O).
+"""
 
 SHARES_MIN, SHARES_MAX = 2, 262_144
 WEIGHT_MIN, WEIGHT_MAX = 1, 10_000

@@ -1,4 +1,7 @@
-"""The names of the tunnels between hosts. The proxy creates them, and ``ctl down`` removes them. Pure."""
+"""The names of the tunnels between hosts. The proxy creates them, and ``ctl down`` removes them.
+
+This module is pure (it does no I/O).
+"""
 
 import zlib
 

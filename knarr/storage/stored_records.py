@@ -1,4 +1,4 @@
-"""Reads records that another version of knarr has stored. Pure."""
+"""Reads records that another version of knarr has stored. This module is pure (it does no I/O)."""
 
 from collections.abc import Mapping
 from dataclasses import fields

@@ -1,6 +1,8 @@
-"""The bearer token of a browser's WebSocket, sent as a subprotocol because browsers cannot set headers. Pure.
+"""The bearer token of a browser's WebSocket, sent as a subprotocol because browsers cannot set headers.
 
 Source: Kubernetes' apiserver, where ``base64url.bearer.authorization.k8s.io.TOKEN`` is listed with the real protocols.
+
+This module is pure (it does no I/O).
 """
 
 import base64

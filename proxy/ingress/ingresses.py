@@ -1,6 +1,8 @@
-"""Translate Ingresses and their annotations into the routing table. Pure.
+"""Translate Ingresses and their annotations into the routing table.
 
 ``knarr.control.api.networking.precedence`` defines the order of the routes.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

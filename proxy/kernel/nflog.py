@@ -1,4 +1,7 @@
-"""Parses the packets that the kernel's service table logs through NFLOG (``rules.py``). Pure."""
+"""Parses the packets that the kernel's service table logs through NFLOG (``rules.py``).
+
+This module is pure (it does no I/O).
+"""
 
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address

@@ -1,7 +1,9 @@
-"""Plans the listeners of a cluster in which every node has its own network (``ctl up --node-networks``). Pure.
+"""Plans the listeners of a cluster in which every node has its own network (``ctl up --node-networks``).
 
 Such a cluster has no ports on the host's addresses, except those that the user has published. So two clusters can use
 the same node ports. Each node's runtime forwards its node ports to the address of its bridge, where the proxy listens.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Iterator, Sequence

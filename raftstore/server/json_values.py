@@ -1,8 +1,10 @@
-"""Parse a sequence of JSON values from text that arrives in pieces. Pure.
+"""Parse a sequence of JSON values from text that arrives in pieces.
 
 The received text is decoded only when no object, array or string in it is open, since a decoding attempt after every
 piece would take quadratic time. A value is therefore returned as soon as it and everything received with it are
 complete.
+
+This module is pure (it does no I/O).
 """
 
 import json

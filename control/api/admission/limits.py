@@ -1,6 +1,8 @@
-"""Limit ranges: default requests and limits for containers, and checks against minimum and maximum. Pure.
+"""Limit ranges: default requests and limits for containers, and checks against minimum and maximum.
 
 Source: Kubernetes' LimitRanger admission plugin, whose error messages this module repeats.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Match requests against the rules and label selectors of a webhook or admission policy. Pure."""
+"""Match requests against the rules and label selectors of a webhook or admission policy.
+
+This module is pure (it does no I/O).
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Normalize objects of any kind in place, as the Kubernetes API server does. Pure.
+"""Normalize objects of any kind in place, as the Kubernetes API server does.
 
 Resource quantities are rounded up to thousandths, and fields behind disabled feature gates are dropped. An update skips
 any normalization that was not applied to the stored object, because applying it now could alter immutable fields or
 start a rollout.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterator, Mapping

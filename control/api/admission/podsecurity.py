@@ -1,6 +1,8 @@
-"""The Pod Security Standards: check a pod against the ``baseline`` and ``restricted`` levels. Pure.
+"""The Pod Security Standards: check a pod against the ``baseline`` and ``restricted`` levels.
 
 Source: Kubernetes' page "Pod Security Standards".
+
+This module is pure (it does no I/O).
 """
 
 import re

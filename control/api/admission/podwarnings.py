@@ -1,6 +1,8 @@
-"""Warnings about the spec of a pod that is valid but probably a mistake. Pure.
+"""Warnings about the spec of a pod that is valid but probably a mistake.
 
 The messages are those of Kubernetes (package pkg/api/pod), because tools match on them.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Resource quotas: how much objects use, and whether another object still fits. Pure.
+"""Resource quotas: how much objects use, and whether another object still fits.
 
 Amounts are integers, millicores for cpu. Source: Kubernetes' page on quotas and its admission plugin.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Warnings about deprecated kinds, and about objects that are valid but probably a mistake. Pure.
+"""Warnings about deprecated kinds, and about objects that are valid but probably a mistake.
 
 The messages follow Kubernetes. Some warnings, such as those about names, are given only on creation. Pod updates get no
 warnings, because they usually come from programs rather than people.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Defaults of webhook configurations and admission policies. Pure."""
+"""Defaults of webhook configurations and admission policies. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""Estimate the maximum cost of a checked expression, with the same result as Kubernetes. Pure.
+"""Estimate the maximum cost of a checked expression, with the same result as Kubernetes.
 
 The cost of a call depends on the sizes of its arguments. The size of a value is the first of these that is known:
 
@@ -10,6 +10,8 @@ Any other size is unbounded, so ``'a' + string(self)`` exceeds every limit. A mo
 CustomResourceDefinitions that Kubernetes rejects.
 
 Source: cel-go, checker/cost.go and ext/lists.go; apiserver, cel/library/cost.go.
+
+This module is pure (it does no I/O).
 """
 
 import math

@@ -1,4 +1,7 @@
-"""Build the DNS Service, StorageClass and IngressClass that a knarr cluster starts with. Pure."""
+"""Build the DNS Service, StorageClass and IngressClass that a knarr cluster starts with.
+
+This module is pure (it does no I/O).
+"""
 
 from knarr.control.api.networking import ingress
 from knarr.control.api.storage.claims import DEFAULT_CLASS, NODE_DISK

@@ -1,4 +1,7 @@
-"""The labels and annotations that knarr sets on nodes, and helpers to read them. Pure."""
+"""The labels and annotations that knarr sets on nodes, and helpers to read them.
+
+This module is pure (it does no I/O).
+"""
 
 from knarr.protos.k8s.core_v1_pb2 import Node
 

@@ -1,6 +1,8 @@
-"""Build requests to a conversion webhook, and validate its responses. Pure.
+"""Build requests to a conversion webhook, and validate its responses.
 
 Source: Kubernetes' page "Versions in CustomResourceDefinitions".
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Match the values of an updated custom object with their previous versions, for validation ratcheting. Pure.
+"""Match the values of an updated custom object with their previous versions, for validation ratcheting.
 
 An update may keep a value that the schema no longer allows, if the value is unchanged. Members of objects are matched
 by name, and items of lists with ``x-kubernetes-list-type: map`` by their keys. Items of other lists cannot be matched,
 so they count as unchanged only if the whole list is.
 
 Source: apiserver, cel/common/equality.go.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

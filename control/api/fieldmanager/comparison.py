@@ -1,9 +1,11 @@
-"""Find the fields that differ between two versions of an object. Pure.
+"""Find the fields that differ between two versions of an object.
 
 The result is the same as comparing the objects' JSON, where a null field counts as present. Because this runs on every
 write, protobuf messages are compared directly, and only the parts that differ are visited.
 
 Source: structured-merge-diff, typed/compare.go.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,10 @@
-"""Sets of fields in the format of ``metadata.managedFields`` (FieldsV1), and operations on them. Pure.
+"""Sets of fields in the format of ``metadata.managedFields`` (FieldsV1), and operations on them.
 
 A set is a tree of path elements: ``f:name`` is a member, ``k:{...}`` a list item with these keys, ``v:...`` a list item
 with this value. An element belongs to the set if it has no children, or has ``.`` among its children.
 Source: structured-merge-diff, fieldpath/serialize.go and path.go.
+
+This module is pure (it does no I/O).
 """
 
 import json

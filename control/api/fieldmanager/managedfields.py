@@ -1,8 +1,10 @@
-"""The entries of ``metadata.managedFields``: read, check, merge and write them. Pure.
+"""The entries of ``metadata.managedFields``: read, check, merge and write them.
 
 An entry keeps its field set as JSON text, because most writes change only one entry and copy the others.
 
 Source: apimachinery, util/managedfields/internal.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

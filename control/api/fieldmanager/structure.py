@@ -1,8 +1,10 @@
-"""The structure of objects for field management: which parts are owned separately. Pure.
+"""The structure of objects for field management: which parts are owned separately.
 
 Each member of an object or map has its own owners, as does each item of a set or of a list with keys. Everything else
 is atomic, that is, owned as a whole. fields.tsv describes built-in kinds, and the CRD's schema custom kinds.
 Source: structured-merge-diff, typed/; its schema of the Kubernetes API.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Schedules of CronJobs: ``minute hour day-of-month month day-of-week``, or a name such as ``@daily``. Pure.
+"""Schedules of CronJobs: ``minute hour day-of-month month day-of-week``, or a name such as ``@daily``.
 
 A field is a list of numbers, names, ranges and ``*`` (or ``?``), each with an optional step: ``0-30/10,45``. A day must
 match both day fields; if neither field has a plain ``*``, one match is enough. When the clocks change, a local time
 that does not exist is skipped, and one that occurs twice is due twice.
 Source: Kubernetes reads schedules with github.com/robfig/cron, which this follows.
+
+This module is pure (it does no I/O).
 """
 
 import re

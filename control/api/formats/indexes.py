@@ -1,6 +1,8 @@
-"""Sets of a Job's completion indexes, as its status and success policy write them: ``0,3-5,9``. Pure.
+"""Sets of a Job's completion indexes, as its status and success policy write them: ``0,3-5,9``.
 
 A set is a tuple of sorted, non-adjacent ranges, because a job may have a billion indexes with few gaps.
+
+This module is pure (it does no I/O).
 """
 
 import re

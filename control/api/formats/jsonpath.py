@@ -1,4 +1,4 @@
-"""The JSONPath dialect of kubectl: text with ``{expressions}``, filters, slices, ``range`` and ``end``. Pure.
+"""The JSONPath dialect of kubectl: text with ``{expressions}``, filters, slices, ``range`` and ``end``.
 
     {.metadata.name}   {['metadata'].labels.app\\.kubernetes\\.io/name}   {.items[0]}  {.items[-1:]}  {.items[*].x}
     {..image}          {.items[?(@.status.phase=="Running")].metadata.name}        {.items[0,2]}  {.a['x','y']}
@@ -9,6 +9,8 @@ Values print as kubectl prints them: text as it is, mappings and lists as JSON, 
 An expression is a chain of steps, each of which turns the values found so far into the next ones. This explains some
 surprises that scripts rely on: spaces, ``@`` and ``$`` do nothing, and a quoted text replaces the values before it.
 docs/reference/differences.md lists the expressions that only knarr accepts.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

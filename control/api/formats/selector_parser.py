@@ -1,6 +1,8 @@
-"""Parse label and field selectors into terms, with Kubernetes' error messages. Pure.
+"""Parse label and field selectors into terms, with Kubernetes' error messages.
 
 Source: apimachinery, labels/selector.go and fields/selector.go.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,4 +1,7 @@
-"""Parse semantic versions, such as ``1.2.3-rc.1``, into lists that sort in version order. Pure. Source: semver.org."""
+"""Parse semantic versions, such as ``1.2.3-rc.1``, into lists that sort in version order. Source: semver.org.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from typing import Any

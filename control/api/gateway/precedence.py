@@ -1,4 +1,7 @@
-"""Sort a Gateway listener's route matches by precedence, for the proxies and ``ctl why``. Pure."""
+"""Sort a Gateway listener's route matches by precedence, for the proxies and ``ctl why``.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,4 +1,7 @@
-"""Tell users how to install the CRDs of an API that knarr implements but does not include. Pure."""
+"""Tell users how to install the CRDs of an API that knarr implements but does not include.
+
+This module is pure (it does no I/O).
+"""
 
 GATEWAY_API = "gateway.networking.k8s.io"
 INSTALL_URL = "https://github.com/kubernetes-sigs/gateway-api/releases/download/v1.6.1/standard-install.yaml"

@@ -1,6 +1,6 @@
 """Read and write the Service annotation in which ``ctl dev`` lists the HTTPS hostnames for the proxies to serve.
 
-Pure.
+This module is pure (it does no I/O).
 """
 
 import json

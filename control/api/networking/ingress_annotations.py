@@ -1,7 +1,9 @@
-"""The annotations of an Ingress: which ones are supported, and how they restrict access. Pure.
+"""The annotations of an Ingress: which ones are supported, and how they restrict access.
 
 An unsupported annotation causes a warning. If it would restrict access, or if a supported restriction cannot be
 enforced, the Ingress is not served.
+
+This module is pure (it does no I/O).
 """
 
 import ipaddress

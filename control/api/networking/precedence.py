@@ -1,7 +1,9 @@
-"""Order the paths of Ingresses by precedence, and resolve their backends. Pure.
+"""Order the paths of Ingresses by precedence, and resolve their backends.
 
 If several paths match a request, the most specific host wins. Ties go to the longest path, then to an exact path, and
 then to the oldest Ingress. Both the proxies and ``ctl why`` use this module.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Mapping

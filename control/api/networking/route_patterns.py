@@ -1,7 +1,9 @@
-"""Compile the regular expressions in Ingresses and Gateway routes. Pure.
+"""Compile the regular expressions in Ingresses and Gateway routes.
 
 Expressions normally use RE2. However, ingress-nginx also allows lookaround and backreferences, which RE2 lacks. Such
 expressions are compiled with Python's ``re``, unless they contain syntax that Python would misinterpret.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The three-way patch of client-side apply. Pure.
+"""The three-way patch of client-side apply.
 
 Three JSON documents take part: the manifest that was applied last, the desired manifest, and the live object.
 
@@ -10,6 +10,8 @@ Three JSON documents take part: the manifest that was applied last, the desired 
 
 A strategic merge patch applies the same rules to the items of lists that have a merge key. All other lists, and all
 lists of a JSON merge patch, are single values. Reference: apimachinery, util/strategicpatch and util/jsonmergepatch.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

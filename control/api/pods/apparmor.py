@@ -1,4 +1,4 @@
-"""Read a container's AppArmor profile from the deprecated pod annotation. Pure."""
+"""Read a container's AppArmor profile from the deprecated pod annotation. This module is pure (it does no I/O)."""
 
 from collections.abc import Mapping
 

@@ -1,9 +1,11 @@
-"""Detect crash-looping containers, for ``ctl why``, ``ctl wait`` and ``ctl ui``. Pure.
+"""Detect crash-looping containers, for ``ctl why``, ``ctl wait`` and ``ctl ui``.
 
 Kubernetes shows CrashLoopBackOff only between runs, so a crashing container looks healthy during each short run. Here,
 a container that has crashed repeatedly counts as crash-looping until it has run clearly longer than last time.
 
 The web UI has a JavaScript copy of ``is_failing`` in ``status.js``. Both are tested with the same cases.
+
+This module is pure (it does no I/O).
 """
 
 from knarr.control.api.pods.restarts import should_restart

@@ -1,6 +1,8 @@
-"""ResourceClaim helpers (resource.k8s.io) that the scheduler, controllers and kubelet share. Pure.
+"""ResourceClaim helpers (resource.k8s.io) that the scheduler, controllers and kubelet share.
 
 Source: Kubernetes' page "Dynamic Resource Allocation".
+
+This module is pure (it does no I/O).
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,7 @@
-"""Find the images that an object refers to, so that they can be protected from pruning. Pure."""
+"""Find the images that an object refers to, so that they can be protected from pruning.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 import re

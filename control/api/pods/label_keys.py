@@ -1,4 +1,7 @@
-"""Turn the ``matchLabelKeys`` and ``mismatchLabelKeys`` of a new pod into requirements of its selectors. Pure."""
+"""Turn the ``matchLabelKeys`` and ``mismatchLabelKeys`` of a new pod into requirements of its selectors.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Mapping
 

@@ -1,4 +1,7 @@
-"""The priority of a pod, from its priority class or the cluster's default class. Pure."""
+"""The priority of a pod, from its priority class or the cluster's default class.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable
 

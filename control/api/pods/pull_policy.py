@@ -1,4 +1,4 @@
-"""The default pull policy of an image. Pure."""
+"""The default pull policy of an image. This module is pure (it does no I/O)."""
 
 import re
 

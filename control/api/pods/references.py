@@ -1,4 +1,7 @@
-"""Find the objects, such as Secrets, that a node must read to run a pod or mount a PersistentVolume. Pure."""
+"""Find the objects, such as Secrets, that a node must read to run a pod or mount a PersistentVolume.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,7 @@
-"""The resources that a pod requests, as integers: millicores of CPU, bytes, counts. Pure."""
+"""The resources that a pod requests, as integers: millicores of CPU, bytes, counts.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache

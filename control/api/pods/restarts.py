@@ -1,7 +1,9 @@
-"""Decide whether a container restarts after it exits. Pure.
+"""Decide whether a container restarts after it exits.
 
 The container's restart rules are checked first, then its restart policy, and then the pod's policy. Source:
 kubernetes.io, Pod Lifecycle.
+
+This module is pure (it does no I/O).
 """
 
 from knarr.protos.k8s import core_v1_pb2 as core

@@ -1,7 +1,9 @@
-"""Static pods, which a kubelet reads from files, and the mirror pods that represent them in the API. Pure.
+"""Static pods, which a kubelet reads from files, and the mirror pods that represent them in the API.
 
 Source: Kubernetes' task "Create static Pods"; the annotations are in its reference "Well-Known Labels, Annotations and
 Taints".
+
+This module is pure (it does no I/O).
 """
 
 from knarr.protos.k8s.core_v1_pb2 import Pod

@@ -1,4 +1,4 @@
-"""Whether a waiting container has failed to start. Pure."""
+"""Whether a waiting container has failed to start. This module is pure (it does no I/O)."""
 
 from knarr.protos.k8s import core_v1_pb2 as core
 

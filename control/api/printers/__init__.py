@@ -1,7 +1,9 @@
-"""Format objects as table rows, for ``ctl get`` and the REST API's Table responses. Pure.
+"""Format objects as table rows, for ``ctl get`` and the REST API's Table responses.
 
 Each kind declares its columns. ``model.py`` fills the columns that simply show a field, and the modules named after API
 groups compute the rest. ``common.py`` holds shared formatting helpers.
+
+This module is pure (it does no I/O).
 """
 
 from functools import cache

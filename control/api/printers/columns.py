@@ -1,4 +1,7 @@
-"""Build the table for ``ctl get``, including the extra columns that flags such as ``--show-labels`` add. Pure."""
+"""Build the table for ``ctl get``, including the extra columns that flags such as ``--show-labels`` add.
+
+This module is pure (it does no I/O).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Validates an audit policy (kind Policy of audit.k8s.io), for the API server and for ``ctl up``. Pure."""
+"""Validates an audit policy (kind Policy of audit.k8s.io), for the API server and for ``ctl up``.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Collection
 from typing import Any

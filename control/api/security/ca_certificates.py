@@ -1,6 +1,8 @@
-"""Compare different certificates of the same CA. Pure.
+"""Compare different certificates of the same CA.
 
 A CA keeps its name and key when its validity is extended, so it can have several valid certificates at once.
+
+This module is pure (it does no I/O).
 """
 
 from cryptography import x509

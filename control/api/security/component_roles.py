@@ -1,4 +1,7 @@
-"""The RBAC rules that knarr's components have on both knarr's and Kubernetes' API server. Pure."""
+"""The RBAC rules that knarr's components have on both knarr's and Kubernetes' API server.
+
+This module is pure (it does no I/O).
+"""
 
 from knarr.control.api.gateway import names as gateway
 from knarr.control.api.security import nodecertificates

@@ -1,6 +1,8 @@
-"""Check whether client certificates are revoked, and detect deleted nodes that come back. Pure.
+"""Check whether client certificates are revoked, and detect deleted nodes that come back.
 
 Revoking a user invalidates all certificates issued to that user so far. Certificates issued later are valid.
+
+This module is pure (it does no I/O).
 """
 
 import json

@@ -1,6 +1,8 @@
-"""Which volumes must be attached to a node before it can mount them, and the names of their attachments. Pure.
+"""Which volumes must be attached to a node before it can mount them, and the names of their attachments.
 
 Source: Kubernetes' documentation for developers of CSI drivers, "Skip Attach"; the names are those of its controller.
+
+This module is pure (it does no I/O).
 """
 
 import hashlib

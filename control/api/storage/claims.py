@@ -1,6 +1,8 @@
-"""Match persistent volume claims with volumes: the rules that scheduler, controllers and kubelet share. Pure.
+"""Match persistent volume claims with volumes: the rules that scheduler, controllers and kubelet share.
 
 Source: Kubernetes, Storage / Persistent Volumes; annotations of component-helpers/storage/volume.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Which fields of the built-in kinds take effect, and which settings of an object do not. Pure.
+"""Which fields of the built-in kinds take effect, and which settings of an object do not.
 
 Every field that a client can set is in one of three tables:
 
@@ -11,4 +11,6 @@ table                meaning                                              if the
 ===================  ===================================================  ==================================
 
 A field in none of them is reported like a gap, and fails ``tests/unit/control/api/test_support.py``.
+
+This module is pure (it does no I/O).
 """

@@ -1,4 +1,7 @@
-"""Recognizes settings that work on knarr's nodes, and fail on many other clusters. Pure."""
+"""Recognizes settings that work on knarr's nodes, and fail on many other clusters.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Mapping
 

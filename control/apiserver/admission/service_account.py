@@ -1,6 +1,8 @@
-"""Run a pod as a service account, and mount the account's token, with which its containers can call the API. Pure.
+"""Run a pod as a service account, and mount the account's token, with which its containers can call the API.
 
 Source: Kubernetes' reference "Managing Service Accounts", the ServiceAccount admission controller.
+
+This module is pure (it does no I/O).
 """
 
 from functools import cache

@@ -1,6 +1,8 @@
-"""The default roles and bindings, and the reconciliation of stored copies at startup. Pure.
+"""The default roles and bindings, and the reconciliation of stored copies at startup.
 
 Source: Kubernetes' reference "Using RBAC Authorization", default roles and role bindings.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,8 @@
-"""Server-side apply: merge a configuration into an object, and make its manager the owner of those fields. Pure.
+"""Server-side apply: merge a configuration into an object, and make its manager the owner of those fields.
 
 Source: structured-merge-diff, merge/update.go; apimachinery, util/managedfields.
+
+This module is pure (it does no I/O).
 """
 
 import json

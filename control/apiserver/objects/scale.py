@@ -1,4 +1,7 @@
-"""The scale subresource: the replicas of any workload, read and set as an autoscaling/v1 Scale. Pure."""
+"""The scale subresource: the replicas of any workload, read and set as an autoscaling/v1 Scale.
+
+This module is pure (it does no I/O).
+"""
 
 from typing import Any
 

@@ -1,8 +1,10 @@
-"""The default priority levels and flow schemas. Pure.
+"""The default priority levels and flow schemas.
 
 ``exempt`` and ``catch-all`` must exist. The others are those that Kubernetes suggests: they keep nodes, the control
 plane and leader elections working while users or their programs flood the server. Source: Kubernetes' page "API
 Priority and Fairness", mandatory and suggested objects.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,7 @@
-"""Matches requests to FlowSchemas. Pure. Source: the API reference of flowcontrol.apiserver.k8s.io."""
+"""Matches requests to FlowSchemas. Source: the API reference of flowcontrol.apiserver.k8s.io.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

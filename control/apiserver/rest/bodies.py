@@ -1,4 +1,7 @@
-"""Decode request bodies (JSON, YAML or protobuf), and handle unknown fields according to ``fieldValidation``. Pure."""
+"""Decode request bodies (JSON, YAML or protobuf), and handle unknown fields according to ``fieldValidation``.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress

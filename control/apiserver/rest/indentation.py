@@ -1,4 +1,4 @@
-"""Decides whether a client gets indented JSON, and indents it as Go does. Pure."""
+"""Decides whether a client gets indented JSON, and indents it as Go does. This module is pure (it does no I/O)."""
 
 import re
 

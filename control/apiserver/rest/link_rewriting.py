@@ -1,4 +1,7 @@
-"""Rewrite the links in an HTML page that is served below another path, so that they lead through the proxy. Pure."""
+"""Rewrite the links in an HTML page that is served below another path, so that they lead through the proxy.
+
+This module is pure (it does no I/O).
+"""
 
 from html import escape
 from html.parser import HTMLParser

@@ -1,4 +1,7 @@
-"""Content negotiation: chooses the format of a response from the media types that the client accepts. Pure."""
+"""Content negotiation: chooses the format of a response from the media types that the client accepts.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,9 @@
-"""GET /openapi/v2: a Swagger 2.0 document of all served kinds, in JSON and protobuf. Pure.
+"""GET /openapi/v2: a Swagger 2.0 document of all served kinds, in JSON and protobuf.
 
 It has the content of ``openapi.py``, as far as Swagger 2.0 can express it. Older versions of kubectl and generators of
 client libraries read it. Source: apiextensions-apiserver, controller/openapi/v2.
+
+This module is pure (it does no I/O).
 """
 
 import hashlib

@@ -1,4 +1,7 @@
-"""Objects as meta.k8s.io/v1 Tables: what ``kubectl get`` prints, one row per object. Pure."""
+"""Objects as meta.k8s.io/v1 Tables: what ``kubectl get`` prints, one row per object.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

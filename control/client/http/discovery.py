@@ -1,4 +1,4 @@
-"""Reads the aggregated discovery documents of a server. Pure."""
+"""Reads the aggregated discovery documents of a server. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any

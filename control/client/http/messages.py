@@ -1,4 +1,4 @@
-"""HTTP requests and responses of Kubernetes' API. Pure."""
+"""HTTP requests and responses of Kubernetes' API. This module is pure (it does no I/O)."""
 
 import json
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""The paths of objects and collections in Kubernetes' HTTP API. Pure."""
+"""The paths of objects and collections in Kubernetes' HTTP API. This module is pure (it does no I/O)."""
 
 from urllib.parse import quote
 

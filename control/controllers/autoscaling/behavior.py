@@ -1,6 +1,8 @@
-"""Scaling behavior: how fast an autoscaler may change the replicas, given recent proposals and changes. Pure.
+"""Scaling behavior: how fast an autoscaler may change the replicas, given recent proposals and changes.
 
 Source: kubernetes.io, Horizontal Pod Autoscaling, "Configurable scaling behavior".
+
+This module is pure (it does no I/O).
 """
 
 import math

@@ -1,6 +1,8 @@
-"""The replica calculator: how many replicas an autoscaled workload needs, given the usage of its pods. Pure.
+"""The replica calculator: how many replicas an autoscaled workload needs, given the usage of its pods.
 
 Source: kubernetes.io, Horizontal Pod Autoscaling, "Algorithm details".
+
+This module is pure (it does no I/O).
 """
 
 import math

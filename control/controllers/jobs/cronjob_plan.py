@@ -1,7 +1,9 @@
-"""The CronJob reconciler: creates Jobs on a schedule. Pure.
+"""The CronJob reconciler: creates Jobs on a schedule.
 
 A job's name contains the minute at which it was due, so a controller that was killed before it could record the start
 does not start the job twice.
+
+This module is pure (it does no I/O).
 """
 
 import re

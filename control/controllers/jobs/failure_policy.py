@@ -1,4 +1,7 @@
-"""The pod failure policy and back-off of a Job: whether a failed pod counts, and when to replace it. Pure."""
+"""The pod failure policy and back-off of a Job: whether a failed pod counts, and when to replace it.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple

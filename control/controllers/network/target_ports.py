@@ -1,4 +1,7 @@
-"""Whether a pod can serve, and on which ports. Shared by the Endpoints and EndpointSlice controllers. Pure."""
+"""Whether a pod can serve, and on which ports. Shared by the Endpoints and EndpointSlice controllers.
+
+This module is pure (it does no I/O).
+"""
 
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import intstr_pb2

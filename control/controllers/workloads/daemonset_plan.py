@@ -1,8 +1,10 @@
-"""The DaemonSet reconciler: one pod on each eligible node. Pure.
+"""The DaemonSet reconciler: one pod on each eligible node.
 
 ``reconcile`` reads all nodes and the pods on them. It first creates missing pods and deletes pods that should not be
 there. Only when none of those remain does it replace pods of earlier templates: within maxUnavailable, or within
 maxSurge by starting the new pod next to the old one.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterable, Sequence

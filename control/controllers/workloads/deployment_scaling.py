@@ -1,4 +1,7 @@
-"""Proportional scaling: how a Deployment that is resized during a rollout divides the change. Pure."""
+"""Proportional scaling: how a Deployment that is resized during a rollout divides the change.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 

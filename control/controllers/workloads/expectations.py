@@ -1,9 +1,11 @@
-"""Controller expectations: the creations and deletions that were requested but not observed in the cache yet. Pure.
+"""Controller expectations: the creations and deletions that were requested but not observed in the cache yet.
 
 Without them, a controller that creates three pods and syncs again before the watch shows them would create three more.
 Creations are counted, because a pod may be created and deleted between two syncs; deletions are tracked by uid, because
 a pod is deleted only once. An expectation that is not met within ``TIMEOUT_S`` expires, so that a missed event does not
 block a controller forever.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,7 @@
-"""Pod ownership rules: which pods belong to an owner, which of them count, and how to build new ones. Pure."""
+"""Pod ownership rules: which pods belong to an owner, which of them count, and how to build new ones.
+
+This module is pure (it does no I/O).
+"""
 
 import math
 from collections.abc import Callable, Iterable

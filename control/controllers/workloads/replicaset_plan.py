@@ -1,7 +1,9 @@
-"""The reconciler of ReplicationControllers and ReplicaSets: keeps a number of pods of one template. Pure.
+"""The reconciler of ReplicationControllers and ReplicaSets: keeps a number of pods of one template.
 
 ``reconcile`` reads an owner and the pods of its namespace. It returns which pods to adopt, release and delete, how many
 to create, and the numbers for the status. Surplus pods are deleted in Kubernetes' order (``deletion_rank``).
+
+This module is pure (it does no I/O).
 """
 
 from collections import Counter

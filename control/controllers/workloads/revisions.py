@@ -1,6 +1,8 @@
-"""The template history of a DaemonSet or StatefulSet, with one ControllerRevision for each template. Pure.
+"""The template history of a DaemonSet or StatefulSet, with one ControllerRevision for each template.
 
 A revision's data is the patch that restores its template; ``kubectl rollout undo`` applies it unchanged.
+
+This module is pure (it does no I/O).
 """
 
 import json

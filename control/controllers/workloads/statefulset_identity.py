@@ -1,4 +1,7 @@
-"""The stable identity of a StatefulSet's pod: its name, its DNS name and its volume claims. Pure."""
+"""The stable identity of a StatefulSet's pod: its name, its DNS name and its volume claims.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable
 

@@ -1,8 +1,10 @@
-"""The StatefulSet reconciler: numbered pods, created and deleted in order. Pure.
+"""The StatefulSet reconciler: numbered pods, created and deleted in order.
 
 ``reconcile`` plans one step, and is called again when that step has had its effect. Pods are created from the lowest
 ordinal up and deleted from the highest down. OrderedReady waits at each step until the previous pod is available or
 gone; Parallel does not wait, except when it replaces pods of an earlier template.
+
+This module is pure (it does no I/O).
 """
 
 import math

@@ -1,4 +1,7 @@
-"""Explains failures with the AppArmor profiles of the host that confine a container's programs. Pure."""
+"""Explains failures with the AppArmor profiles of the host that confine a container's programs.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING

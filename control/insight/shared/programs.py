@@ -1,4 +1,7 @@
-"""Explains why a container's command cannot be executed, or does not do what it seems to. Pure."""
+"""Explains why a container's command cannot be executed, or does not do what it seems to.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Iterator, Sequence

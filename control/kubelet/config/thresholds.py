@@ -1,6 +1,8 @@
-"""Eviction thresholds: the signals, and the notation of thresholds (``memory.available<100Mi``). Pure.
+"""Eviction thresholds: the signals, and the notation of thresholds (``memory.available<100Mi``).
 
 Source: Kubernetes, Node-pressure Eviction; the kubelet's flags ``--eviction-*`` and KubeletConfiguration.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,9 @@
-"""Finds the credentials for an image in pull secrets. Pure.
+"""Finds the credentials for an image in pull secrets.
 
 Source: Kubernetes' documentation, "Images", "Interpretation of config.json": a host may have ``*`` in each of its
 parts, a path is a prefix, ``/v1/`` and ``/v2/`` do not count as a path. All matches are tried, the most specific first.
+
+This module is pure (it does no I/O).
 """
 
 import json

@@ -1,6 +1,8 @@
-"""The ContainerStatus of each container of a pod, by the rules of the Kubernetes API. Pure.
+"""The ContainerStatus of each container of a pod, by the rules of the Kubernetes API.
 
 A container that the runtime no longer has keeps its last reported state.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,8 @@
-"""Translates a pod's spec to the CRI configs of its sandbox and containers. Pure.
+"""Translates a pod's spec to the CRI configs of its sandbox and containers.
 
 ``cri_mounts.py``, ``cri_security.py`` and ``dns.py`` translate their parts of these configs.
+
+This module is pure (it does no I/O).
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Translates a container's volumeMounts to CRI mounts. Pure."""
+"""Translates a container's volumeMounts to CRI mounts. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path

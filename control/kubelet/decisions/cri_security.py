@@ -1,4 +1,7 @@
-"""Translates the security contexts of a pod and its containers to CRI: users, namespaces and profiles. Pure."""
+"""Translates the security contexts of a pod and its containers to CRI: users, namespaces and profiles.
+
+This module is pure (it does no I/O).
+"""
 
 from pathlib import Path
 

@@ -1,4 +1,7 @@
-"""A pod's resolver settings and hostname, from its spec and the node's resolver. Pure."""
+"""A pod's resolver settings and hostname, from its spec and the node's resolver.
+
+This module is pure (it does no I/O).
+"""
 
 from dataclasses import dataclass
 

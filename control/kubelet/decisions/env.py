@@ -1,7 +1,9 @@
-"""A container's environment: literal values, references, whole ConfigMaps and Secrets, and service variables. Pure.
+"""A container's environment: literal values, references, whole ConfigMaps and Secrets, and service variables.
 
 ``$(NAME)`` in a value refers to a variable defined before it, ``$$`` is a dollar sign (Kubernetes' expansion).
 An error names the variable and the object that is missing.
+
+This module is pure (it does no I/O).
 """
 
 import math

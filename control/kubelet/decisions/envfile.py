@@ -1,7 +1,9 @@
-"""Parses the env files of ``fileKeyRef``. Pure.
+"""Parses the env files of ``fileKeyRef``.
 
 A file has shell assignments whose values are in single quotes, ``NAME='value'``. A value is literal and may span lines.
 Blank lines and comments are skipped. Errors never quote the file, which may hold secrets.
+
+This module is pure (it does no I/O).
 """
 
 BLANKS = b" \t"

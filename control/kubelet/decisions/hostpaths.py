@@ -1,4 +1,4 @@
-"""Maps the paths that manifests expect on a node to those of this host. Pure."""
+"""Maps the paths that manifests expect on a node to those of this host. This module is pure (it does no I/O)."""
 
 from collections.abc import Sequence
 from pathlib import Path, PurePosixPath

@@ -1,4 +1,4 @@
-"""The pod planner: computes the next CRI actions from a pod and its state in the runtime. Pure.
+"""The pod planner: computes the next CRI actions from a pod and its state in the runtime.
 
 ``plan_pod`` is level-triggered: it depends only on the current state, is stateless and may be called at any time.
 The worker executes the actions and calls it again.
@@ -7,6 +7,8 @@ The order is that of Kubernetes' pod lifecycle: the sandbox, the init containers
 containers at once, except that a postStart hook delays the containers after its own. If the sandbox dies, a new one
 replaces it and the init containers run again. On deletion the regular containers stop first, then the sidecars in
 reverse order, and then the sandbox is removed.
+
+This module is pure (it does no I/O).
 """
 
 import math

@@ -1,4 +1,7 @@
-"""The conditions that the kubelet reports for a pod, by the rules of the Kubernetes API. Pure."""
+"""The conditions that the kubelet reports for a pod, by the rules of the Kubernetes API.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable
 

@@ -1,7 +1,9 @@
-"""The PodStatus that the kubelet reports, computed from the pod, the runtime's state and the probes. Pure.
+"""The PodStatus that the kubelet reports, computed from the pod, the runtime's state and the probes.
 
 The rules are those of Kubernetes' pod lifecycle. A final phase never changes. This module has the phase, addresses and
 resources of the pod; ``container_statuses.py`` and ``pod_conditions.py`` add the other fields.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,8 @@
-"""The cgroup settings that follow from a pod's requests and limits, and from its quality of service class. Pure.
+"""The cgroup settings that follow from a pod's requests and limits, and from its quality of service class.
 
 Shares, quota and oom_score_adj follow Kubernetes' formulas.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,9 @@
-"""In-place resize: new requests and limits for a running pod and its containers. Pure.
+"""In-place resize: new requests and limits for a running pod and its containers.
 
 The pod's status records the actual resources of its containers, so that a restarted kubelet knows what is left to do.
 Resources that the node cannot allocate remain only in the spec, as the desired state.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

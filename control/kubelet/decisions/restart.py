@@ -1,4 +1,4 @@
-"""Whether and when containers restart: restart policies and rules, and crash-loop back-off. Pure.
+"""Whether and when containers restart: restart policies and rules, and crash-loop back-off.
 
 The delays are Kubernetes': the first restart is immediate, then 10 s doubling to 5 min; a run of ten minutes resets the
 sequence. Each container stores the delay before its successor may start in the annotation
@@ -13,6 +13,8 @@ cycle in an annotation, and a container of an earlier cycle is *superseded*:
     the first container of N + 1 exists             N + 1            replace the other superseded ones in order
 
 Only containers of the newest cycle can be triggers, so killing the others cannot cause another restart.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection

@@ -1,7 +1,9 @@
-"""The files of one container's log: the current one, ``0.log``, and the rotated ones. Pure.
+"""The files of one container's log: the current one, ``0.log``, and the rotated ones.
 
 A rotated file has the time of its rotation in its name, ``0.log.20260131-120000``, and the suffix ``.gz`` once it is
 compressed. These are the Kubernetes kubelet's names, which log collectors expect.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,7 +1,9 @@
-"""Chooses devices for the claims of one pod on one node. Pure.
+"""Chooses devices for the claims of one pod on one node.
 
 The search tries devices in order and backtracks when the remaining requests cannot be met. Source: Kubernetes' page
 "Dynamic Resource Allocation" and the API reference of ResourceClaim.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

@@ -1,6 +1,8 @@
-"""Index the devices that DRA drivers publish, by the nodes that can access them. Pure.
+"""Index the devices that DRA drivers publish, by the nodes that can access them.
 
 Source: the API reference of ResourceSlice.
+
+This module is pure (it does no I/O).
 """
 
 from collections import defaultdict

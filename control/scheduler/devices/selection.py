@@ -1,6 +1,8 @@
-"""Matches devices against a request: CEL expressions, capacities and taints. Pure.
+"""Matches devices against a request: CEL expressions, capacities and taints.
 
 Source: Kubernetes' page "Dynamic Resource Allocation" and the API reference of CELDeviceSelector.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterable

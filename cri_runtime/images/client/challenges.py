@@ -1,9 +1,11 @@
-"""Parse the ``WWW-Authenticate`` headers with which a registry requests authentication. Pure.
+"""Parse the ``WWW-Authenticate`` headers with which a registry requests authentication.
 
 Registries and the proxies in front of them may put several challenges into one header, leave values unquoted, and write
 names in any letter case. The parser accepts all of this.
 
 Source: RFC 9110, section 11.6.1, and the token protocol of the distribution project.
+
+This module is pure (it does no I/O).
 """
 
 import re

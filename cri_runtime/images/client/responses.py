@@ -1,7 +1,9 @@
-"""Convert a registry's error responses to exceptions, and parse its retry delay. Pure.
+"""Convert a registry's error responses to exceptions, and parse its retry delay.
 
 Source: distribution-spec 1.1, "Error Codes"; RFC 9110, "Retry-After". Token services and proxies use other formats of
 error bodies, which are read too.
+
+This module is pure (it does no I/O).
 """
 
 import json

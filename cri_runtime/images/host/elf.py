@@ -1,6 +1,8 @@
-"""Read the parts of an ELF file that list the libraries it loads (System V gABI, chapters 4 and 5). Pure.
+"""Read the parts of an ELF file that list the libraries it loads (System V gABI, chapters 4 and 5).
 
 pyelftools was considered, but it reads all of ELF and DWARF, and only four tags of one segment are needed here.
+
+This module is pure (it does no I/O).
 """
 
 import struct

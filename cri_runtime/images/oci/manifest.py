@@ -1,4 +1,4 @@
-"""Manifests, indexes and image configs as values (OCI image-spec 1.1; Docker's schema 2 in the same shape). Pure.
+"""Manifests, indexes and image configs as values (OCI image-spec 1.1; Docker's schema 2 in the same shape).
 
 A layer has three hashes: the digest of the blob as it is transferred (compressed), the diff id of the uncompressed tar,
 and the chain id, which covers the layer and all layers below it.

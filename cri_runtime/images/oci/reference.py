@@ -1,6 +1,8 @@
-"""Validates and normalizes Docker references: ``[host[:port]/]path[:tag][@digest]``. Pure.
+"""Validates and normalizes Docker references: ``[host[:port]/]path[:tag][@digest]``.
 
 Source: the grammar of distribution/reference. ``kubia`` means ``docker.io/library/kubia:latest``.
+
+This module is pure (it does no I/O).
 """
 
 import re

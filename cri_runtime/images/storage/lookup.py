@@ -1,4 +1,7 @@
-"""Find images and artifacts in the catalog by name, by id, or by a unique prefix of the id. Pure."""
+"""Find images and artifacts in the catalog by name, by id, or by a unique prefix of the id.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 

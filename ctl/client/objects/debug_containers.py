@@ -1,6 +1,8 @@
-"""Generates what ``debug`` sends: an ephemeral container, a modified copy of a pod, or a node debugging pod. Pure.
+"""Generates what ``debug`` sends: an ephemeral container, a modified copy of a pod, or a node debugging pod.
 
 Source: kubectl's profiles "general" and "sysadmin".
+
+This module is pure (it does no I/O).
 """
 
 from knarr.control.api.codec import to_json

@@ -1,4 +1,7 @@
-"""Generates the objects that ``run``, ``expose`` and ``autoscale`` create from flags. Pure."""
+"""Generates the objects that ``run``, ``expose`` and ``autoscale`` create from flags.
+
+This module is pure (it does no I/O).
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ class Plan:
 
 
 def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
-    """Decide for each pod of a node whether draining removes it. Pure."""
+    """Decide for each pod of a node whether draining removes it."""
     evicted = []
     warnings = defaultdict(list)
     refusals = defaultdict(list)

@@ -1,4 +1,7 @@
-"""Parses resource arguments (``pods``, ``pod/x``, ``rc,svc``, ``all``) into kinds, names and namespaces. Pure."""
+"""Parses resource arguments (``pods``, ``pod/x``, ``rc,svc``, ``all``) into kinds, names and namespaces.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple

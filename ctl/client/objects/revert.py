@@ -1,7 +1,9 @@
-"""Reverts one change to an object without losing later ones. Pure.
+"""Reverts one change to an object without losing later ones.
 
 A change is given as the object before and after it. Each field that it changed is reset to its former value, if the
 field still has the value that the change set. Otherwise the field was modified later, and that modification is kept.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Formats the state of the services for the terminal. Pure."""
+"""Formats the state of the services for the terminal. This module is pure (it does no I/O)."""
 
 import re
 import textwrap

@@ -1,4 +1,7 @@
-"""Chooses the HTTPS names of a project's services, such as ``web.shop.localhost``. Pure."""
+"""Chooses the HTTPS names of a project's services, such as ``web.shop.localhost``.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path

@@ -1,6 +1,8 @@
-"""Decides which volumes of a service a reset deletes. Pure.
+"""Decides which volumes of a service a reset deletes.
 
 A volume is deleted only if the project has created it, and nothing but the service uses it.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Sequence

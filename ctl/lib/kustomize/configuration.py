@@ -1,4 +1,7 @@
-"""The fields that each transformer changes: kustomize's defaults, and those that ``configurations`` add. Pure."""
+"""The fields that each transformer changes: kustomize's defaults, and those that ``configurations`` add.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,9 @@
-"""Field specs: the fields in which objects hold labels, images and the names of other objects. Pure.
+"""Field specs: the fields in which objects hold labels, images and the names of other objects.
 
 A path is field names separated by slashes. In a list it applies to every element. Source: kustomize's documented
 defaults.
+
+This module is pure (it does no I/O).
 """
 
 import copy

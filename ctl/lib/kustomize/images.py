@@ -1,4 +1,4 @@
-"""Changes the names and versions of images. Pure."""
+"""Changes the names and versions of images. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,4 +1,7 @@
-"""What kustomize knows about Kubernetes' types. Its schema is that of Kubernetes 1.21, and it asks no cluster. Pure."""
+"""What kustomize knows about Kubernetes' types. Its schema is that of Kubernetes 1.21, and it asks no cluster.
+
+This module is pure (it does no I/O).
+"""
 
 from google.protobuf.descriptor import Descriptor
 

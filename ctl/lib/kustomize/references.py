@@ -1,4 +1,4 @@
-"""Updates references between objects after these were renamed. Pure."""
+"""Updates references between objects after these were renamed. This module is pure (it does no I/O)."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""An object that a kustomization changes: its data and its former names. Pure."""
+"""An object that a kustomization changes: its data and its former names. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

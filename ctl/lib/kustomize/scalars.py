@@ -1,4 +1,7 @@
-"""Scalars whose spelling matters, because kustomize works on the text of a document and not on its values. Pure."""
+"""Scalars whose spelling matters, because kustomize works on the text of a document and not on its values.
+
+This module is pure (it does no I/O).
+"""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

@@ -1,4 +1,4 @@
-"""Finds the objects that a ``target`` or ``select`` matches. Pure."""
+"""Finds the objects that a ``target`` or ``select`` matches. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Mapping, Sequence

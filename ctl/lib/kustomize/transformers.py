@@ -1,4 +1,7 @@
-"""Changes the namespaces, names, labels, annotations and replica counts of objects, in the given fields. Pure."""
+"""Changes the namespaces, names, labels, annotations and replica counts of objects, in the given fields.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,6 +1,8 @@
-"""Hints for the commands that users of minikube, kind, k3d, kubeadm, podman and Compose try first. Pure.
+"""Hints for the commands that users of minikube, kind, k3d, kubeadm, podman and Compose try first.
 
 Only messages need it, so most commands import it only after their command line has failed.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

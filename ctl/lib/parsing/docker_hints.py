@@ -1,6 +1,8 @@
-"""Hints for docker commands and flags that ctl has under another name, or does not support. Pure.
+"""Hints for docker commands and flags that ctl has under another name, or does not support.
 
 Only the error message for an unknown command or option needs it, so nothing else imports it.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Examples for the help pages of commands whose own text has none. Pure."""
+"""Examples for the help pages of commands whose own text has none. This module is pure (it does no I/O)."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,7 @@
-"""Parses past points in time: ``10m``, ``2 hours ago``, ``14:05``, a date, or a resource version. Pure."""
+"""Parses past points in time: ``10m``, ``2 hours ago``, ``14:05``, a date, or a resource version.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from datetime import datetime, timedelta

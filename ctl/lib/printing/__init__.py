@@ -1,1 +1,1 @@
-"""Output formats. Pure."""
+"""Output formats. This module is pure (it does no I/O)."""

@@ -1,4 +1,4 @@
-"""Prints lists like docker: as a table, or in the format of ``--format``. Pure."""
+"""Prints lists like docker: as a table, or in the format of ``--format``. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,9 @@
-"""Renders the templates of docker's ``inspect`` commands, which see Go structs instead of JSON. Pure.
+"""Renders the templates of docker's ``inspect`` commands, which see Go structs instead of JSON.
 
 The difference shows in many scripts. A struct has ``.ID`` where the JSON has ``Id``, it has the fields that the JSON
 omits, and its unset lists print as ``[]``. If a template fails on the struct, docker runs it again on the plain JSON.
+
+This module is pure (it does no I/O).
 """
 
 import json

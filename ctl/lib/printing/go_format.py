@@ -1,6 +1,8 @@
-"""Formats JSON values as Go does: ``Printf``'s verbs, quoted strings, and the escaping functions of templates. Pure.
+"""Formats JSON values as Go does: ``Printf``'s verbs, quoted strings, and the escaping functions of templates.
 
 Source: pkg.go.dev/fmt.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""The functions of Go's templates, and those that docker and kubectl add. Pure.
+"""The functions of Go's templates, and those that docker and kubectl add.
 
 As in Go, they do not convert their arguments. For a wrong one, they raise TypeError, ValueError or IndexError.
+
+This module is pure (it does no I/O).
 """
 
 import json

@@ -1,6 +1,8 @@
-"""Parses the text of a Go template into a tree. Pure.
+"""Parses the text of a Go template into a tree.
 
 As in Go, an unknown function or variable is an error here, even in a branch that would never run.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,7 +1,9 @@
-"""Executes Go's text/template, for ``--format`` and ``-o go-template=``. Pure.
+"""Executes Go's text/template, for ``--format`` and ``-o go-template=``.
 
 ``go_syntax.py`` parses a template, ``go_functions.py`` has its functions, and ``go_values.py`` has the types of its
 data. Source: pkg.go.dev/text/template.
+
+This module is pure (it does no I/O).
 """
 
 from collections import ChainMap

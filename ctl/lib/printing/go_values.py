@@ -1,7 +1,9 @@
-"""The types of Go that a template can tell apart, but that Python's own types cannot express. Pure.
+"""The types of Go that a template can tell apart, but that Python's own types cannot express.
 
 ``None`` is a missing value. A plain ``dict`` is a map in which a missing key is an error, as with Go's option
 ``missingkey=error``.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

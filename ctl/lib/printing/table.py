@@ -1,7 +1,9 @@
-"""Formats tables: left-aligned columns three spaces apart, with no trailing padding. Pure.
+"""Formats tables: left-aligned columns three spaces apart, with no trailing padding.
 
 kubectl, docker and crictl differ only in the minimum width of a column. ``tabwriter.py`` is for descriptions, in which
 each block of lines has its own columns.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

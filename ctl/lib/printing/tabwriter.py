@@ -1,7 +1,9 @@
-"""Elastic tab stops, like Go's text/tabwriter, which kubectl describe uses. Pure.
+"""Elastic tab stops, like Go's text/tabwriter, which kubectl describe uses.
 
 A cell is text ended by a tab. A column is a run of consecutive lines that have a cell there, and is as wide as its
 widest cell plus a gap; so blocks of lines align among themselves and not with the rest.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Renders the ``-o`` formats that take a template: JSONPath, Go templates, and custom columns. Pure."""
+"""Renders the ``-o`` formats that take a template: JSONPath, Go templates, and custom columns.
+
+This module is pure (it does no I/O).
+"""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ def _damaged(file: Path, cause: Exception | str) -> LocalClusterError:
 
 
 def saved_settings(metadata: Mapping[str, Any]) -> dict[str, Any]:
-    """The settings in a backup's metadata, by name. Pure. Raises LocalClusterError."""
+    """The settings in a backup's metadata, by name. Raises LocalClusterError."""
     stored = metadata.get("settings")
     if not isinstance(stored, dict) or "node_name" not in stored:
         raise LocalClusterError("the backup's settings cannot be read (node_name is missing)")
@@ -134,7 +134,7 @@ def saved_settings(metadata: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def settings_of(metadata: Mapping[str, Any], node_ip: str, port_offset: int) -> Settings:
-    """The settings of the restored cluster on this host. Pure. Raises LocalClusterError."""
+    """The settings of the restored cluster on this host. Raises LocalClusterError."""
     settings = Settings(**saved_settings(metadata), node_ip=node_ip, port_offset=port_offset, restored=True)
     # The store needs an address that other hosts reach only if control planes can join.
     if settings.rest and not settings.control_plane.is_upstream:

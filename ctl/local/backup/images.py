@@ -58,7 +58,7 @@ def read_catalog(directory: Path) -> catalog.Table:
 
 
 def blob_path(digest: Digest) -> Path:
-    """The file of a blob, relative to the state directory. Pure."""
+    """The file of a blob, relative to the state directory."""
     return STORE / BLOBS / digest.algorithm / digest.hex
 
 

@@ -1,4 +1,7 @@
-"""Checks of control groups: version (v1, v2 or both), controllers, and delegation. Pure."""
+"""Checks of control groups: version (v1, v2 or both), controllers, and delegation.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Checks of the host's clock. Pure."""
+"""Checks of the host's clock. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterator
 

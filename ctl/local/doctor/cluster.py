@@ -1,4 +1,4 @@
-"""Checks of the cluster in the state directory, if it is up. Pure."""
+"""Checks of the cluster in the state directory, if it is up. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Checks of the state directory's disk. Pure."""
+"""Checks of the state directory's disk. This module is pure (it does no I/O)."""
 
 import shlex
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Checks of Python and its installed packages. Pure."""
+"""Checks of Python and its installed packages. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Iterator

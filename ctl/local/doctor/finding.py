@@ -1,4 +1,4 @@
-"""Defines findings and checks, and runs checks. Pure."""
+"""Defines findings and checks, and runs checks. This module is pure (it does no I/O)."""
 
 import errno
 import re

@@ -1,4 +1,4 @@
-"""Checks of the platform that the cluster runs on, and of the user's privileges there. Pure."""
+"""Checks of the platform that the cluster runs on, and of the user's privileges there."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Checks of the features that the kernel must have. Pure."""
+"""Checks of the features that the kernel must have. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Iterator

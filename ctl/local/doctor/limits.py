@@ -1,4 +1,4 @@
-"""Checks of kernel limits, and of how much of them is used. Pure."""
+"""Checks of kernel limits, and of how much of them is used. This module is pure (it does no I/O)."""
 
 from collections.abc import Iterator
 

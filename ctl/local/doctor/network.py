@@ -1,4 +1,4 @@
-"""Checks of ports, address ranges, packet filters, name servers and proxies. Pure."""
+"""Checks of ports, address ranges, packet filters, name servers and proxies. This module is pure (it does no I/O)."""
 
 from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network

@@ -1,4 +1,4 @@
-"""Checks for other container tools on the host. Pure."""
+"""Checks for other container tools on the host. This module is pure (it does no I/O)."""
 
 import shlex
 from collections.abc import Iterator

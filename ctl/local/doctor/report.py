@@ -1,4 +1,4 @@
-"""Formats findings as text and as JSON. Pure."""
+"""Formats findings as text and as JSON. This module is pure (it does no I/O)."""
 
 import json
 from collections.abc import Sequence

@@ -79,7 +79,7 @@ async def reports_watch_progress(cluster: LocalCluster) -> bool:
 
 
 def version_of(text: str) -> tuple[int, ...]:
-    """The major and minor version. Pure."""
+    """The major and minor version."""
     return tuple(int(part) for part in text.split(".")[:2] if part.isdecimal())
 
 

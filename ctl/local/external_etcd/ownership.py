@@ -107,7 +107,7 @@ def _check_ownership(settings: Settings, mark: str, count: int, own: str, was_up
 
 
 def removal_command(settings: Settings) -> str:
-    """The command that removes a cluster's objects from etcd. Pure."""
+    """The command that removes a cluster's objects from etcd."""
     return f"etcdctl --endpoints={settings.store} del --prefix {settings.store_prefix}{ROOT.decode()}"
 
 

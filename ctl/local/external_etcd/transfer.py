@@ -21,7 +21,7 @@ OPS_MAX, BYTES_MAX = 100, 1 << 20
 
 
 def is_copied(pair: KeyValue) -> bool:
-    """Whether to copy a key to another store. Leased keys and the API servers' internal keys are skipped. Pure."""
+    """Whether to copy a key to another store. Leased keys and the API servers' internal keys are skipped."""
     return bool(pair.key.startswith(ROOT) and not pair.key.startswith(INTERNAL_PREFIX) and not pair.lease)
 
 
@@ -60,7 +60,7 @@ async def write_objects(cluster: LocalCluster, objects: Sequence[tuple[bytes, by
 
 
 def batches(objects: Sequence[tuple[bytes, bytes]]) -> list[list[tuple[bytes, bytes]]]:
-    """Split objects into batches that etcd accepts as transactions. Pure."""
+    """Split objects into batches that etcd accepts as transactions."""
     parts: list[list[tuple[bytes, bytes]]] = [[]]
     size = 0
     for key, value in objects:

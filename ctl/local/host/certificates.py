@@ -22,7 +22,7 @@ OVERDUE_S = pki.RENEW_BEFORE.total_seconds() - 86400
 
 
 def files_in_use(cluster: LocalCluster) -> list[Path]:
-    """The certificates that this host's components use and renew. Pure."""
+    """The certificates that this host's components use and renew."""
     settings = cluster.settings
     if settings.joined:
         names = ["ca", nodes(settings)[0].kubelet, SERVING]

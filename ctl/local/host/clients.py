@@ -71,7 +71,7 @@ async def other_nodes(cluster: LocalCluster, **options: Any) -> list[Any]:
 
 
 def kubelet_of(node: "Node") -> str:
-    """The address of a node's kubelet. Pure."""
+    """The address of a node's kubelet."""
     host = next((entry.address for entry in node.status.addresses if entry.type == "InternalIP"), "")
     return f"{f'[{host}]' if ':' in host else host}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"
 

@@ -69,7 +69,7 @@ def prepare(cluster: LocalCluster) -> None:
 
 
 def check_socket_paths(cluster: LocalCluster) -> None:
-    """Raise LocalClusterError if the state directory's path is too long for the sockets in it. Pure."""
+    """Raise LocalClusterError if the state directory's path is too long for the sockets in it."""
     longest = nodes(cluster.settings)[-1].files(cluster.layout).runtime_socket
     if len(os.fsencode(longest)) > SOCKET_PATH_MAX:
         raise LocalClusterError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")

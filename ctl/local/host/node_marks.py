@@ -16,7 +16,7 @@ APPLIED = "knarr.io/node-spec"
 
 
 def update_marks(node: core.Node, spec: NodeSpec) -> bool:
-    """Replace the labels and taints that were last applied to ``node``. Returns whether it has changed. Pure."""
+    """Replace the labels and taints that were last applied to ``node``. Returns whether it has changed."""
     applied = node.metadata.annotations.get(APPLIED, "")
     if applied == spec.marks_text:
         return False

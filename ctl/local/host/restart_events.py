@@ -22,7 +22,7 @@ REASON = "ComponentRestarted"
 
 
 def event_of(node: str, message: str, now: float) -> core.Event:
-    """The event for a restarted component of ``node``. Pure."""
+    """The event for a restarted component of ``node``."""
     event = core.Event(type="Warning", reason=REASON, message=message, count=1, reportingComponent="supervisor")
     event.metadata.namespace, event.metadata.name = "default", f"{node}.{int(now * 1e9):x}"
     involved = event.involvedObject

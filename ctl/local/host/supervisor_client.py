@@ -53,7 +53,7 @@ RETRY_S = 0.002
 
 
 def supervisor(layout: Layout) -> Component:
-    """The supervisor as a component. Its interpreter ignores the environment and site-packages. Pure."""
+    """The supervisor as a component. Its interpreter ignores the environment and site-packages."""
     argv = [sys.executable, "-I", "-S", str(PROGRAM), str(layout.run), str(layout.log(NAME))]
     return Component(NAME, argv, f"unix://{layout.supervisor_socket}", Probe.GRPC)
 
@@ -147,7 +147,7 @@ def stop(layout: Layout) -> None:
 
 
 def modules_of(component: Component) -> Sequence[str]:
-    """The modules that a component imports. Pure."""
+    """The modules that a component imports."""
     return next((MODULES[word] for word in component.argv if word in MODULES), ())
 
 
@@ -165,7 +165,7 @@ def loads_itself(component: Component, starting: Sequence[Component]) -> bool:
 
 
 def fork_server(desired: Sequence[Component], loads_all: bool = True) -> list[str]:
-    """The command line of a fork server for these components (see ``knarr.processes.forks``). Pure.
+    """The command line of a fork server for these components (see ``knarr.processes.forks``).
 
     Without ``loads_all``, it imports only the common modules, and :func:`load` adds the others.
     """

@@ -1,6 +1,8 @@
-"""Builds the API objects that publish what other hosts need to join the cluster. Pure.
+"""Builds the API objects that publish what other hosts need to join the cluster.
 
 Source: kubeadm's reference, "Implementation details": the objects of token-based discovery and of TLS bootstrap.
+
+This module is pure (it does no I/O).
 """
 
 import json

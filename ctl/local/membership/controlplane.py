@@ -122,7 +122,7 @@ def describe_fault_tolerance(cluster: LocalCluster) -> str:
 
 
 def fault_tolerance_on_etcd(count: int) -> str:
-    """Describe which failures a cluster with ``count`` control planes and an external etcd survives. Pure."""
+    """Describe which failures a cluster with ``count`` control planes and an external etcd survives."""
     if count == 1:
         return "there is 1 control plane; join another one for high availability"
     lost = "any one" if count == 2 else "all but one"
@@ -130,7 +130,7 @@ def fault_tolerance_on_etcd(count: int) -> str:
 
 
 def fault_tolerance(count: int) -> str:
-    """Describe which failures a cluster with ``count`` control planes survives. Pure."""
+    """Describe which failures a cluster with ``count`` control planes survives."""
     if count == 1:
         return "there is 1 control plane; join two more for high availability"
     if count == 2:

@@ -64,7 +64,7 @@ def own_members(cluster: LocalCluster) -> Members:
 
 
 def format_members(members: Iterable["Member"]) -> str:
-    """The members as NAME=URL, comma-separated. Pure."""
+    """The members as NAME=URL, comma-separated."""
     return ",".join(f"{member.name}={url}" for member in members for url in member.peerURLs)
 
 
@@ -74,7 +74,7 @@ def is_own(member: "Member", settings: Settings) -> bool:
 
 
 def api_servers(members: Iterable["Member"]) -> list[str]:
-    """The addresses of all API servers. Pure."""
+    """The addresses of all API servers."""
     return [api_server_of(url) for member in members for url in member.peerURLs if not member.isLearner]
 
 

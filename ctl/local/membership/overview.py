@@ -1,4 +1,7 @@
-"""Summarizes the hosts of a cluster: their nodes, their store members, and problems with their remedies. Pure."""
+"""Summarizes the hosts of a cluster: their nodes, their store members, and problems with their remedies.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

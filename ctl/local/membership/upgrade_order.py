@@ -1,4 +1,7 @@
-"""Decides whether a host may be upgraded now: compatible versions, control planes first, one at a time. Pure."""
+"""Decides whether a host may be upgraded now: compatible versions, control planes first, one at a time.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""The processes of a cluster: their command lines, listening addresses and health checks. Pure."""
+"""The processes of a cluster: their command lines, listening addresses and health checks."""
 
 import sys
 import zlib

@@ -1,8 +1,10 @@
-"""The values of ``--node-spec``, which give nodes a size, labels, taints, a name, mounts and ports. Pure.
+"""The values of ``--node-spec``, which give nodes a size, labels, taints, a name, mounts and ports.
 
 A value is ``[N:]KEY=VALUE,...``, such as ``2:cpu=1,memory=512Mi,label=zone=a,taint=gpu=true:NoSchedule``. It is for the
 Nth node, or without N for all. Later values override earlier ones. In the paths of a mount, a blank, comma, colon or
 percent sign is encoded as in a URL.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -29,7 +29,7 @@ _ENGINE_FILE = re.compile(r"[0-9a-f]{6}\.(?:sock|lock)")
 
 
 def is_owned(path: Path) -> bool:
-    """Whether knarr creates an entry with this name. Pure."""
+    """Whether knarr creates an entry with this name."""
     name = path.name
     is_temporary = name in _DRAFTS or name.startswith((SCRATCH_PREFIX, SHARED_TEMP_PREFIX))
     return name in NAMES or is_temporary or bool(_ENGINE_FILE.fullmatch(name))

@@ -231,7 +231,7 @@ def _check_load_balancer_range(cidr: str) -> None:
 
 
 def _check_ports(settings: Settings) -> None:
-    """Raise LocalClusterError if a port is out of range. Pure."""
+    """Raise LocalClusterError if a port is out of range."""
     # The ports with a flag of their own come first, so that the error does not blame --port-offset for them.
     if settings.api_port > 65535:
         raise LocalClusterError(f"--apiserver-port {settings.api_port} is out of range: 1 to 65535")

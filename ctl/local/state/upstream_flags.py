@@ -1,7 +1,9 @@
-"""The command lines of kube-apiserver, kube-controller-manager and kube-scheduler. Pure.
+"""The command lines of kube-apiserver, kube-controller-manager and kube-scheduler.
 
 Each has three layers of flags: defaults that the user may replace, the user's own, and fixed ones on which the other
 components depend. Source: kubeadm's reference, "Implementation details".
+
+This module is pure (it does no I/O).
 """
 
 import math

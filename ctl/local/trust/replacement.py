@@ -1,4 +1,4 @@
-"""Decides how ``ctl trust`` replaces the CA of knarr 0.3. Pure.
+"""Decides how ``ctl trust`` replaces the CA of knarr 0.3.
 
 | step | servers use | the stores trust |
 | --- | --- | --- |
@@ -8,6 +8,8 @@
 | remove the old CA from the stores | the successor | the successor |
 
 So the URLs work wherever the command stops, and the next run continues from there.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Sequence

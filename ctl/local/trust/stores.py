@@ -38,7 +38,7 @@ NSS_ENTRY = re.compile(r"^(\S.*?) +(\w*),\w*,\w* *$", re.MULTILINE)
 
 
 def name_of(fingerprint: str) -> str:
-    """The name under which a certificate is stored. Pure."""
+    """The name under which a certificate is stored."""
     return f"knarr-local-ca-{fingerprint[:12]}"
 
 

@@ -1,4 +1,7 @@
-"""The admission policy with which Kubernetes' API server warns, as knarr's does, about a missing IngressClass. Pure."""
+"""The admission policy with which Kubernetes' API server warns, as knarr's does, about a missing IngressClass.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,7 @@
-"""The permissions of knarr's components on Kubernetes' API server, beyond its default roles. Pure."""
+"""The permissions of knarr's components on Kubernetes' API server, beyond its default roles.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,10 +1,12 @@
-"""Splits the string form of ``command`` and ``entrypoint`` into arguments, as Docker Compose does. Pure.
+"""Splits the string form of ``command`` and ``entrypoint`` into arguments, as Docker Compose does.
 
 No shell runs the string, and the rules differ from those of a shell in three ways:
 
 - The command ends at the first operator outside quotes, such as ``&&`` or ``>``.
 - A backslash escapes any character, also in double quotes, and it turns ``n`` and ``t`` into a newline and a tab.
 - ``$(...)`` and text in backticks are not run. They stay in one argument, even if they contain spaces.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,4 +1,7 @@
-"""Variable interpolation in Compose files (``${NAME:-default}``), and env file parsing. Pure."""
+"""Variable interpolation in Compose files (``${NAME:-default}``), and env file parsing.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from collections import ChainMap

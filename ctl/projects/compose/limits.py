@@ -1,7 +1,9 @@
-"""Limits on the size of a project, so that a few small files cannot expand to gigabytes. Pure.
+"""Limits on the size of a project, so that a few small files cannot expand to gigabytes.
 
 ``include``, ``extends``, variables and port ranges all multiply their input. The loader charges everything that it
 reads or copies to one ``Budget``.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""Finds combinations of keys that work with ctl, but that Docker Compose refuses. Pure.
+"""Finds combinations of keys that work with ctl, but that Docker Compose refuses.
 
 These are warnings, so that users learn of them before they share the file. ``project.check`` has the errors.
+
+This module is pure (it does no I/O).
 """
 
 from collections import Counter

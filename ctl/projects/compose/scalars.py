@@ -1,7 +1,9 @@
-"""Converts the single values of a Compose file, such as sizes and durations, to their canonical form. Pure.
+"""Converts the single values of a Compose file, such as sizes and durations, to their canonical form.
 
 Each function raises ValueError for a value that cannot work. If Docker Compose refuses a value whose meaning is clear,
 the function returns it with a warning instead.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,7 +1,9 @@
-"""Converts a service's security options and network isolation, for ``convert``. Pure.
+"""Converts a service's security options and network isolation, for ``convert``.
 
 A manifest must not silently allow what the Compose file forbids. So a security profile that cannot be converted is
 rejected, and a service without external access gets a NetworkPolicy.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""Expands the short syntax of Compose files, such as ``8080:80``, to the long syntax. Pure.
+"""Expands the short syntax of Compose files, such as ``8080:80``, to the long syntax.
 
 Each function returns a value unchanged if it is in the long syntax already, and raises ValueError if it is invalid.
+
+This module is pure (it does no I/O).
 """
 
 import posixpath

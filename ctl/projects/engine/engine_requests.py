@@ -1,6 +1,8 @@
-"""Translates services and networks into the bodies of the Engine API's requests. Pure.
+"""Translates services and networks into the bodies of the Engine API's requests.
 
 Labels and names are those of ``docker compose``, so each of the two programs manages the other's projects.
+
+This module is pure (it does no I/O).
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Decides which builds the deployment of a service waits for. Pure."""
+"""Decides which builds the deployment of a service waits for. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Collection

@@ -1,4 +1,4 @@
-"""Describes the progress of a rollout with kubectl's messages. Pure."""
+"""Describes the progress of a rollout with kubectl's messages. This module is pure (it does no I/O)."""
 
 from __future__ import annotations
 

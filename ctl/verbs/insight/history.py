@@ -119,7 +119,7 @@ async def _lab_events(
 
 
 def merge_lab_events(versions: Iterable[pb.Version], events: "Iterable[core.Event]", limit: int) -> list[pb.Version]:
-    """Merge the versions with the actions of 'ctl lab', newest first. Pure."""
+    """Merge the versions with the actions of 'ctl lab', newest first."""
     actions = [
         pb.Version(
             resource_version=event.metadata.resourceVersion,

@@ -108,7 +108,7 @@ def _open_editor(text: str) -> str:
 
 
 def merge_patch(before: object, after: object) -> object:
-    """The merge patch (RFC 7386) from one JSON value to another. Pure."""
+    """The merge patch (RFC 7386) from one JSON value to another."""
     if not (isinstance(before, dict) and isinstance(after, dict)):
         return after
     patch: dict[str, Any] = {key: None for key in before if key not in after}

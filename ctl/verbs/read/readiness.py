@@ -76,7 +76,7 @@ READY = Verdict(State.READY)
 
 
 class Progress:
-    """Decides from successive observations whether the wait is over. Pure."""
+    """Decides from successive observations whether the wait is over."""
 
     def __init__(self, now: float) -> None:
         self._progressed = now
@@ -223,14 +223,14 @@ def _status_of(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def find_condition(document: Mapping[str, Any], name: str) -> dict[str, Any] | None:
-    """The condition of an object whose type is ``name``, ignoring case. Pure."""
+    """The condition of an object whose type is ``name``, ignoring case."""
     conditions = _status_of(document).get("conditions")
     items = (item for item in conditions if isinstance(item, dict)) if isinstance(conditions, list) else ()
     return next((item for item in items if str(item.get("type")).lower() == name.lower()), None)
 
 
 def is_stale(document: Mapping[str, Any], condition: Mapping[str, Any]) -> bool:
-    """Whether a condition describes an earlier generation of its object, by kubectl's rule. Pure."""
+    """Whether a condition describes an earlier generation of its object, by kubectl's rule."""
     observed = condition.get("observedGeneration", _status_of(document).get("observedGeneration"))
     return isinstance(observed, int) and observed < document["metadata"].get("generation", 0)
 

@@ -1,4 +1,7 @@
-"""Plan the rules that let our packets pass the firewalls of other programs, and find what still drops them. Pure."""
+"""Plan the rules that let our packets pass the firewalls of other programs, and find what still drops them.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace

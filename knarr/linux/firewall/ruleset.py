@@ -1,6 +1,8 @@
-"""Parse the kernel's packet filter: tables, chains and rules from netlink messages. Pure.
+"""Parse the kernel's packet filter: tables, chains and rules from netlink messages.
 
 Source: Linux uapi header linux/netfilter/nf_tables.h.
+
+This module is pure (it does no I/O).
 """
 
 import sys

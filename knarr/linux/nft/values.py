@@ -1,4 +1,7 @@
-"""Constants of the nftables interface, and encoders for register and attribute values. Pure."""
+"""Constants of the nftables interface, and encoders for register and attribute values.
+
+This module is pure (it does no I/O).
+"""
 
 import socket
 import struct

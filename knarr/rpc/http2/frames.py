@@ -1,4 +1,4 @@
-"""Encode, decode and validate HTTP/2 frames (RFC 9113 §4 and §6). Pure."""
+"""Encode, decode and validate HTTP/2 frames (RFC 9113 §4 and §6). This module is pure (it does no I/O)."""
 
 from struct import Struct
 

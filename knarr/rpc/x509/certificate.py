@@ -1,4 +1,4 @@
-"""The fields of a certificate that verification needs (RFC 5280, section 4). Pure."""
+"""The fields of a certificate that verification needs (RFC 5280, section 4). This module is pure (it does no I/O)."""
 
 import re
 from binascii import a2b_base64

@@ -1,4 +1,7 @@
-"""Matches the alternative names of a certificate against a host, and against the name constraints of a CA. Pure."""
+"""Matches the alternative names of a certificate against a host, and against the name constraints of a CA.
+
+This module is pure (it does no I/O).
+"""
 
 import re
 from ipaddress import ip_address

@@ -1,4 +1,7 @@
-"""Verifies a certificate's signature. Like Go, it accepts neither MD5, SHA-1 nor SHA-224. Pure."""
+"""Verifies a certificate's signature. Like Go, it accepts neither MD5, SHA-1 nor SHA-224.
+
+This module is pure (it does no I/O).
+"""
 
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes

@@ -1,7 +1,9 @@
-"""Read and write the header blocks of HTTP/2 (RFC 9113, 8.2 and 8.3). Pure.
+"""Read and write the header blocks of HTTP/2 (RFC 9113, 8.2 and 8.3).
 
 Backends may get a request in HTTP/1.1, where a line break in a header would begin another header or request. So names
 and values are checked strictly.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,8 +1,10 @@
-"""Node pressure: decides which pressure conditions are true and which eviction thresholds require action. Pure.
+"""Node pressure: decides which pressure conditions are true and which eviction thresholds require action.
 
 The rules are the Kubernetes kubelet's. A threshold that is met sets its node condition immediately and requires action
 after its grace period. It then counts as met until the minimum reclaim is free as well. A condition stays true for the
 transition period after its threshold was last met, so that it does not flap.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,8 +1,10 @@
-"""Ranks pods for eviction, and builds the eviction messages. Pure.
+"""Ranks pods for eviction, and builds the eviction messages.
 
 The order and the messages are the Kubernetes kubelet's. Pods that use more than they requested are evicted first, then
 those with lower priority, then those with the largest usage above their request. The messages are part of the API:
 people and programs search for them.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Mapping

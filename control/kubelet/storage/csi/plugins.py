@@ -204,7 +204,7 @@ class Plugins:
 
 
 def csi_node(node: core.Node, drivers: Iterable[Driver]) -> CSINode:
-    """The CSINode object that lists the drivers of a node. Pure."""
+    """The CSINode object that lists the drivers of a node."""
     result = CSINode(metadata={"name": node.metadata.name})
     result.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.metadata.name, uid=node.metadata.uid)
     for driver in drivers:

@@ -1,6 +1,8 @@
-"""Builds the CSI requests for a volume. Pure.
+"""Builds the CSI requests for a volume.
 
 Source: the Container Storage Interface v1, node service; Kubernetes' documentation for developers of CSI drivers.
+
+This module is pure (it does no I/O).
 """
 
 import hashlib

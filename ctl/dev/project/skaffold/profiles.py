@@ -1,4 +1,4 @@
-"""Activates and applies the profiles of a Skaffold configuration. Pure."""
+"""Activates and applies the profiles of a Skaffold configuration. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Mapping, Sequence

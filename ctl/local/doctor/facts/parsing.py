@@ -1,4 +1,4 @@
-"""Parses mountinfo and the kernel's configuration. Pure."""
+"""Parses mountinfo and the kernel's configuration. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Iterable

@@ -27,7 +27,7 @@ REMEDY = (
 
 
 def ranges_in(text: str, names: Collection[str]) -> Ranges:
-    """The ranges that a file such as /etc/subuid grants to a user with these names, without overlaps. Pure."""
+    """The ranges that a file such as /etc/subuid grants to a user with these names, without overlaps."""
     ranges: Ranges = []
     for fields in (line.strip().split(":") for line in text.splitlines()):
         if len(fields) == 3 and fields[0] in names and fields[1].isdecimal() and fields[2].isdecimal():

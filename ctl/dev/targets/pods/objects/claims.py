@@ -1,4 +1,4 @@
-"""Decides which volume claims of a StatefulSet belong to a project. Pure."""
+"""Decides which volume claims of a StatefulSet belong to a project. This module is pure (it does no I/O)."""
 
 import re
 from collections.abc import Iterable

@@ -1,4 +1,7 @@
-"""Decides in which order objects are applied, which are replaced, and which hold data. Pure."""
+"""Decides in which order objects are applied, which are replaced, and which hold data.
+
+This module is pure (it does no I/O).
+"""
 
 from base64 import b64encode
 from collections.abc import Sequence
