@@ -41,27 +41,30 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class InitDescriptors:
-    """The descriptors that the supervisor opens for a new process; -1 for those that it does not need."""
+    """The file descriptors that the supervisor passes to a new container process. Unused descriptors are -1."""
 
     def __init__(self, streams: "Sequence[int]", status: int) -> None:
         self.streams = streams
         self.status = status
         self.container = -1
-        """For an exec: the pidfd of the container's first process."""
+        """The pidfd of the container's main process. It is set only for an exec."""
         self.processes = -1
-        """The process namespace to join, if that is not a new one or the node's."""
+        """A descriptor for an existing PID namespace to join, or -1."""
         self.users = -1
         """The user namespace of the pod or the container, if there is one."""
         self.keeper = -1
-        """The program of ``reaper.py``, if the container requests an init, or a stand-in."""
+        """A descriptor of the generated init or idle executable that runs instead of the container's command, or -1."""
         self.emulator = -1
-        """The socket of the supervisor's ``id_emulation.IdEmulator``, if the container has ID filters."""
+        """The socket to the supervisor's user ID emulator, or -1 if IDs are not emulated."""
         self.volumes: list[volumes.Tree] = []
-        """The mounts of ``volumes.py``, whose sources are open."""
+        """The container's volume mounts, with their sources already opened."""
 
 
 def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
-    """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
+    """Turn this process into a container, and execute the container's program.
+
+    After an OSError, ``step`` identifies the failed step.
+    """
     process = spec["process"]
     is_exec = fds.container >= 0
     _detach_from_supervisor(fds)
@@ -165,7 +168,10 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
 
 
 def main(spec: "Spec", fds: InitDescriptors) -> None:
-    """Call :func:`run` in a new process, and report its failure. Never returns."""
+    """Run the container setup in a newly forked process, and report any failure to the supervisor.
+
+    This function never returns.
+    """
     step = Steps()
     code = errno.EINVAL
     try:
@@ -179,7 +185,7 @@ def main(spec: "Spec", fds: InitDescriptors) -> None:
 
 
 def _detach_from_supervisor(fds: InitDescriptors) -> None:
-    """Take the container's streams, and give up the descriptors, signals, keys and session of the supervisor."""
+    """Connect the container's standard streams, and drop the state that was inherited from the supervisor."""
     sys.meta_path.clear()  # an import would soon run the image's code with the node's privileges
     gc.disable()  # the supervisor's objects would close descriptors whose numbers have been reused by then
     signal.set_wakeup_fd(-1)
@@ -219,7 +225,7 @@ def _set_oom_score(adjustment: "int | None") -> list[str]:
 
 
 def _set_limit(name: str, soft: int, hard: int) -> None:
-    """Set a ulimit. Without root, use at most the user's hard limit; the engine has warned about that."""
+    """Set a resource limit. In rootless mode, the value is capped at the user's hard limit."""
     ceiling = resource.getrlimit(RLIMITS[name])[1]
     if PRIVILEGES.is_confined and ceiling >= 0:
         soft, hard = (limit if 0 <= limit <= ceiling else ceiling for limit in (soft, hard))
@@ -246,7 +252,10 @@ def _set_user(uid: int, gid: int, groups: list[int]) -> None:
 
 
 def _rename_user(proc_self: int, uid: int, gid: int) -> None:
-    """Enter a new user namespace, in which the only user and group have these ids. ``proc_self``: /proc/self."""
+    """Enter a new user namespace that maps the current user to ``uid`` and ``gid``.
+
+    ``proc_self`` is a descriptor of /proc/self.
+    """
     unshare(linux.CLONE_NEWUSER)
     for name, number in (("uid_map", uid), ("gid_map", gid)):
         with Held(os.open(name, os.O_WRONLY, dir_fd=proc_self)) as file:
@@ -254,8 +263,10 @@ def _rename_user(proc_self: int, uid: int, gid: int) -> None:
 
 
 def _enter_directory(path: str, make: bool) -> None:
-    """Change to a directory, and ``make`` it if it is absent. Magic links, such as those in /proc/self/fd, are refused:
-    the root of a process on the node would lead out of the container."""
+    """Change the working directory, creating it first if ``make`` is true.
+
+    Magic links such as /proc/self/fd/N are rejected, because they could lead out of the container.
+    """
     with (
         Held(os.open("/", O_PATH)) as root,
         Held(ensure(root, path) if make else openat2(root, path, O_PATH)) as directory,
@@ -264,10 +275,10 @@ def _enter_directory(path: str, make: bool) -> None:
 
 
 def _continue_as_child(is_exec: bool) -> None:
-    """Enter the process namespace that setns(2) has chosen: a child continues in this process's place.
+    """Fork and continue in the new process, because setns(2) changes the PID namespace only for new processes.
 
-    Processes there may have CAP_SYS_PTRACE, and so control the child. It therefore has no more privileges than the
-    container. The parent of an exec exits only when the child has executed its program, or has failed.
+    Privileges must be dropped first, because processes in that namespace may be able to ptrace the new process. For an
+    exec, the old process exits only after the new process has executed its program or failed.
     """
     if fork_sibling(wait=is_exec):
         os._exit(0)
@@ -280,7 +291,10 @@ def _continue_as_child(is_exec: bool) -> None:
 
 
 def _execute_reaper(reaper_fd: int, args: list[str]) -> None:
-    """Execute the init of ``reaper.py``, which starts the program. Its child keeps the socket, to report failures."""
+    """Execute the minimal init process that starts the container's program.
+
+    The status socket stays open for error reports.
+    """
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     os.set_inheritable(REPORT_FD, True)
