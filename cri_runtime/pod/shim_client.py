@@ -32,6 +32,7 @@ KIND = ("network", "uts", "join", "ipc", "pid", "userns")
 """The fields of a pod that its supervisor needs to create the namespaces."""
 
 STDERR_FD = 2
+SEND_RETRY_S = 0.01
 STOP_TIMEOUT_S = 30.0
 """How many seconds to wait for a pod's supervisor to kill its containers."""
 RECONNECT_TIMEOUT_S = 30.0
@@ -82,12 +83,21 @@ class Connection:
         data = messages.encode({**message, "fds": len(fds)} if fds else message)
         async with self._sending:
             try:
-                sent = socket.send_fds(self._socket, [data], list(fds)) if fds else self._socket.send(data)
+                sent = await self._begin_send(data, fds)
                 if sent < len(data):
                     await self._loop.sock_sendall(self._socket, data[sent:])
             except OSError as err:
                 self._end()
                 raise SupervisorExited from err
+
+    async def _begin_send(self, data: bytes, fds: Sequence[int]) -> int:
+        """Send ``fds`` with as much of ``data`` as fits, and return the number of bytes sent. Raises OSError."""
+        while True:
+            try:
+                return socket.send_fds(self._socket, [data], list(fds)) if fds else self._socket.send(data)
+            except BlockingIOError:
+                # Poll, because a wait for writability would never end if another task closed the socket.
+                await asyncio.sleep(SEND_RETRY_S)
 
     @property
     def closed(self) -> bool:

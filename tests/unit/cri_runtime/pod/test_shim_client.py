@@ -91,3 +91,14 @@ def test_a_supervisor_that_gets_no_pod_exits_silently(capfd: pytest.CaptureFixtu
         assert spare.recv(1) == b""
     zygote.close()
     assert capfd.readouterr().err == ""
+
+
+async def test_a_full_socket_buffer_does_not_end_the_connection(ends: tuple[Connection, socket.socket]) -> None:
+    connection, peer = ends
+    requests = [asyncio.create_task(connection.request("state")) for _ in range(5000)]
+    await asyncio.sleep(0)  # the requests fill the buffer, because the peer is not reading yet
+    assert not connection.closed
+    async with asyncio.timeout(60):
+        assert len(set(await receive(peer, len(requests)))) == len(requests)
+    connection.close()
+    await asyncio.gather(*requests, return_exceptions=True)
