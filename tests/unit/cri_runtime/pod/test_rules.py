@@ -225,6 +225,13 @@ def test_signal_names(name: str, number: int) -> None:
     assert signals.number_of(name) == number
 
 
+@pytest.mark.parametrize("name", ["SIGRTMIN+99", "RTMAX-55", "RTMAX-99", "²", "RTMIN+²"])
+def test_a_signal_that_does_not_exist_is_refused(name: str) -> None:
+    with pytest.raises(InvalidConfig):
+        signals.number_of(name)
+    assert signals.effective(0, name) == signal.SIGTERM
+
+
 def test_every_cri_signal_round_trips() -> None:
     for value in cri.Signal.values():
         number = signals.from_cri(value)
