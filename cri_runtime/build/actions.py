@@ -47,7 +47,7 @@ _LAYER = "files"
 """Part of the cache keys. Change it whenever a new version would write another layer for the same items."""
 _SELECTION = "selection"
 """Part of the keys of cached COPY checksums. Change it if a new version selects different files for the same COPY."""
-_FILES_NOTED_MAX = 2000
+_FILE_DIGESTS_MAX = 2000
 
 T = TypeVar("T")
 
@@ -132,7 +132,9 @@ class ActionExecutor:
         if (epoch := self._epoch) is not None:
             items = items.changed(lambda i: replace(i, mtime_ns=min(i.mtime_ns, epoch * 10**9)))
         chain = chain_ids(diff_ids)
-        files_digest, file_digests = await self._fingerprint(context_key, partial(fingerprint, items, _FILES_NOTED_MAX))
+        files_digest, file_digests = await self._fingerprint(
+            context_key, partial(fingerprint, items, _FILE_DIGESTS_MAX)
+        )
         key = self._key(_LAYER, () if linked else chain, files_digest)
         files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 BELOW = "below"
 TEXT = "instruction"
 FILE = "file "
-_NAMED_MAX = 3
+_NAMES_SHOWN_MAX = 3
 
 
 def explain_miss(before: Mapping[str, str], now: Mapping[str, str], use_cache: bool = True) -> str:
@@ -32,5 +32,5 @@ def explain_miss(before: Mapping[str, str], now: Mapping[str, str], use_cache: b
 
 
 def _format_names(names: list[str]) -> str:
-    shown = ", ".join(names[:_NAMED_MAX])
-    return f"{shown} and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else shown
+    shown = ", ".join(names[:_NAMES_SHOWN_MAX])
+    return f"{shown} and {len(names) - _NAMES_SHOWN_MAX} more" if len(names) > _NAMES_SHOWN_MAX else shown

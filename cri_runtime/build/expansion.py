@@ -11,7 +11,7 @@ from knarr.cri_runtime.build.matching import join_with_stars
 
 _NAME = re.compile(r"\d+|\w+|[@*#?$!-]")
 _OPERATORS = ("##", "%%", "//", ":-", ":+", ":?", "#", "%", "/", "-", "+", "?")
-_MATCHED_MAX = 16 << 10
+_MATCH_LENGTH_MAX = 16 << 10
 LENGTH_MAX = 4 << 20
 """Maximum length of an expanded text. Variables that repeat other variables could otherwise fill the memory."""
 
@@ -164,7 +164,7 @@ class _Expander:
 
 def _trim(value: str, pattern: str, operator: str) -> str:
     """Remove the shortest or longest prefix (``#``) or suffix (``%``) that matches the glob."""
-    _check_matched(value)
+    _check_match_length(value)
     ends = range(len(value) + 1)
     cuts = ends if operator in ("#", "%%") else reversed(ends)
     regex = _compile(pattern)
@@ -176,7 +176,7 @@ def _trim(value: str, pattern: str, operator: str) -> str:
 
 
 def _replace(value: str, pattern: str, new: str, all_of_it: bool) -> str:
-    _check_matched(value)
+    _check_match_length(value)
     regex = _compile(pattern)
     if all_of_it:
         # BuildKit passes the text to Go's regexp package, for which $name is a group of the match. There are no groups.
@@ -186,10 +186,10 @@ def _replace(value: str, pattern: str, new: str, all_of_it: bool) -> str:
     return regex.sub(lambda _: new, value, count=0 if all_of_it and not matches_everything else 1)
 
 
-def _check_matched(value: str) -> None:
+def _check_match_length(value: str) -> None:
     """Limit the length of a value to match, since matching takes quadratic time."""
-    if len(value) > _MATCHED_MAX:
-        raise WordError(f"a value of more than {_MATCHED_MAX} characters cannot be matched with a pattern")
+    if len(value) > _MATCH_LENGTH_MAX:
+        raise WordError(f"a value of more than {_MATCH_LENGTH_MAX} characters cannot be matched with a pattern")
 
 
 def _check_length(length: int) -> None:

@@ -161,7 +161,7 @@ def open_entry(lower: Sequence[Path], path: str) -> int:
             try:
                 fd = openat2(root, path, O_PATH | os.O_NOFOLLOW, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)
             except FileNotFoundError:
-                if _hides(root, path):
+                if _has_opaque_parent(root, path):
                     return -1
                 continue
             except OSError:  # a link or a file is in the way and hides lower layers
@@ -174,7 +174,7 @@ def open_entry(lower: Sequence[Path], path: str) -> int:
     return -1
 
 
-def _hides(root: int, path: str) -> bool:
+def _has_opaque_parent(root: int, path: str) -> bool:
     """True if a directory above ``path`` is opaque in this layer, and so hides lower layers."""
     while path := path.rpartition("/")[0]:
         try:

@@ -236,14 +236,14 @@ def _bind(port: Port, sockets: ExitStack) -> int:
     try:
         reserved = ReservedPort(protocol, port.host_ip, port.host_port)
     except OSError as err:
-        if err.errno == errno.EADDRINUSE and _is_lent(protocol, port.host_port):
+        if err.errno == errno.EADDRINUSE and _is_held_by_proxy(protocol, port.host_port):
             return port.host_port
         raise
     sockets.callback(reserved.close)
     return reserved.port
 
 
-def _is_lent(protocol: int, number: int) -> bool:
+def _is_held_by_proxy(protocol: int, number: int) -> bool:
     """Return whether a port is bound only by knarr's localhost proxy, in which case a container may publish it."""
     if {server.address for server in servers(protocol) if server.port == number} != {"127.0.0.1"}:
         return False

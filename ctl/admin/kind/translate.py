@@ -147,7 +147,7 @@ class _Translation:
     def _warn(self, key: str, text: str) -> None:
         self._plan.warnings.append(f"{key}: {text}")
 
-    def _warn_real(self, key: str, text: str) -> None:
+    def _warn_breaking(self, key: str, text: str) -> None:
         """Record a warning about a difference from real kind that will probably break the user's script."""
         self._warn(key, text)
         self._plan.breaking.append(self._plan.warnings[-1])
@@ -159,7 +159,9 @@ class _Translation:
         for name, value in self._host.environment.items():
             if name == "KIND_EXPERIMENTAL_DOCKER_NETWORK":
                 if value not in ("", NETWORK):
-                    self._warn_real(f"${name}", f"the nodes are connected to the network {NETWORK}, and not to {value}")
+                    self._warn_breaking(
+                        f"${name}", f"the nodes are connected to the network {NETWORK}, and not to {value}"
+                    )
             elif name.startswith("KIND_EXPERIMENTAL_") and value not in ("", "docker"):
                 self._warn(f"${name}", "it has no effect, because the nodes are not containers")
 
@@ -170,11 +172,13 @@ class _Translation:
             self._plan.image = nodes[0].image
         for image in dict.fromkeys(node.image for node in nodes if node.image):
             if not version_of(image):
-                self._warn_real(f"image {image}", "it is not used, and its tag is not a version of Kubernetes")
+                self._warn_breaking(f"image {image}", "it is not used, and its tag is not a version of Kubernetes")
             elif version_of(image) != self._plan.version:
-                self._warn_real(f"image {image}", "it is not used: only that of the control plane selects a version")
+                self._warn_breaking(
+                    f"image {image}", "it is not used: only that of the control plane selects a version"
+                )
             elif not image.partition("@")[0].rpartition(":")[0].endswith("kindest/node"):
-                self._warn_real(f"image {image}", "only its tag is used, so the nodes lack the files that it adds")
+                self._warn_breaking(f"image {image}", "only its tag is used, so the nodes lack the files that it adds")
 
     def _node(self, number: int, index: int, name: str) -> NodeFiles:
         """Add one node's ``--node-spec`` flags and kubelet configuration to the plan."""
@@ -233,7 +237,7 @@ class _Translation:
             elif patch.kind in ("InitConfiguration", "JoinConfiguration", "KubeletConfiguration"):
                 kubeadm.take_node_requests(patch, requests)
             for path in boundary.setting_paths(patch.body):
-                warn = self._warn if boundary.is_harmless(path) else self._warn_real
+                warn = self._warn if boundary.is_harmless(path) else self._warn_breaking
                 warn(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
         return requests
 
@@ -241,19 +245,21 @@ class _Translation:
         address = listen_address(mapping)
         protocol = protocol_of(mapping)
         if protocol == "SCTP" or ":" in address:
-            return self._warn_real(key, "the port is not published, because only TCP and UDP over IPv4 are supported")
+            return self._warn_breaking(
+                key, "the port is not published, because only TCP and UDP over IPv4 are supported"
+            )
         if mapping.containerPort <= 0:
             raise CtlError(f"{key}: containerPort is required")
         host_port = mapping.hostPort if mapping.hostPort > 0 else self._host.free_port()
         if (number, mapping.containerPort, protocol) == (1, API_PORT, "TCP"):
             if self._api_port not in (0, host_port):
-                return self._warn_real(
+                return self._warn_breaking(
                     key, "the port is not published: the API server has only networking.apiServerPort"
                 )
             self._api_port = host_port
             return None
         if component := boundary.COMPONENT_PORTS.get(mapping.containerPort):
-            self._warn_real(key, f"{component} does not listen on port {mapping.containerPort} of the node")
+            self._warn_breaking(key, f"{component} does not listen on port {mapping.containerPort} of the node")
         port = PublishedPort(address, host_port, mapping.containerPort, protocol)
         if any(map(port.conflicts_with, self._plan.ports)):
             raise CtlError(f"{key}: another node has the host port {host_port}")
@@ -284,18 +290,20 @@ class _Translation:
             if extra.selinuxRelabel:
                 self._warn(f"{key}.selinuxRelabel", "the files are not relabeled")
             if reason := boundary.why_unread(mount.node_path):
-                self._warn_real(key, f"only pods see {mount.node_path}: {reason}")
+                self._warn_breaking(key, f"only pods see {mount.node_path}: {reason}")
             if any(map(mount.node_path.is_relative_to, DATA_PATHS)):
                 self._warn(key, f"only pods see {mount.node_path}: the cluster keeps its data in its state directory")
             if any(map(mount.node_path.is_relative_to, CA_PATHS)):
                 trusted = "image pulls trust the host's CAs, and those in /etc/containerd/certs.d"
-                self._warn_real(key, f"only pods see {mount.node_path}: {trusted}")
+                self._warn_breaking(key, f"only pods see {mount.node_path}: {trusted}")
             if any(key_file.is_relative_to(mount.node_path) for key_file in original_keys(self._layout)):
-                self._warn_real(
+                self._warn_breaking(
                     key, "the cluster creates its own keys, and uses those in the mount only if a flag names them"
                 )
             if _hides_kubelet_files(mount.node_path):
-                self._warn_real(key, f"only pods see {mount.node_path}, so the kubelet finds no plugins or files there")
+                self._warn_breaking(
+                    key, f"only pods see {mount.node_path}, so the kubelet finds no plugins or files there"
+                )
             yield mount
 
     def _mount_source(self, key: str, path: str) -> Path:
@@ -324,13 +332,13 @@ class _Translation:
                 f"networking.ipFamily: ipv6 is not supported: knarr's pods and Services use IPv4\n{REAL_KIND}"
             )
         if networking.ipFamily == "dual":
-            self._warn_real("networking.ipFamily", "pods and Services get only IPv4 addresses")
+            self._warn_breaking("networking.ipFamily", "pods and Services get only IPv4 addresses")
         if networking.disableDefaultCNI:
-            self._warn_real(
+            self._warn_breaking(
                 "networking.disableDefaultCNI", "pods use knarr's network, even if you install a CNI plugin"
             )
         if networking.kubeProxyMode not in ("", "iptables"):
-            warn = self._warn_real if networking.kubeProxyMode == "none" else self._warn
+            warn = self._warn_breaking if networking.kubeProxyMode == "none" else self._warn
             warn("networking.kubeProxyMode", "knarr's own proxy serves the Services")
         if networking.dnsSearch:
             self._warn("networking.dnsSearch", "pods get the host's search domains; set dnsConfig.searches in a pod")
@@ -379,7 +387,7 @@ class _Translation:
             to_switches("featureGates", config.featureGates)  # reports an invalid name before any download
             self._plan.feature_gates = config.featureGates
             for gate in filter(config.featureGates.get, MISSING_GATES):
-                self._warn_real(f"featureGates.{gate}", MISSING_GATES[gate])
+                self._warn_breaking(f"featureGates.{gate}", MISSING_GATES[gate])
         if config.runtimeConfig:
             self._need_kubernetes("runtimeConfig")
             flags.append(f"--runtime-config={to_switches('runtimeConfig', config.runtimeConfig)}")
@@ -429,7 +437,7 @@ class _Translation:
         if text := registries.render():
             self._plan.files[self._layout.registries] = text
         if self._config.containerdConfigPatchesJSON6902:
-            self._warn_real(
+            self._warn_breaking(
                 "containerdConfigPatchesJSON6902", "it has no effect: use containerdConfigPatches for registries"
             )
 
