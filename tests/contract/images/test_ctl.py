@@ -219,7 +219,7 @@ async def test_lists_are_filtered_and_formatted_as_in_docker(runtime: Any, tmp_p
     inspected = await runtime.ctl("inspect", "-f", "{{.Id}} {{index .Config.Env 1}}", "two")
     assert inspected.out == f"{new} A=1\n"
     history = await runtime.ctl("history", "--format", "{{.CreatedBy}}", "two")
-    assert history.out.splitlines() == ["ENV A=1", "COPY Dockerfile /"]
+    assert history.out.splitlines() == ["ENV A=1", "COPY Dockerfile / # buildkit"]
     assert (await runtime.ctl("history", "--human=false", "--format", "{{.Size}}", "two")).out.split()[1].isdecimal()
     assert "Total reclaimed space: 0B" in (await runtime.ctl("prune", "-f", "--filter", "label=none")).out
     assert f"deleted: {old}" in (await runtime.ctl("prune", "-f", "--filter", "label=kind")).out
