@@ -1,4 +1,4 @@
-"""Decide the owner, mode and time of everything that a build adds to an image. Pure.
+"""Decide the owner, mode and time of everything that a build adds to an image.
 
 The source of a file determines its initial attributes:
 
@@ -23,6 +23,8 @@ Files of ``RUN --mount`` belong to root unless ``uid`` and ``gid`` are given. Th
 the image.
 
 Source: the Dockerfile reference, "ADD", "COPY", "WORKDIR", "RUN --mount"; where it is silent, what BuildKit does.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,7 @@
-"""Explain why a step was not in the cache: compare its inputs with those of the same step in the last build. Pure."""
+"""Explain why a step was not in the cache: compare its inputs with those of the same step in the last build.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Mapping
 

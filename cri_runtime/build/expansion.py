@@ -1,7 +1,9 @@
-"""Expand the shell-like words of a Dockerfile: quotes, escapes and variables. Pure.
+"""Expand the shell-like words of a Dockerfile: quotes, escapes and variables.
 
 Source: the Dockerfile reference, "Environment replacement": ``$v``, ``${v}``, ``${v:-word}``, ``${v:+word}``,
 ``${v:?word}`` and the same without a colon, ``${v#pattern}``, ``##``, ``%``, ``%%``, ``/pattern/new`` and ``//``.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,7 +1,9 @@
-"""Describe an instruction for the history of an image, in the same words as BuildKit. Pure.
+"""Describe an instruction for the history of an image, in the same words as BuildKit.
 
 BuildKit records instructions with their variables replaced, and formats lists as Go does. Unlike BuildKit, this module
 hides credentials, because anyone who can pull an image can read its history.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""Convert parsed nodes to typed instructions, and check them as far as possible. Pure.
+"""Convert parsed nodes to typed instructions, and check them as far as possible.
 
 Variables are not replaced yet, because their values depend on the base image and on earlier instructions.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""Match file names against the wildcards in the sources of COPY and ADD. Pure.
+"""Match file names against the wildcards in the sources of COPY and ADD.
 
 The rules are those of Go's ``filepath.Match``. Unlike in a shell, only ``^`` negates a class of characters.
+
+This module is pure (it does no I/O).
 """
 
 import re

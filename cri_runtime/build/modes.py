@@ -1,6 +1,8 @@
-"""Compute the mode of a file after ``--chmod``. Pure.
+"""Compute the mode of a file after ``--chmod``.
 
 Source: chmod(1), without a umask: an octal mode, or changes such as ``u=rwX,go=rX``.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""Parse ``RUN --mount``, and describe the resulting mounts for the runner. Pure.
+"""Parse ``RUN --mount``, and describe the resulting mounts for the runner.
 
 Source: the Dockerfile reference, "RUN --mount".
+
+This module is pure (it does no I/O).
 """
 
 import csv

@@ -1,8 +1,10 @@
-"""Parse the text of a Dockerfile into nodes: directives, comments, continued lines, flags, here-documents. Pure.
+"""Parse the text of a Dockerfile into nodes: directives, comments, continued lines, flags, here-documents.
 
 :mod:`.instructions` interprets the arguments of the nodes.
 
 Source: the Dockerfile reference, "Format", "Parser directives", "Here-Documents".
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,6 +1,8 @@
-"""Decide which stages a build needs, and in which order. Pure.
+"""Decide which stages a build needs, and in which order.
 
 A stage needs the stage it is based on and those it copies from. Stages that the target does not need are not built.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

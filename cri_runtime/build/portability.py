@@ -1,7 +1,9 @@
-"""Warn about instructions that this builder accepts and BuildKit refuses. Pure.
+"""Warn about instructions that this builder accepts and BuildKit refuses.
 
 BuildKit finds some errors when it parses the file, and others only in the stages that it builds. The checks are divided
 in the same way. :mod:`.plan` warns about references to stages, and :mod:`.copy` about wildcards.
+
+This module is pure (it does no I/O).
 """
 
 import ipaddress

@@ -1,6 +1,8 @@
-"""Apply instructions to the image's config, and decide which actions in the file system they need. Pure.
+"""Apply instructions to the image's config, and decide which actions in the file system they need.
 
 ``apply(state, instruction)`` returns the next state and at most one action, which :mod:`.actions` executes.
+
+This module is pure (it does no I/O).
 """
 
 import re

@@ -1,8 +1,10 @@
-"""Decodes the JSON of requests as Go does: names are case-insensitive, and null is the zero value. Pure.
+"""Decodes the JSON of requests as Go does: names are case-insensitive, and null is the zero value.
 
 A schema is ``str``, ``int``, ``bool``, ``object`` (anything), ``[schema]`` (a list), a dict of schemas (a struct), or
 one of the classes below. Lists, maps and pointers are None when they are absent. A schema lists the fields that the
 engine supports: :func:`conform` drops all others, and :func:`unknown_fields` reports them for a warning.
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Hashable, Iterator

@@ -1,4 +1,4 @@
-"""Pure: compiles rules about system calls to the classic BPF program that seccomp runs.
+"""Compiles rules about system calls to the classic BPF program that seccomp runs.
 
 The kernel runs the program before each system call of a container. The input is ``struct seccomp_data``: the call's
 number, the architecture and six arguments. The result decides about the call: allow it, fail it with an errno, kill.

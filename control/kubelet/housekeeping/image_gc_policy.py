@@ -1,4 +1,4 @@
-"""The image garbage collection policy: selects the images to remove. Pure; the rules are the Kubernetes kubelet's.
+"""Selects the images that garbage collection removes, by the rules of Kubernetes' kubelet. This module is pure.
 
 An image stays if a container uses it, even an exited one, or if the runtime pins it. ``cri_runtime`` pins images with a
 name that did not come from a registry, because a built or loaded image may be the only copy.

@@ -1,4 +1,7 @@
-"""The query parameters that each route supports. Any other parameter that is set is reported to the client. Pure."""
+"""The query parameters that each route supports. Any other parameter that is set is reported to the client.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterable
 

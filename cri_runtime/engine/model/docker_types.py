@@ -1,8 +1,10 @@
-"""The JSON objects of the Docker API that the engine keeps, as types. Pure.
+"""The JSON objects of the Docker API that the engine keeps, as types.
 
 They are also the schemas of the requests (``go_json.schema_of``), so they list the fields that the engine accepts,
 in the order in which it returns them. A decoded object has all its fields. As in Go, an absent list, map or pointer is
 None, and any other absent value is zero.
+
+This module is pure (it does no I/O).
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,4 +1,7 @@
-"""Container names. A generated name is an adjective and the surname of a notable person. Pure."""
+"""Container names. A generated name is an adjective and the surname of a notable person.
+
+This module is pure (it does no I/O).
+"""
 
 import random
 import re

@@ -1,4 +1,7 @@
-"""Docker's restart policies: whether and when an exited container is restarted. Pure."""
+"""Docker's restart policies: whether and when an exited container is restarted.
+
+This module is pure (it does no I/O).
+"""
 
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.model.docker_types import (

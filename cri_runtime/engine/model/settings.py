@@ -1,4 +1,7 @@
-"""Docker's Config and HostConfig: their validation, and the defaults from the image. Pure."""
+"""Docker's Config and HostConfig: their validation, and the defaults from the image.
+
+This module is pure (it does no I/O).
+"""
 
 import json
 import os

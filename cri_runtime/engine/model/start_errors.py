@@ -1,6 +1,8 @@
-"""Docker's messages and exit codes for a process that cannot start. Pure.
+"""Docker's messages and exit codes for a process that cannot start.
 
 Docker's clients derive their own exit code from the wording of these messages.
+
+This module is pure (it does no I/O).
 """
 
 import errno

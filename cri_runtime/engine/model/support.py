@@ -1,4 +1,7 @@
-"""Which settings of a container the engine supports, and the warnings for all others. Pure."""
+"""Which settings of a container the engine supports, and the warnings for all others.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Iterator, Mapping
 

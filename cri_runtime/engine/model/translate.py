@@ -1,4 +1,4 @@
-"""Translates a container's settings to CRI's messages. Pure."""
+"""Translates a container's settings to CRI's messages. This module is pure (it does no I/O)."""
 
 import json
 from collections.abc import Mapping, Sequence

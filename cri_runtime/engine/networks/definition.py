@@ -1,4 +1,7 @@
-"""The definition of a network: its create request, validation, subnet allocation and stored record. Pure."""
+"""The definition of a network: its create request, validation, subnet allocation and stored record.
+
+This module is pure (it does no I/O).
+"""
 
 import hashlib
 import re

@@ -1,4 +1,7 @@
-"""A container's endpoints, one for each of its networks: their validation and their inspect output. Pure."""
+"""A container's endpoints, one for each of its networks: their validation and their inspect output.
+
+This module is pure (it does no I/O).
+"""
 
 import hashlib
 import json

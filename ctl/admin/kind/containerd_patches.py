@@ -1,4 +1,7 @@
-"""Translates the registry settings of containerd's configuration into a ``registries.toml``. Pure."""
+"""Translates the registry settings of containerd's configuration into a ``registries.toml``.
+
+This module is pure (it does no I/O).
+"""
 
 import base64
 import json

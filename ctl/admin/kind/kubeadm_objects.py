@@ -1,6 +1,8 @@
-"""Builds the ConfigMaps, service accounts and roles that kubeadm creates, and that scripts read or patch. Pure.
+"""Builds the ConfigMaps, service accounts and roles that kubeadm creates, and that scripts read or patch.
 
 Source: kubeadm's reference, "Implementation details".
+
+This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterator

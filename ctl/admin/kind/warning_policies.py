@@ -1,7 +1,9 @@
 """Builds the admission policies with which kubectl and Helm print a warning for an object that needs the real kind.
 
 The kubelets report the same objects, and more, as events. But a script's output shows only these warnings. The policies
-never deny a request. Pure.
+never deny a request.
+
+This module is pure (it does no I/O).
 """
 
 import json

@@ -1,7 +1,9 @@
-"""Determines which client inputs a build needs before it starts. Pure.
+"""Determines which client inputs a build needs before it starts.
 
 BuildKit requests each file, secret and agent from the client when a step needs it. The runtime's builder receives them
 with the request instead, and a client cannot list what it provides.
+
+This module is pure (it does no I/O).
 """
 
 import posixpath

@@ -1,4 +1,7 @@
-"""Translates the options of BuildKit's Dockerfile frontend to a request for the runtime's builder. Pure."""
+"""Translates the options of BuildKit's Dockerfile frontend to a request for the runtime's builder.
+
+This module is pure (it does no I/O).
+"""
 
 from collections.abc import Mapping
 from hashlib import sha256

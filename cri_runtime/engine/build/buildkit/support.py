@@ -1,6 +1,8 @@
-"""Which parts of a BuildKit request the engine supports, and the warnings for all others. Pure.
+"""Which parts of a BuildKit request the engine supports, and the warnings for all others.
 
 A name that ends with a colon stands for all names with that prefix.
+
+This module is pure (it does no I/O).
 """
 
 from __future__ import annotations
