@@ -12,6 +12,7 @@ from copy import deepcopy
 from typing import Any
 
 from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.short_syntax import clean_path
 
 KeyPath = tuple[str, ...]
 """The path to a value in a Compose file, such as ``("services", "web", "ports")``."""
@@ -20,7 +21,7 @@ _REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.te
 _MAY_REPEAT = ("services.post_start", "services.pre_start", "services.pre_stop", "services.develop.watch")
 """In these lists, one file may have the same item twice."""
 _IDENTITIES: dict[str, Callable[[Data], object]] = {
-    "services.volumes": lambda mount: mount["target"],
+    "services.volumes": lambda mount: clean_path(mount["target"]),
     "services.devices": lambda device: device["target"],
     "services.secrets": lambda secret: secret.get("target") or f"/run/secrets/{secret.get('source')}",
     "services.configs": lambda config: config.get("target") or f"/{config.get('source')}",

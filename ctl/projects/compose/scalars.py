@@ -62,6 +62,11 @@ def string_or_number(value: object) -> str | Warned:
     return string(value) if isinstance(value, bool) else text(value)
 
 
+def string_or_flag(value: object) -> str | Warned:
+    """Convert the value of a key for which Docker Compose accepts no numbers."""
+    return text(value) if isinstance(value, bool) else string(value)
+
+
 def flag(value: object) -> bool:
     """Convert a boolean, which may also be a word such as "yes"."""
     if (word := text(value).lower()) not in ("true", "yes", "y", "on", "false", "no", "n", "off"):

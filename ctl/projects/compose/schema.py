@@ -170,7 +170,7 @@ _BUILD = {
     "ulimits": {"*": short_syntax.ulimit},
     "ssh": (short_syntax.ssh_keys, [string]),
     "no_cache_filter": _TEXTS,
-    **_all(text, "provenance sbom"),
+    **_all(scalars.string_or_flag, "provenance sbom"),
     **_all(string, "dockerfile dockerfile_inline target network isolation"),
     **_all([string], "cache_from cache_to tags platforms entitlements"),
     **_all(flag, "no_cache pull privileged"),

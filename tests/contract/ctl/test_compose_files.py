@@ -21,7 +21,7 @@ pytestmark = pytest.mark.needs(str(COMPOSE))
 FIRST, _, LAST = os.environ.get("KNARR_TEST_COMPOSE_SEEDS", "").partition("-")
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1) if FIRST else range(2000, 2060)
 TOLERANCE = 0.01 if FIRST else 0
-"""The share of a larger run that may differ without being recognized, such as a wrong value that a file overrides."""
+"""The share of a larger run that may differ in a way that the comparison does not recognize."""
 TEMPLATE = """
 services:
   web:
@@ -47,7 +47,8 @@ def test_generated_projects_are_read_alike(tmp_path):
         reference = run_reference(directory, case.arguments, environment)
         ours = run_ours(directory, case.arguments, environment)
         accepted += not reference.code
-        if (found := differences(ours, reference)) and not deliberate_difference(ours, reference):
+        source = "".join(case.files.values())
+        if (found := differences(ours, reference)) and not deliberate_difference(ours, reference, source):
             unexplained[seed] = found
     assert len(unexplained) <= TOLERANCE * len(SEEDS), unexplained
     assert accepted >= len(SEEDS) // 3

@@ -19,12 +19,13 @@ from knarr.formats import yaml_reader
 
 COMPOSE = Path(os.environ.get("KNARR_TEST_PLUGINS", "/usr/libexec/docker/cli-plugins"), "docker-compose")
 ABSENT = "(absent)"
-_ONLY_WE_PRINT = r"build\.context: .*|permissions: 'rwm'|volume: \{\}|networks: \{'default': None\}"
+_ONLY_WE_PRINT = r"build\.context: .*|permissions: 'rwm'|volume: \{\}"
 DELIBERATE = {
     "cannot work": r"only ctl fails: .*(\.restart: |\.expose\[|writable: write ro|Windows path|a number or a range)",
     "internal error": r"only Docker Compose fails: (panic:|json: error|cannot override \S+(x-|ssh|ulimits))",
     "starts with `x-`": r".*\.(labels|annotations|args)\.(x-|#extensions)",
     "relative `device`": r"\.volumes\..*\.driver_opts\.device: '/.* instead of '[^/]",
+    "single letter": r"only ctl fails: .* undefined volume [a-z]:",
     "same meaning": rf".*\.(networks\.[^:]+: None instead of \{{\}}|({_ONLY_WE_PRINT}) instead of '\(absent\)')$",
 }
 """The differences that stay. Each key is a phrase of docs/run/compose.md, and each value matches the differences."""
@@ -77,8 +78,18 @@ def differences(ours: Result, reference: Result) -> list[str]:
     return list(_compare(ours.data(), reference.data(), ""))
 
 
-def deliberate_difference(ours: Result, reference: Result) -> str | None:
-    """Return the phrase with which the manual explains why the results differ, or None if it does not."""
+def deliberate_difference(ours: Result, reference: Result, source: str) -> str | None:
+    """Return the phrase with which the manual explains why the results differ, or None if it does not.
+
+    ``source`` is the text of all files of the project.
+    """
+    invalid_key = re.search(r"error: \S+: services\.\S+\.(\w+)", ours.stderr)
+    if invalid_key and not reference.code and source.count(f" {invalid_key[1]}: ") > 1:
+        return "checks each file separately"
+    if 'network_mode: ""' in source and all(
+        re.match(r"\S*\.networks\b", item) for item in differences(ours, reference)
+    ):
+        return "`network_mode` is empty"
     if reference.code and not ours.code and "Docker Compose refuses this" in ours.stderr:
         return "Docker Compose refuses this"
     phrases = [
@@ -89,7 +100,7 @@ def deliberate_difference(ours: Result, reference: Result) -> str | None:
 
 
 def _compare(ours: object, reference: object, path: str) -> Iterator[str]:
-    if path.endswith(("extra_hosts", "develop.watch")) and isinstance(reference, list):
+    if path.endswith(("extra_hosts", "develop.watch", "build.secrets")) and isinstance(reference, list):
         # Compose may repeat an item that two files have, which has no effect in these lists.
         reference = [item for index, item in enumerate(reference) if item not in reference[:index]]
     if isinstance(ours, dict) and isinstance(reference, dict):

@@ -69,6 +69,12 @@ def test_the_last_access_mode_of_a_mount_wins(project, options, is_read_only):
     assert mount.get("read_only", False) == is_read_only
 
 
+def test_a_later_mount_replaces_one_whose_target_has_a_final_slash(project):
+    first = app("volumes: [{type: bind, source: /old, target: /data/}]")
+    [mount] = project(first, {"compose.override.yaml": app("volumes: ['/new:/data']")}).services["app"]["volumes"]
+    assert mount["source"] == "/new"
+
+
 def test_pwd_is_set_without_a_shell(project, tmp_path):
     [mount] = project(app("volumes: ['${PWD}/data:/data']")).services["app"]["volumes"]
     assert mount["source"] == f"{tmp_path}/shop/data"
