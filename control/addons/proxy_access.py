@@ -30,7 +30,7 @@ CLUSTER = "/"
 def needed_secrets(
     ingresses: Iterable[Ingress], classes: Iterable[IngressClass], gateways: Iterable[Gateway]
 ) -> dict[str, set[str]]:
-    """The names of the Secrets that the proxies read for the Ingresses and Gateways that they serve, by namespace."""
+    """Return the names of the Secrets that the proxies need for Ingresses and Gateways, grouped by namespace."""
     secrets = defaultdict(set)
     for namespace, name in map(meta.split_key, certificate_secrets(gateways)):
         secrets[namespace].add(name)

@@ -32,7 +32,10 @@ def to_envelope(message: MessageLike, more: bytes = b"") -> bytes:
 
 
 def from_envelope(data: bytes, message: type[Any] | None = None) -> Any:
-    """Decode the object in an envelope. ``message`` is its class if the envelope names no type. Raises DecodeError."""
+    """Decode an object from Kubernetes' protobuf format, or raise DecodeError.
+
+    ``message`` is the class to use if the data does not specify a type.
+    """
     if not data.startswith(MAGIC):
         raise DecodeError([("", "not a Kubernetes protobuf body: it does not start with k8s\\0")])
     try:

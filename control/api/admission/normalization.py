@@ -37,7 +37,7 @@ DATA_SOURCES = (("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "Volu
 """The groups and kinds that a claim's ``dataSource`` can name without a ``dataSourceRef``."""
 
 Change = tuple[str, Callable[[], None]]
-"""The name of a change, and the function that makes it."""
+"""A pending normalization, as a pair of its name and a function that applies it."""
 Finder = Callable[[Any, str], Iterator[Change]]
 """A function that takes a message and a field name, and yields the changes needed to normalize that field."""
 

@@ -138,7 +138,10 @@ def _count_devices(requests: Iterable[DeviceRequest]) -> Counter[str]:
 
 
 def _counts(kind: Kind) -> list[str]:
-    """The entries that count every object of a kind. The entry ``pods`` excludes terminated pods."""
+    """Return the quota resource names that count all objects of a kind.
+
+    ``pods`` is not among them, because it excludes terminated pods.
+    """
     return [f"count/{kind.resource}", *([] if kind.group or kind.native == "Pod" else [kind.plural])]
 
 
@@ -154,9 +157,9 @@ def _pod_usage(pod: core.Pod) -> Iterator[tuple[str, int]]:
 
 
 def _unspecified_resources(quota: core.ResourceQuota, obj: ApiObject) -> list[str]:
-    """The quota's entries for CPU and memory that some containers do not specify, with the containers' names.
+    """List the CPU and memory settings that the quota requires but some containers omit, with the container names.
 
-    Containers of a pod with pod-level resources need not specify any.
+    If the pod sets pod-level resources, its containers may omit these settings.
     """
     if not isinstance(obj, core.Pod) or has_pod_level(obj):
         return []

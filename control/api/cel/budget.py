@@ -48,7 +48,7 @@ class CostLimitExceeded(ExpressionError):
 
 
 class Budget:
-    """The cost that the expressions of one schema or policy have spent on a request."""
+    """Tracks the CEL evaluation cost that one schema or policy has used during a request."""
 
     def __init__(self) -> None:
         self.cost = 0

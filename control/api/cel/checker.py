@@ -74,7 +74,10 @@ def check(text: str, variables: Scope) -> CheckResult:
 
 
 class _Checker:
-    """Collects ``errors`` with their offsets. An invalid subexpression becomes ``dyn``, so errors do not cascade."""
+    """The CEL type checker, which collects errors and their offsets in ``errors``.
+
+    An invalid subexpression gets the type ``dyn``, so that errors do not cascade.
+    """
 
     def __init__(self, variables: Scope) -> None:
         self._unavailable = {name for name, variable in RESTRICTED.items() if variable not in variables}

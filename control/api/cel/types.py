@@ -36,7 +36,7 @@ def _text(type_: Type, depth: int) -> str:
 BOOL, INT, DOUBLE, STRING, BYTES = map(Type, ("bool", "int", "double", "string", "bytes"))
 TIMESTAMP, DURATION, NULL, DYN = map(Type, ("timestamp", "duration", "null", "dyn"))
 OPEN = Type("", size=0)
-"""The item type of ``[]``, which is inferred from its use."""
+"""The placeholder item type of an empty list literal. The real type is inferred from how the list is used."""
 VARIABLES = ("A", "B")
 NEVER_NULL = ("bool", "int", "uint", "double", "string", "bytes", "list", "map", "type")
 

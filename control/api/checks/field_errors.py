@@ -18,7 +18,7 @@ from knarr.control.api.serialization.fields import fields_of
 ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t", "\v": r"\v"}
 ESCAPES |= {'"': r"\"", "\\": r"\\"}
 ROOT = "<nil>"
-"""The path of the object itself."""
+"""The field path used for errors about the whole object."""
 IMMUTABLE = "field is immutable"
 CAUSES_MAX, TEXT_MAX = 200, 8192
 """The maximum number of errors for one object, and of characters in an error's path, message and detail."""

@@ -23,7 +23,7 @@ def dns_service(ip: str) -> Service:
 
 
 def storage_class() -> StorageClass:
-    """The default storage class: volumes on the disk of the node where the claim's first pod runs."""
+    """Build the default StorageClass, which creates each volume on the node where the claim's first pod runs."""
     standard = StorageClass(provisioner=NODE_DISK, reclaimPolicy="Delete", volumeBindingMode="WaitForFirstConsumer")
     standard.metadata.name = "standard"
     standard.metadata.annotations[DEFAULT_CLASS] = "true"

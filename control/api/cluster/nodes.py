@@ -35,7 +35,7 @@ VERSION_SUFFIX = "-knarr"
 
 
 def runs_knarr_kubelet(node: Node) -> bool:
-    """Return whether the node runs knarr's kubelet. A node that has not reported a version yet is assumed to."""
+    """Return whether the node runs knarr's kubelet. Also return True if the node has not reported a version yet."""
     version = node.status.nodeInfo.kubeletVersion
     return not version or version.endswith(VERSION_SUFFIX)
 

@@ -147,7 +147,7 @@ def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: FieldErro
 
 
 def _estimate(rule: Schema, field: str, variables: dict[str, Type], path: str, errors: FieldErrors) -> int | None:
-    """The cost of the expression in a field of the rule, or None if it is invalid."""
+    """Return the estimated cost of the CEL expression in ``rule[field]``, or None if the expression is invalid."""
     prefix, expected = ("", BOOL) if field == "rule" else (f"{field} ", STRING)
     try:
         checked = check(rule[field], variables)
@@ -175,7 +175,7 @@ def _cost_error(subject: str, factor: float) -> str:
 
 
 class _Value(NamedTuple):
-    """A part of an object. ``old`` is its previous value, or None."""
+    """A value within the object being validated. ``old`` is the value before the update, or None."""
 
     new: Any
     old: Any

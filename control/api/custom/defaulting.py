@@ -50,7 +50,7 @@ def _fill(value: JSON, schema: dict[str, Any], copy: Callable[[JSON], JSON]) -> 
 
 
 def _known_members(value: dict[str, JSON], schema: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The members of ``value`` that have a schema, each with its schema."""
+    """Yield (name, subschema) for each field of ``value`` that the schema describes."""
     others = schema.get("additionalProperties")
     for key in value:
         child = schema.get("properties", {}).get(key, others)

@@ -142,9 +142,10 @@ def deprecation(kind: Kind) -> str:
 
 
 def is_named(definition: CustomResourceDefinition, name: str) -> bool:
-    """Whether ``name`` refers to the definition's kind.
+    """Return whether ``name`` refers to the kind that a CRD defines.
 
-    It may be the plural, singular, short name, kind or category, alone or with ``.GROUP`` or ``.VERSION.GROUP``.
+    The name may be the plural, singular, short name, kind or category, optionally followed by ``.GROUP`` or
+    ``.VERSION.GROUP``.
     """
     names = definition.status.acceptedNames
     group = definition.spec.group

@@ -25,7 +25,7 @@ RULES_SHOWN_MAX = 3
 
 
 def report_unevaluated_rules(definition: CustomResourceDefinition) -> None:
-    """List the rules that this server does not evaluate in the definition's status."""
+    """Record in a CRD's status which of its CEL rules this server does not evaluate."""
     conditions = definition.status.conditions
     if find_condition(conditions, RULES_CONDITION) is None:
         return

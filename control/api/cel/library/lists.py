@@ -58,7 +58,7 @@ def _sum(items: list[Any]) -> Any:
 
 
 def sorted_by(items: list[Any], keys: list[Any]) -> list[Any]:
-    """The items in the order of their keys."""
+    """Return ``items`` sorted by the corresponding values in ``keys``."""
     spend(len(keys) * len(keys).bit_length())
     return [items[index] for index in sorted(range(len(keys)), key=_require_comparable(keys).__getitem__)]
 
