@@ -57,7 +57,7 @@ ANY: Type = Type("any", lambda name: ANY, is_declared=False)
 
 
 class ItemKeyError(ValueError):
-    """An item of a list has no unique key, or a value is not the list or object that its type requires."""
+    """Raised when a list item has no unique key, or when a list or object was expected but not found."""
 
 
 def of_kind(kind: Kind) -> Type:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     Step = Callable[[list[Any]], list[Any]]
-    """A function from the values found so far to the next values."""
+    """One step of a JSONPath expression. It takes the values selected so far and returns the next selection."""
 
 _QUOTED = r""""(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'"""
 _NAME = r"(?:\\.|[^\s.,\[\]$@{}])*"
@@ -91,7 +91,7 @@ def parse_expression(expression: str) -> Step:
 
 
 def to_json(value: object, indent: int | None = None) -> str:
-    """Return the JSON that Go writes: its keys are sorted, and the special characters of HTML are escaped."""
+    """Encode a value as JSON the way Go does, with sorted keys and with HTML special characters escaped."""
     separators = (",", ": " if indent else ":")
     text = json.dumps(value, indent=indent, separators=separators, ensure_ascii=False, sort_keys=True)
     return text.translate(_JSON_ESCAPES)

@@ -26,7 +26,7 @@ class QuantityError(ValueError):
 
 
 class QuantityLike(Protocol):
-    """The Quantity message."""
+    """The interface of the protobuf Quantity message."""
 
     string: str
 
