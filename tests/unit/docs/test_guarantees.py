@@ -15,7 +15,7 @@ GUARANTEES = tomllib.loads(Path(__file__).with_name("guarantees.toml").read_text
 SECTION = re.compile(r"^#+ Guarantees\n(.*?)(?=^#|\Z)", re.MULTILINE | re.DOTALL)
 ITEM = re.compile(r"^- (.*(?:\n  .*)*)", re.MULTILINE)
 SENTENCE_BREAK = re.compile(r"(?<=[^.]\.) (?=[A-Z`])")
-ROW = re.compile(r"^\| (?!place |---).*\|(.*)\|$", re.MULTILINE)
+ROW = re.compile(r"^\| (?!Action |---).*\|(.*)\|$", re.MULTILINE)
 
 
 def guarantees_of(readme: Path) -> list[str]:
