@@ -111,7 +111,7 @@ class Kinds:
         self.age += 1
 
     def defined(self) -> dict[str, tuple[Kind, ...]]:
-        """The custom kinds of each definition, the preferred version first."""
+        """Return the kinds of each registered CRD, with the preferred version first."""
         return dict(self._defined)
 
     def stored(self) -> tuple[Kind, ...]:

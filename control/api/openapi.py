@@ -99,7 +99,7 @@ def _name(descriptor: Descriptor) -> str:
 
 
 class _Schemas:
-    """Collects schemas in ``named``."""
+    """Builds OpenAPI schemas and collects them by name in ``named``."""
 
     def __init__(self) -> None:
         self.named: dict[str, Schema] = {}
@@ -132,7 +132,7 @@ class _Schemas:
         }
 
     def add_message(self, message: Any) -> Schema:
-        """Add the schema of a message, and of every message in it. Returns a reference to it."""
+        """Add the schemas of a protobuf message and its nested messages. Return a reference to the message's schema."""
         name = _name(message)
         if name not in self.named:
             special = fields_of(message).special

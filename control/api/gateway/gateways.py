@@ -37,7 +37,7 @@ class Listener:
 
     @property
     def problem(self) -> Problem | None:
-        """The reason why the listener is not served."""
+        """The reason why the listener is not served, or None if there is no problem."""
         return self.rejected or self.invalid_certificate
 
 

@@ -26,7 +26,7 @@ def status_of(obj: ApiObject) -> Status:
 
 
 def class_status(obj: ApiObject, rejected: Problem | None, now: str) -> Status:
-    """The desired status of one of our GatewayClasses. ``now`` is the time in RFC 3339."""
+    """Return the desired status of a GatewayClass that knarr controls. ``now`` is an RFC 3339 timestamp."""
     stored = status_of(obj)
     return {
         "conditions": _merge(obj, stored, [_condition("Accepted", rejected)], now),

@@ -6,7 +6,7 @@ from knarr.control.api.kind import Kind
 
 
 class Group(NamedTuple):
-    """A group of Kubernetes' API in one version. The core group's name is empty."""
+    """One version of a Kubernetes API group. The core group's name is empty."""
 
     name: str
     version: str = "v1"

@@ -28,7 +28,7 @@ CLASS_LIST = "knarr-ingress-classes"
 """The name of the ConfigMap that lists all IngressClasses. It exists only with ``ctl up --kubernetes``."""
 
 TLS_SECRET = "kubernetes.io/tls"
-"""The type of the secrets that hold certificates of ingresses."""
+"""The Secret type that holds an Ingress's TLS certificate."""
 
 NAMESPACE, NAME = "kube-system", "ingress"
 """The Service whose addresses serve all Ingresses. It has no selector: the proxy on each node handles the requests."""

@@ -67,8 +67,9 @@ class Isolation:
     hosts: Ranges
 
     def denied_clients(self, target: int, protocol: str, port: int) -> Ranges:
-        """Return the client addresses that may not connect to a port at the address ``target``, which need not be a
-        pod.
+        """Return the client addresses that may not connect to the given port at ``target``.
+
+        ``target`` does not have to be a pod's address.
         """
         place = self.ingress.get(target)
         senders = tuple(at for at in self._senders if not self._allows_egress(at, target, protocol, port))

@@ -12,7 +12,7 @@ USER_MAX = 1_000_000_000
 """The highest value of a priority class that users create."""
 
 SYSTEM = {"system-cluster-critical": 2 * USER_MAX, "system-node-critical": 2 * USER_MAX + 1000}
-"""The classes that every cluster has, and their values."""
+"""The built-in PriorityClasses and their priority values."""
 
 
 def default_class(classes: Iterable[PriorityClass]) -> PriorityClass | None:
