@@ -228,7 +228,7 @@ class ServiceWatch:
         return DevNames(services, ports, self._dns)
 
     def _left_by_load_balancers(self, ports: Sequence[int]) -> Sequence[int]:
-        """The ``ports`` of 127.0.0.1 on which no load balancer is published."""
+        """Return the ports in ``ports`` that no load balancer is using on 127.0.0.1."""
         left = ports_left_by(self._services.by_index("type", "LoadBalancer"), ports)
         is_contested = len(left) < len(ports)
         return left if is_contested and (self._localhost is not None or host_access.is_forwarded()) else ports

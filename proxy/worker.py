@@ -42,11 +42,11 @@ REFUSALS_MAX, REFUSALS_S = 10, 30.0
 LOAD_S = 1.0
 """The interval over which CPU usage is measured, in seconds."""
 IDLE = 0.05
-"""Below this share of a CPU, the process counts as idle."""
+"""The CPU usage, as a fraction of one CPU, below which the process counts as idle."""
 
 
 class LoadReporter:
-    """Reports this process's CPU usage every second. A new connection starts the reports, and they stop when idle."""
+    """Reports this process's CPU usage every second, from when a connection arrives until the process is idle."""
 
     def __init__(self, reactor: Reactor, report: Callable[[float], None]) -> None:
         self._reactor = reactor

@@ -90,7 +90,7 @@ class Applier:
         return waiter, outcome
 
     def _on_term_started(self, term: int) -> None:
-        """Called when the empty entry with which a leader begins its term is applied."""
+        """Handle the empty log entry that a new leader appends at the start of its term."""
         self._proposals.on_term_started(term)
         if self._node.role is Role.LEADER and term == self._node.term:
             self._leases.start(self._election_timeout_s)

@@ -72,7 +72,7 @@ class Checkpoints:
         self._thread = thread
         self._disk_full_retrier = disk_full_retrier
         self.lock = asyncio.Lock()
-        """Held while the database is written, copied or replaced."""
+        """A lock that is held while the database is written, copied or replaced."""
         self.latest: Snapshot | None = None
         """The Raft metadata of the last checkpoint, which can be sent to other members as a snapshot."""
         self._dirty = asyncio.Event()
@@ -106,9 +106,9 @@ class Checkpoints:
             await asyncio.sleep(0)
 
     async def run(self, node: Node, on_checkpoint: Callable[[int], Awaitable[None]]) -> None:
-        """Write a checkpoint when enough changes are pending, or some time after the first one. Runs until canceled.
+        """Write checkpoints until canceled, whenever enough changes are pending or the oldest has waited long enough.
 
-        After each checkpoint ``on_checkpoint`` is called with the size of the data in bytes.
+        After each checkpoint, ``on_checkpoint`` is called with the size of the data in bytes.
         """
         while True:
             await self._dirty.wait()

@@ -197,9 +197,9 @@ class Client:
         success: Sequence[pb.RequestOp] = (),
         failure: Sequence[pb.RequestOp] = (),
     ) -> pb.TxnResponse:
-        """Run ``success`` if all of ``compare`` hold, else ``failure``, atomically.
+        """Atomically run the ``success`` operations if all comparisons hold, and the ``failure`` operations otherwise.
 
-        ``.succeeded`` reports which one ran.
+        The response's ``succeeded`` field tells which branch ran.
         """
         return await self._write(lambda e: e.kv.Txn, pb.TxnRequest(compare=compare, success=success, failure=failure))
 
@@ -226,9 +226,9 @@ class Client:
         return response
 
     async def lease_time_to_live(self, id: int, keys: bool = False) -> pb.LeaseTimeToLiveResponse:
-        """Remaining and granted TTL in seconds, and the lease's keys if ``keys`` is set.
+        """Return a lease's remaining and granted TTL in seconds, and also its keys if ``keys`` is true.
 
-        A TTL of -1 means no such lease.
+        A TTL of -1 means that the lease does not exist.
         """
         return await self._read(lambda e: e.lease.LeaseTimeToLive, pb.LeaseTimeToLiveRequest(ID=id, keys=keys))
 
@@ -377,9 +377,9 @@ class Client:
         return response if self._namespace is None else self._namespace.inward(response)
 
     def _fail_over(self, failed: _Endpoint) -> None:
-        """Switch to the next endpoint, unless another call already did.
+        """Switch to the next endpoint, unless another call has already switched.
 
-        Switching twice could return to the failed one.
+        Switching twice could lead back to the failed endpoint.
         """
         if failed is self._endpoint:
             self._current = (self._current + 1) % len(self._endpoints)

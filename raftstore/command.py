@@ -45,7 +45,7 @@ class Kind(IntEnum):
     LEASE_CHECKPOINT = 20
     MEMBER_UPDATE = 21
     MEMBER_ATTRIBUTES = 22
-    """A member publishes its name and client URLs."""
+    """The command that publishes a member's name and client URLs."""
 
 
 REQUESTS: dict[Kind, Callable[[], Any]] = {

@@ -44,7 +44,7 @@ class Config:
     """Whether the common name in a client's certificate is its user name."""
     peer_tls: TLS | None = None
     lease_reads: bool = False
-    """Whether the leader may skip the quorum check for reads, for half an election timeout after the last one."""
+    """Whether the leader may serve reads without a quorum check for half an election timeout after each check."""
     unsafe_no_fsync: bool = False
     """Whether writes are acknowledged before they are on disk."""
     strict_reconfig_check: bool = True
@@ -133,7 +133,10 @@ class Config:
             raise ValueError(f"{flag} has an https URL: set {prefix}cert-file and {prefix}key-file")
 
     def members(self) -> dict[str, list[str]]:
-        """Return each initial member's peer URLs by name. Without ``initial_cluster``, this is the only member."""
+        """Map each initial member's name to its peer URLs.
+
+        Without ``initial_cluster``, only the local member is listed.
+        """
         if not self.initial_cluster:
             return {self.name: list(self.initial_advertise_peer_urls)}
         members: dict[str, list[str]] = {}

@@ -110,7 +110,10 @@ class Driver:
         self._node.advance(ready)
 
     async def _wait_for_disk(self, work: Awaitable[None]) -> None:
-        """Wait for the disk. In the meantime ``notify`` flushes the messages and reads that need not wait."""
+        """Wait for a disk operation.
+
+        Meanwhile, ``notify`` still handles messages and reads that do not depend on it.
+        """
         self._waits_for_disk = True
         await work
         self._waits_for_disk = False

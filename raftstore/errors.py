@@ -141,7 +141,7 @@ class TooManyRequests(ResourceExhausted):
 
 
 class MessageTooLarge(ResourceExhausted):
-    """gRPC refused a message for its size, before the store or the client could see it."""
+    """gRPC rejected an oversized message before it reached the store or the client."""
 
 
 class NotFound(EtcdError):

@@ -66,7 +66,7 @@ COMMIT_NOTICE_S = 0.001
 """How long the leader waits to piggyback the commit index on new entries before it sends the index separately."""
 
 PEER_RECEIVE_BYTES_MAX = 1 << 30
-"""The maximum size of a message from another member. It is large in case --max-request-bytes is higher there."""
+"""The maximum size of a message from a peer. It is large because the peer may have a higher --max-request-bytes."""
 
 PEER_PING_INTERVAL_S = 1.0
 """Time without traffic after which another member is pinged, so that a broken connection is noticed soon."""

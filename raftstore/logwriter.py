@@ -20,7 +20,10 @@ FAST_DISK_S = 0.003
 OUTLIER_CAP_S = 0.005
 """The cap on a write's duration in the latency average, so that an occasional slow write has little effect."""
 STALL_S = 0.05
-"""The duration above which a write enters the latency average uncapped, which moves writes to the log thread."""
+"""The duration above which a log write counts as a stall.
+
+A stall counts in full toward the average latency, so later writes move from the event loop to the log thread.
+"""
 SMALL_ENTRIES = 4
 SMALL_BYTES = 16 << 10
 SINGLE_MEMBER_BYTES = 256 << 10
@@ -38,7 +41,7 @@ class LogWriter:
         self._in_flight = 0
         self._expected_s = 1.0 if is_synced else 0.0  # assume a slow disk at first
         self.is_only_member = False
-        """Whether this is the only member."""
+        """Whether the cluster has only one member."""
 
     def append(
         self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None = None

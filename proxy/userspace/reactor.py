@@ -18,7 +18,7 @@ EVENTS_PER_POLL = 512
 
 
 class Timer:
-    """A handle for a scheduled callback, with which the callback can be canceled."""
+    """A handle for canceling a scheduled callback."""
 
     __slots__ = ("call",)
 
@@ -26,7 +26,7 @@ class Timer:
         self.call: Callable[[], None] | None = call
 
     def cancel(self) -> None:
-        """Cancel the call. Does nothing if it has been made."""
+        """Cancel the callback. Do nothing if the callback has already run."""
         self.call = None
 
 

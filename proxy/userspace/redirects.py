@@ -92,7 +92,7 @@ class Redirects:
         """The host ports that the proxy itself has bound, which must not be mistaken for another program's."""
 
     def __enter__(self) -> Self:
-        """Create the table, unless an earlier proxy left it."""
+        """Create the nftables table, unless it still exists from an earlier proxy run."""
         self._socket = Netlink(NETLINK_NETFILTER)
         try:
             if table.read(self._socket, self._name) is None:
@@ -218,7 +218,7 @@ class Redirects:
                     self._write()
 
     def _is_outdated(self) -> bool:
-        """Whether the table must change because of other programs or clusters."""
+        """Return whether other programs or clusters have made the nftables table outdated."""
         if self._written is None or self._written.host != self._free_borrowed():
             return True
         omitted = {endpoint for endpoint in self._idle_external if endpoint not in self._written.services}

@@ -23,7 +23,7 @@ class Pipe:
     __slots__ = ("capacity", "held", "read_fd", "write_fd")
 
     def __init__(self) -> None:
-        """Raises OSError (EMFILE) when there are no descriptors left."""
+        """Create the pipe. Raises OSError (EMFILE) if there are no file descriptors left."""
         self.read_fd, self.write_fd = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self.held = 0
         try:
@@ -32,7 +32,10 @@ class Pipe:
             self.capacity = fcntl.fcntl(self.write_fd, F_GETPIPE_SZ)
 
     def fill(self, fd: int) -> int:
-        """Move data from ``fd`` into the pipe. Returns its size, 0 at EOF. Raises BlockingIOError, OSError."""
+        """Move data from ``fd`` into the pipe, and return the number of bytes moved, or 0 at EOF.
+
+        Raises BlockingIOError or OSError.
+        """
         moved = compat.splice(fd, self.write_fd, self.capacity, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
         self.held += moved
         return moved

@@ -103,7 +103,7 @@ class DataPath:
             self._watchdog = self.reactor.call_later(oldest - now, self._expire_connects)
 
     def on_connection_end(self, connection: "Connection") -> None:
-        """Remove a connection that has ended, and resume listeners that wait for room."""
+        """Remove a finished connection, and resume the listeners that were waiting for capacity."""
         self.connections.discard(connection)
         if self._waiting:
             waiting, self._waiting = self._waiting, []
@@ -134,7 +134,7 @@ class Listener:
         path.reactor.add(sock.fileno(), select.EPOLLIN, self.on_events)
 
     def on_events(self, _events: int) -> None:
-        """Accept waiting connections, up to a limit. The socket is level-triggered, so the rest is reported again."""
+        """Accept a limited number of waiting connections. Any remaining connections trigger another epoll event."""
         if self.path.on_accept is not None:
             self.path.on_accept()
         for _ in range(ACCEPTS_PER_EVENT):
@@ -219,7 +219,7 @@ class End:
         self.waiting = False  # our next turn to read is scheduled
 
     def on_events(self, events: int) -> None:
-        """Continue a write that was blocked; read if there is data."""
+        """Handle epoll events by resuming any blocked write and reading any available data."""
         if self.full and events & OUT:
             self._flush_pending()
         if events & READABLE:
@@ -375,7 +375,10 @@ class Connection:
         self.tried: tuple[Slot, ...] = ()
 
     def connect(self) -> None:
-        """Start to connect to a backend; try others if that fails at once. Reset the client if none is left."""
+        """Start connecting to a backend, trying other backends if the attempt fails immediately.
+
+        If no backend is left, reset the client's connection.
+        """
         while True:
             self.slot = self.listener.balancer.pick(self.client_address, self.tried)
             if self.slot is None:

@@ -88,10 +88,10 @@ class DatagramListener:
         return flow
 
     def _evict_flow(self) -> None:
-        """If the flow limit has been reached, close a listener's least recently used flow.
+        """If the limit on UDP flows has been reached, close one listener's least recently used flow.
 
-        This listener loses the flow if it has at least its fair share. Otherwise the listener with the most flows does,
-        so that a flood at one Service cannot lock out another's clients.
+        The flow is taken from this listener if it has at least its fair share of flows, and otherwise from the listener
+        with the most flows. This keeps a flood at one Service from locking out the clients of other Services.
         """
         path = self.path
         if path.flows < path.flows_max or not path.flows:
@@ -158,7 +158,7 @@ class Flow:
     __slots__ = ("_fd", "_send", "_sock", "client", "last_active_at", "listener", "local", "slot")
 
     def __init__(self, listener: DatagramListener, client: tuple[Any, ...], local: bytes, slot: Slot) -> None:
-        """Raises OSError when there are no descriptors left or there is no route."""
+        """Open a socket to the backend. Raises OSError if there are no file descriptors left or there is no route."""
         self.listener = listener
         self.client = client
         self.local = local
@@ -175,7 +175,7 @@ class Flow:
         listener.path.reactor.add(self._fd, select.EPOLLIN, self._on_events)
 
     def send(self, datagram: memoryview) -> bool:
-        """Send to the backend. Returns False if it refused an earlier datagram."""
+        """Send a datagram to the backend. Return False if the backend refused an earlier datagram."""
         try:
             self._send(datagram)
         except ConnectionRefusedError:

@@ -37,7 +37,7 @@ LINE_BYTES_MAX = 256 << 20
 
 
 class CpuMonitor:
-    """Measures the idle time of the host's CPUs, which clients and servers on the same host need too."""
+    """Measures the host's idle CPU time, since the proxy shares the CPUs with local clients and servers."""
 
     def __init__(self) -> None:
         self._idle = _idle_s()
@@ -146,7 +146,7 @@ class Workers:
         self._is_sharing = self._is_growing = self._is_stopping = False
 
     async def run(self) -> None:
-        """Keep the first process running, and start others when they are needed, until canceled or ``stop``."""
+        """Keep the first worker running and add workers as needed, until canceled or stopped."""
         async with asyncio.TaskGroup() as tasks:
             while not self._is_stopping:
                 self._first = worker = await self._start()
@@ -186,7 +186,7 @@ class Workers:
 
     @property
     def is_working(self) -> bool:
-        """Whether the first process is running, and has responded to a request for a report."""
+        """Whether the first worker process is running and has responded to a status request."""
         return self._first is not None and self._first.has_reported
 
     def stop(self, grace_s: float) -> None:

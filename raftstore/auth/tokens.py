@@ -1,4 +1,4 @@
-"""Tokens that clients get at login and send with later calls. Simple tokens are here, JWTs in ``jwt.py``."""
+"""Login tokens, which clients send with later calls. This module implements simple tokens, and ``jwt.py`` JWTs."""
 
 import secrets
 import string
