@@ -212,7 +212,9 @@ class Member:
         self.peer_tracker.delete_old_snapshots()
 
     def _is_idle(self) -> bool:
-        """Return whether Raft ticks can be paused, because this member leads alone and has no pending writes."""
+        """Return whether Raft ticks can be paused, because this member is the leader, is alone, and has no pending
+        writes.
+        """
         return self.leads and self.node.conf_state.members == {self.id} and not self._proposals
 
     def _sync_lease_clock(self) -> None:
@@ -274,7 +276,7 @@ class Member:
     def submit(
         self, kind: Kind, request: ProtoMessage, encoded: bytes, caller: Identity, callback: ResultCallback
     ) -> None:
-        """Like ``propose``, without waiting: ``callback`` is called with the response or the error.
+        """Propose a request without waiting for the result. ``callback`` later receives the response or the error.
 
         ``encoded`` is the serialized ``request``.
         """
@@ -312,7 +314,10 @@ class Member:
         return index is not None and index <= self.state_machine.applied_index
 
     async def linearize(self) -> None:
-        """Wait until all writes acknowledged before the call are applied here. Raises RequestTimeout, Stopped."""
+        """Wait until this member has applied every write that was acknowledged before the call.
+
+        Raises RequestTimeout or Stopped.
+        """
         if self.is_current():
             return
         if self._stopping or self._suspended:
@@ -371,7 +376,7 @@ class Member:
 
     @property
     def pending_proposals(self) -> int:
-        """Number of pending writes of this member."""
+        """The number of writes that are pending on this member."""
         return len(self._proposals)
 
     @property

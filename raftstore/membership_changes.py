@@ -81,9 +81,9 @@ async def update(member: Member, request: pb.MemberUpdateRequest) -> pb.MemberUp
 
 
 def _new_id(member: Member, urls: list[str]) -> MemberId:
-    """The id derived from the URLs and the current second, as in etcd.
+    """Derive a new member ID from the peer URLs and the current time in seconds, as etcd does.
 
-    If that id is taken, by a member added or removed within the same second, a later second is used.
+    If a member that was added or removed in the same second already has that ID, a later time is used.
     """
     ids = (member_id(urls, member.config.initial_cluster_token, second) for second in count(int(time.time())))
     membership = member.state_machine.membership

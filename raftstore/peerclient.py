@@ -44,7 +44,7 @@ R = TypeVar("R", bound=Message)
 
 @dataclass(frozen=True)
 class Report:
-    """The status of one store member. ``url`` is where it responded, or an empty string if it did not."""
+    """The status of one store member. ``url`` is the URL that responded, or "" if the member did not respond."""
 
     member: etcd.Member
     url: str = ""
@@ -179,9 +179,9 @@ class Members:
         return Report(member, url, response.leader, response.term, response.applied_index)
 
     async def introduce(self, reports: Sequence[Report]) -> None:
-        """Tell each member the new URLs of members that have moved.
+        """Tell each member the new URLs of the members whose addresses have changed.
 
-        Two moved members could not find each other alone.
+        Otherwise, two members that have both moved could not find each other.
         """
         for moved, other in permutations([report for report in reports if report.url], 2):
             if moved.url not in moved.member.peerURLs:

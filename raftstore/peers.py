@@ -99,7 +99,7 @@ class LinkContext:
     unreachable: Callable[[MemberId], None]
     """Called when messages to a member were lost."""
     removed: Callable[[], None]
-    """Called when another member reports that this one was removed."""
+    """Called when a peer reports that the local member was removed from the cluster."""
     reported: Callable[[MemberId, bool], None]
     """Called with a member's ID and a success flag when a snapshot transfer ends."""
     copy: Callable[[IO[bytes]], Awaitable[None]]

@@ -128,9 +128,9 @@ class Proposals:
                 self._waiting.pop(id).callback(err)
 
     def requeue(self, message: MsgProp) -> None:
-        """Take back proposals that were certainly not sent.
+        """Queue proposals again that are known not to have been sent.
 
-        They are proposed again at the next tick or for the next leader.
+        They are retried at the next tick or when the leader changes.
         """
         self._forwarding_failed = True
         for data, _ in message.proposals:

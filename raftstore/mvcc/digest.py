@@ -17,12 +17,12 @@ _SPREAD = 0x9E3779B97F4A7C15  # the golden ratio, which gives adjacent revisions
 
 
 def plus(digest: int, rev: Rev, record: bytes) -> int:
-    """The checksum after adding a record."""
+    """Return the checksum with a record added."""
     return digest + (crc32(record) + 1) * (rev * _SPREAD | 1) & _MASK
 
 
 def minus(digest: int, rev: Rev, record: bytes) -> int:
-    """The checksum after removing a record."""
+    """Return the checksum with a record removed."""
     return digest - (crc32(record) + 1) * (rev * _SPREAD | 1) & _MASK
 
 

@@ -1,4 +1,4 @@
-"""A sorted set of byte strings, stored as a list of short sorted lists so that inserting a key moves few others."""
+"""A sorted set of byte strings, stored as a list of short sorted lists to keep insertions cheap."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator

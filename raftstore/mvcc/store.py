@@ -28,7 +28,7 @@ _FACT_COMPACTED = b"mvcc/compacted"
 
 
 class Event(NamedTuple):
-    """One change of one key. For a deletion, ``kv`` has only key and mod_revision."""
+    """A change to one key. For a deletion, ``kv`` contains only the key and its mod_revision."""
 
     kv: KeyValue
     prev: KeyValue | None
@@ -174,9 +174,9 @@ class Store:
 
 
 class Write:
-    """The changes of one request.
+    """A write transaction, which holds the changes made by one request.
 
-    They share one main revision, and reads within the request see its earlier changes.
+    All changes share one store revision, and reads within the request see the request's earlier changes.
     """
 
     def __init__(self, store: Store) -> None:

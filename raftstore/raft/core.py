@@ -71,7 +71,7 @@ class Config:
     """The maximum total size of the entries in one message. A single larger entry is still sent."""
     inflight_messages_max: int = 256
     inflight_bytes_max: int = 16 << 20
-    """The maximum size of the unacknowledged entries for each follower. The message limit is also per follower."""
+    """The maximum total size of the unacknowledged entries sent to each follower."""
     uncommitted_bytes_max: int = 64 << 20
     apply_bytes_max: int = 16 << 20
     """The maximum total size of the committed entries that are handed out for applying at once."""
@@ -137,7 +137,7 @@ class Core(ABC):
         self.silence_ticks = 0 if config.read_option is ReadOption.LEASE else config.election_ticks
         """Ticks since this member last heard from any leader. Votes and elections do not reset it."""
         self.lost_leader: MemberId = 0
-        """The leader's ID if the connection to it has broken, and otherwise 0. It makes an election start sooner."""
+        """The leader's ID if the connection to the leader has broken, or else 0. If set, an election starts sooner."""
         self.outbox: list[Message] = []
         """Messages that may be sent at once."""
         self.promises: list[Message] = []
@@ -177,7 +177,7 @@ class Core(ABC):
 
     @property
     def is_voter(self) -> bool:
-        """Whether this member has a vote in the membership it knows."""
+        """Whether this member is a voter, according to its own view of the membership."""
         return self.id in self.conf_state.voters or self.id in self.conf_state.outgoing
 
     @property

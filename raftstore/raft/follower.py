@@ -115,7 +115,7 @@ class Follower(RoleState):
         core.send(MsgAppResp(m.sender, core.id, core.term, log.committed))
 
     def on_timeout_now(self, m: MsgTimeoutNow) -> None:
-        """Start an election immediately, because the leader is transferring leadership here (thesis §3.10)."""
+        """Start an election immediately, because leadership is being transferred to this member (thesis §3.10)."""
         self.core.campaign(transfer=True)
 
     # -- forwarding ----------------------------------------------------------------------------------------------

@@ -310,7 +310,7 @@ class Leader(RoleState):
         return index
 
     def _local_read_index(self) -> Index | None:
-        """The read index if leadership is certain without asking the others, otherwise None."""
+        """Return the read index if leadership is certain without contacting other members, and otherwise None."""
         log = self.core.log
         if log.term(log.committed) != self.core.term:
             return None
@@ -395,7 +395,7 @@ class Leader(RoleState):
             self._send_appends(to, progress, even_empty=True)
 
     def _maybe_hand_over(self) -> bool:
-        """Tell the transferee to start an election once it has the whole log, so that it wins."""
+        """Tell the target of a leadership transfer to start an election, once the target has the whole log."""
         core = self.core
         progress = self.progress.get(self.transferee)
         if progress is None or progress.match != core.log.last_index:

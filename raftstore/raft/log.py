@@ -96,9 +96,9 @@ class RaftLog:
         return self._entries[offset - 1].term if 0 < offset <= len(self._entries) else None
 
     def slice(self, lo: Index, hi: Index, bytes_max: int = 0) -> list[Entry]:
-        """Entries ``[lo, hi)``, all of which must exist.
+        """Return the entries in ``[lo, hi)``, all of which must exist.
 
-        Returns fewer if they exceed ``bytes_max``, but at least one.
+        The result is truncated to ``bytes_max`` bytes, but the first entry is always included.
         """
         first = self._before[0] + 1
         check(first <= lo <= hi <= self.last_index + 1, "slice lies within the log", lo=lo, hi=hi, first=first)
@@ -126,7 +126,7 @@ class RaftLog:
         return any(entry.kind is EntryKind.CONF_CHANGE for entry in pending)
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Whether a log with this last entry is at least as up to date as this one (Raft §5.4.1)."""
+        """Return whether a log with the given last entry is at least as up to date as the local log (Raft §5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:

@@ -68,7 +68,7 @@ class Ready(NamedTuple):
     hard_state: HardState | None
     """The term, vote and commit index to save, or None if they need not be saved."""
     entries: list[Entry]
-    """Entries to write to the log on disk. They replace all entries on disk from the first one's index on."""
+    """The entries to write to disk. They replace any stored entries at or after the first new entry's index."""
     committed: list[Entry]
     """Entries to apply. They are already on this member's disk."""
     messages: list[Message]
@@ -171,7 +171,7 @@ class Node(Core):
         return self.role_state.propose([(command, EntryKind.COMMAND) for command in commands])
 
     def propose_conf_change(self, change: ConfChange) -> Index:
-        """Propose a membership change, like ``propose``. Raises ConfChangeRefused if another one is in progress."""
+        """Propose a membership change, like ``propose``. Raises ConfChangeRefused if another change is in progress."""
         return self.role_state.propose([(change.encode(), EntryKind.CONF_CHANGE)])
 
     def read_index(self, context: int = 0) -> Index | None:
@@ -340,7 +340,7 @@ class Node(Core):
         return True
 
     def _is_under_lease(self) -> bool:
-        """Whether this member leads or heard from a leader so recently that no election is needed."""
+        """Return whether no election is needed, because this member is the leader or recently heard from the leader."""
         recent = self.role is Role.LEADER or self.silence_ticks < self.leader_timeout_ticks
         return self.config.check_quorum and recent
 

@@ -102,13 +102,16 @@ class Progress:
         self.sent_commit: Index = 0
         """The highest commit index that the follower has been sent in a MsgApp."""
         self.awaited_commit: Index = 0
-        """The index whose commit the follower is waiting for, and must be told about immediately."""
+        """The log index that the follower is waiting for.
+
+        The follower is notified as soon as this index is committed.
+        """
         self.acked_round = 0
         """The latest heartbeat round that the follower acknowledged."""
 
     @property
     def is_paused(self) -> bool:
-        """Whether no MsgApp may be sent now, not even an empty one."""
+        """Whether all AppendEntries messages to this follower are paused, including empty messages."""
         return self.paused or self.state is ProgressState.SNAPSHOT
 
     @property
