@@ -19,7 +19,10 @@ class Reads:
     """The pending reads of one member."""
 
     def __init__(self, first_context: int, retry_ticks: int) -> None:
-        """Create an empty queue. ``first_context`` starts the request IDs, and should be random to keep them unique."""
+        """Create an empty queue.
+
+        Request IDs are counted from ``first_context``, which should be random to avoid reuse.
+        """
         self._context = first_context
         self._retry_ticks = retry_ticks
         self._new: list[Read] = []

@@ -51,7 +51,7 @@ def check_txn(request: pb.TxnRequest, ops_max: int = TXN_OPS_MAX) -> None:
 
 
 def is_read_only(request: pb.TxnRequest) -> bool:
-    """Whether no branch can write, nested transactions included."""
+    """Return whether a transaction only reads, in both branches and in all nested transactions."""
     return all(
         op.HasField("request_range") or (op.HasField("request_txn") and is_read_only(op.request_txn))
         for ops in (request.success, request.failure)

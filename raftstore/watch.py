@@ -19,13 +19,16 @@ class Sink(Protocol):
     """The destination for the events of all watchers on one stream."""
 
     def full(self) -> bool:
-        """Whether the sink cannot take more events now."""
+        """Whether the stream's queue is too full to accept more events."""
 
     def deliver(self, watcher: "Watcher", events: "EncodedEvents") -> None:
-        """Queue events after all those delivered before."""
+        """Queue events for a watcher, behind any events that were delivered earlier."""
 
     def lag(self, watcher: "Watcher") -> None:
-        """Called when a watcher is behind. The sink must call ``catch_up`` for it once there is room."""
+        """Called when a watcher has fallen behind.
+
+        The implementation must call ``catch_up`` once its queue has room.
+        """
 
     def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
         """Called when a watcher was removed because the revision that it needs has been compacted."""
@@ -119,7 +122,10 @@ class WatchHub:
         return sum(len(group.watchers) for group in groups)
 
     def add(self, watcher: Watcher) -> None:
-        """Register a watcher for new events. If it first needs past events, ask its sink to catch it up instead."""
+        """Register a watcher for new events.
+
+        If the watcher needs past events first, ask its stream to replay them instead.
+        """
         if watcher.next_revision > self._store.revision:
             self._join(watcher)
         else:
@@ -156,7 +162,7 @@ class WatchHub:
             self.add(watcher)
 
     def catch_up(self, watcher: Watcher) -> None:
-        """Deliver one batch of past events to a watcher that is behind, or cancel it if they were compacted."""
+        """Deliver one batch of past events to a lagging watcher. Cancel the watcher if those events were compacted."""
         store = self._store
         if watcher.next_revision < store.compact_revision:
             watcher.sink.compacted(watcher, store.compact_revision)

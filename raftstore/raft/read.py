@@ -65,7 +65,7 @@ class ReadQueue:
         return self.round
 
     def confirm(self, round: int) -> list[PendingRead]:
-        """A quorum has acknowledged ``round``. Remove and return the reads that may now be served."""
+        """Remove and return the reads that can be served now that a quorum has acknowledged heartbeat ``round``."""
         while self._sent and self._sent[0][0] <= round:
             self.confirmed_tick = self._sent.popleft()[1]
         served = []

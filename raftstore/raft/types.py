@@ -5,13 +5,13 @@ from enum import IntEnum
 from typing import NamedTuple
 
 Index = int
-"""Position in the log, counted from 1. 0 is before the first entry."""
+"""A position in the Raft log. The first entry has index 1, and 0 means "before the first entry"."""
 
 Term = int
 """A Raft term number. It is 0 before the first election."""
 
 MemberId = int
-"""Id of a member, never reused. 0 means no member."""
+"""A member's ID. IDs are never reused, and 0 means "no member"."""
 
 
 class EntryKind(IntEnum):
@@ -83,7 +83,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """A linearizable read may be served once ``index`` is applied (Raft §8)."""
+    """The result of a read index request. The read may be served once the log is applied up to ``index`` (Raft §8)."""
 
     context: int
     """The number that the caller passed to ``read_index``."""

@@ -29,13 +29,16 @@ class Configuration:
     salt: bytes
     cryptor: BaseCryptor
     on_leader: Callable[[], Any]
-    """Function or coroutine function, called when the node leads and has applied all earlier writes."""
+    """A sync or async callback that runs when the node has become the leader and has applied all earlier writes."""
     on_follower: Callable[[], Any]
-    """Function or coroutine function, called when the node follows a leader or stops leading."""
+    """A sync or async callback that runs when the node starts following a leader or loses leadership."""
     forward_writes: bool
-    """Whether followers forward writes to the leader instead of raising NotALeaderException. Not in raftos."""
+    """Whether followers forward writes to the leader instead of raising NotALeaderException.
+
+    raftos does not have this setting.
+    """
     request_timeout: float
-    """Seconds after which a request that no majority confirms fails. Not in raftos, which waits forever."""
+    """How many seconds a request waits for a majority before it fails. raftos has no such setting and waits forever."""
     loop: Any
     """Ignored, and accepted only for compatibility with raftos. A node uses the event loop that runs ``register``."""
     step_down_interval: float

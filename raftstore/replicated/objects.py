@@ -80,7 +80,7 @@ class ReplicatedDict(ReplicatedContainer):
         return content.items()
 
     async def pop(self, key: Hashable, default: Any = _REQUIRED) -> Any:
-        """Remove a key and return its value. If it is missing, return ``default``, or raise KeyError without one."""
+        """Remove a key and return its value. For a missing key, return ``default`` if given, or else raise KeyError."""
         try:
             return await self._write("pop", key)
         except KeyError:

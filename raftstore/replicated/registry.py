@@ -67,7 +67,7 @@ def get_leader() -> str | None:
 
 
 async def wait_until_leader(node_id: str) -> None:
-    """Wait until ``node_id`` leads. Raises ValueError for None."""
+    """Wait until the node ``node_id`` is the leader. Raises ValueError if ``node_id`` is None."""
     if node_id is None:
         raise ValueError("Node id can not be None!")
     while get_leader() != node_id:

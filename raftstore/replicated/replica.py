@@ -40,7 +40,7 @@ TICKS_PER_HEARTBEAT = 5
 """The number of Raft ticks per heartbeat. Several ticks let election timeouts differ by less than a heartbeat."""
 
 CHECKPOINT_BYTES = 8 << 20
-"""Size of the applied entries after which the next checkpoint is written."""
+"""The total size of newly applied log entries that triggers the next checkpoint."""
 
 RETAINED_ENTRIES = 1000
 """The number of applied entries to keep in memory, so that a node that lags slightly needs no snapshot."""
@@ -84,7 +84,7 @@ class Replica:
         self._bytes_since_checkpoint = 0
         self._checkpoint_due = asyncio.Event()
         self._checkpoint_lock = asyncio.Lock()
-        """Held while the checkpoint is written or replaced."""
+        """A lock that is held while the checkpoint is written or replaced."""
         self._next_id = random.getrandbits(62)
         self._writes = Writes()
         self._pending_reads: dict[int, asyncio.Future[Index]] = {}
@@ -240,7 +240,7 @@ class Replica:
             self._checkpoint_due.set()
 
     def note_leader(self) -> None:
-        """If the leader has changed, wake the requests that are waiting for one, and run the callbacks."""
+        """If the leader has changed, wake the requests that are waiting for a leader, and run the callbacks."""
         leader = self.leading if self._core.leader == self.id else self._core.leader
         if leader == self._seen_leader:
             return
@@ -281,7 +281,7 @@ class Replica:
 
     @property
     def leading(self) -> MemberId:
-        """This node's id if it leads and has applied all earlier writes, otherwise 0."""
+        """This node's ID if the node is the leader and has applied all earlier writes, and otherwise 0."""
         leads = self._core.role is Role.LEADER and self._leader_term == self._core.term
         return self.id if leads else 0
 

@@ -19,7 +19,7 @@ class Command(NamedTuple):
     name: str
     argument: Any
     default: Any = None
-    """The initial value if there is none yet."""
+    """The initial value to use if the replicated value has not been set yet."""
 
 
 def encode(id: int, command: Command, serializer: Serializer) -> bytes:
@@ -43,7 +43,7 @@ class StateMachine:
         self._values: dict[str, Any] = {}
 
     def apply(self, data: bytes) -> object:
-        """Apply an encoded command. Returns its result, or the KeyError or TypeError with which it failed."""
+        """Apply an encoded command, and return its result. A KeyError or TypeError is returned instead of raised."""
         command = Command(*self._serializer.unpack(data[_ID_BYTES:]))
         operation = _OPERATIONS.get(command.operation)
         if operation is None:

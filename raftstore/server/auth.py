@@ -124,7 +124,7 @@ class Auth(rpc.AuthServicer):
 
     @unary
     async def UserGet(self, request: pb.AuthUserGetRequest, context: Context) -> pb.AuthUserGetResponse:
-        """The roles of a user. Every user may query their own."""
+        """Return a user's roles. Users may always look up their own roles."""
         await self._member.linearize()
         caller = identify(self._member, context)
         if request.name != caller.user:
@@ -171,7 +171,7 @@ class Auth(rpc.AuthServicer):
 
     @unary
     async def RoleGet(self, request: pb.AuthRoleGetRequest, context: Context) -> pb.AuthRoleGetResponse:
-        """The permissions of a role. Every user may query the roles they have."""
+        """Return a role's permissions. Users may always look up the roles that they hold."""
         await self._member.linearize()
         caller = identify(self._member, context)
         if not self._auth.has_role(caller.user, request.role):

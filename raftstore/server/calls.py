@@ -28,7 +28,7 @@ def requires_leader(context: grpc.aio.ServicerContext) -> bool:
 
 
 def require_leader(context: grpc.aio.ServicerContext) -> None:
-    """Raise NoLeader if the client asked not to wait for a leader. Call this only when there is none."""
+    """Raise NoLeader if the client asked not to wait for a leader. Call this only when no leader is known."""
     if requires_leader(context):
         raise NoLeader("this member knows no leader")
 

@@ -78,7 +78,7 @@ class Pages:
         return web.Response(text=f"{reason or 'ok'}\n", status=_status(reason))
 
     async def version(self, request: web.BaseRequest) -> web.Response:
-        """The etcd release with which the store is compatible."""
+        """Report the etcd version that the store is compatible with."""
         minor = f"{_CLUSTER_VERSION}.0"
         return web.json_response({"etcdserver": ETCD_VERSION, "etcdcluster": minor, "storage": minor})
 

@@ -39,7 +39,10 @@ class JsonValues:
             yield from self.end()
 
     def end(self) -> Iterator[Any]:
-        """Return the remaining values at the end of the text. Raises ValueError for an invalid or incomplete one."""
+        """Return the remaining values at the end of the input.
+
+        Raises ValueError if a value is invalid or incomplete.
+        """
         text = self._text.decode()
         offset = 0
         self._text.clear()

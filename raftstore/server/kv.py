@@ -104,7 +104,7 @@ class KV(rpc.KVServicer):
 
     @unary
     async def Txn(self, request: pb.TxnRequest, context: grpc.aio.ServicerContext) -> pb.TxnResponse:
-        """Execute a transaction. A read-only one needs no log entry."""
+        """Execute a transaction. Read-only transactions bypass the Raft log."""
         validate.check_txn(request, self._member.config.max_txn_ops)
         if not validate.is_read_only(request):
             response: pb.TxnResponse = await self._member.propose(Kind.TXN, request, identify(self._member, context))
@@ -122,7 +122,7 @@ class KV(rpc.KVServicer):
 
     @unary
     async def Compact(self, request: pb.CompactionRequest, context: grpc.aio.ServicerContext) -> pb.CompactionResponse:
-        """Compact the history. With ``physical`` the response waits until the database has removed it."""
+        """Compact the history. If ``physical`` is set, respond only after the old revisions have left the database."""
         response: pb.CompactionResponse = await self._member.propose(
             Kind.COMPACT, request, identify(self._member, context)
         )

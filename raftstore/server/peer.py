@@ -91,7 +91,7 @@ class Raft(rpc.RaftServicer):
         return pb.SnapshotResponse()
 
     async def Forward(self, request: pb.ForwardRequest, context: grpc.aio.ServicerContext) -> pb.ForwardResponse:
-        """Serve a client's request that another member forwarded to this one as the leader."""
+        """Serve a client request that another member has forwarded to the leader."""
         await self._check(request.sender, self._member.id, context)
         try:
             return pb.ForwardResponse(response=await serve_forwarded(self._member, request.method, request.request))

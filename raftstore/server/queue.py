@@ -55,7 +55,7 @@ class Queue:
         return key, existing, response
 
     async def lease(self, id: int) -> int:
-        """Return the caller's lease ``id``, or grant a new lease if it is 0."""
+        """Return the lease ID that the caller supplied, or grant a new lease if ``id`` is 0."""
         if id:
             return id
         grant = pb.LeaseGrantRequest(ID=free_lease_id(self._member), TTL=LEASE_TTL_S)
@@ -105,7 +105,7 @@ class Queue:
 
 
 class _ChangeSignal:
-    """A watch sink that discards events, and only signals that something has changed."""
+    """A receiver of watch events that discards them and only signals that something has changed."""
 
     def __init__(self) -> None:
         self.wakeup = asyncio.Event()

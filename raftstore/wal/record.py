@@ -81,7 +81,7 @@ def encode_batch(batch: int, items: Sequence[tuple[Kind, bytes]], seed: int = 0)
 
 
 def decode_record(data: memoryview, offset: int, seed: int) -> Record | None:
-    """The record at ``offset``, or None if there is no complete and valid one."""
+    """Decode the record at ``offset``, or return None if the record is incomplete or invalid."""
     if offset + _HEAD.size > len(data):
         return None
     crc, size, batch, kind, ends = _HEAD.unpack_from(data, offset)
