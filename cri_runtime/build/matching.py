@@ -20,8 +20,13 @@ def has_glob(text: str) -> bool:
 
 
 def is_malformed(pattern: str) -> bool:
-    """Return whether a glob pattern contains an incomplete character class or escape."""
-    return any(token in ("[", "\\") for token in _TOKEN.findall(pattern))
+    """Return whether a pattern has a reversed range, or an incomplete class or escape.
+
+    Docker refuses such a pattern, but :func:`matches_name` accepts it.
+    """
+    tokens = _TOKEN.findall(pattern)
+    ranges = [pair for token in tokens if token.startswith("[") for pair in _RANGE.findall(token[1:-1])]
+    return "[" in tokens or "\\" in tokens or any(last and first[-1] > last[-1] for first, last in ranges)
 
 
 def matches_name(pattern: str, name: str) -> bool:

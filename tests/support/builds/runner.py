@@ -143,5 +143,7 @@ def _describe(member: tarfile.TarInfo, layer: tarfile.TarFile) -> dict[str, Any]
     if not member.isdir():
         facts["time"] = "now" if member.mtime > _RECENT else int(member.mtime)
         content = layer.extractfile(member).read() if member.isfile() else member.linkname.encode()
+        if b"FROM " in content:  # a copy of the Dockerfile, which dockerd may have received with other line endings
+            content = content.replace(b"\r\n", b"\n")
         facts["content"] = content.decode("latin-1") if len(content) < 2000 else sha256(content).hexdigest()
     return facts

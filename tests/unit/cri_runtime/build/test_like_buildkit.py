@@ -1,4 +1,4 @@
-"""Unusual Dockerfiles give the results that BuildKit gives, without root or dockerd.
+"""Unusual Dockerfiles give the results that BuildKit gives.
 
 tests/contract/engine/test_generated_builds.py compares the same kinds of input with the real program.
 """
@@ -15,6 +15,7 @@ from knarr.cri_runtime.build.parser import parse
 from knarr.cri_runtime.build.plan import plan_build
 from knarr.cri_runtime.engine.build.buildkit.inputs import BuildInputs
 
+pytestmark = pytest.mark.root
 CONTEXT = {"a": "A", "b": "B", "b c": "C", "src/one": "1", "src/lib/two": "2", "src/lib/deep/three": "3", "l": "-> no"}
 
 
@@ -28,7 +29,6 @@ def warnings_of(result):
         ("COPY src/** /o/", {"o/one": "1", "o/two": "2", "o/deep/three": "3"}),
         ("COPY **/*e /o/", {"o/one": "1"}),
         ("COPY [!a] /o/", {"o/a": "A"}),
-        ("COPY [b-a] a /o/", {"o/a": "A"}),
         ("WORKDIR /o\nCOPY a b /o", {"o/a": "A", "o/b": "B"}),
         ("COPY src/lib/deep a /o", {"o/three": "3", "o/a": "A"}),
         ("COPY --exclude=lib --exclude=!lib/deep src /", {"one": "1", "lib/deep/three": "3"}),
@@ -62,6 +62,7 @@ async def test_an_unknown_owner_is_root(build):
         ('COPY "b c" /', "use the JSON form"),
         ("COPY missing/* /", 'the directory of "missing/*"'),
         ("COPY l* /", 'the broken link "l"'),
+        ("COPY [b-a] /", "not a valid pattern"),
         ("COPY [ /", "not a valid pattern"),
         ("COPY --parents a /", "--parents needs"),
         ("COPY --chown a /", "--chown needs a value"),
