@@ -19,7 +19,7 @@ class PortabilityEvents:
         self._reset_at = 0.0
 
     def report(self, service: Service, leniency: Leniency, subject: str) -> None:
-        """Record the event, unless the Service has a recent one."""
+        """Record a portability event on the Service, unless an event of the same type was recorded recently."""
         if (now := time.monotonic()) >= self._reset_at:
             self._recent.clear()
             self._reset_at = now + INTERVAL_S

@@ -24,7 +24,7 @@ from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressC
 from knarr.proxy.ingress.plan import AUTOMATIC, INGRESS_SERVICE, Plan, Planner, dns_names, is_http_service, pem_of
 
 HTTPS = "https"
-"""The name of the service port for TLS; all other ports are for plain HTTP."""
+"""The name of the Service port that serves HTTPS. All other ports serve plain HTTP."""
 
 SSL_REDIRECT = "knarr.dev/ssl-redirect"
 """The Ingress annotation that redirects plain HTTP requests to HTTPS when it is set to ``true``."""

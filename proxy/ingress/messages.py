@@ -22,7 +22,7 @@ FORWARDED_LINES = (
     b"x-forwarded-for: %b\r\nx-real-ip: %b\r\nx-forwarded-host: %b\r\nx-forwarded-port: %b\r\nx-forwarded-proto: %b\r\n"
 )
 HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%]+\]|[^\0- :/?#@\[\\\]]*)(?::[0-9]{0,5})?")
-"""Matches a valid Host header. Others are rejected, because a backend might parse a different host from them."""
+"""Matches a valid Host header. Invalid headers are rejected, because a backend might parse them differently."""
 ABSOLUTE_URL = re.compile(rb"https?://([^/?#]*)(.*)", re.IGNORECASE)
 
 

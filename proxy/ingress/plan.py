@@ -40,7 +40,7 @@ Plan = dict[str, Any]
 
 
 class Directory(Protocol):
-    """Looks up services by key, and provides information about this host."""
+    """The interface for looking up Services and information about this host."""
 
     @property
     def silent(self) -> Collection[str]:

@@ -44,7 +44,7 @@ REPORT_S = 30.0
 """The interval, in seconds, for reporting again that a port is in use. ``ctl why`` ignores old reports."""
 
 IDLE = 0.05
-"""Below this share of a CPU, the process counts as idle."""
+"""The CPU usage, as a fraction of one CPU, below which the process counts as idle."""
 LINE_BYTES_MAX = 64 << 20
 
 Address = tuple[str, int, Listener]

@@ -38,7 +38,7 @@ class Listener(NamedTuple):
     router: str
     scheme: bytes = b"http"
     port: int = 80
-    """The port of the Service, which differs from the socket's for a node port."""
+    """The Service's port number. For a node port, this differs from the port that the socket listens on."""
     sources: tuple[str, ...] = ()
     """The CIDRs from which clients may connect. If it is empty, any client may connect."""
     is_private: bool = False

@@ -50,7 +50,7 @@ class Upstream(asyncio.Protocol):
         self.is_used = False
         """Whether the connection is being reused, in which case the backend may be about to close it."""
         self._keeps_alive = False
-        """Whether the backend accepts another request after this one."""
+        """Whether the backend allows the connection to be reused after the current request."""
         self._has_head = False
         self._ends_with_connection = False
         self._sends_chunks = False

@@ -15,7 +15,7 @@ ICMP_HEADER_BYTES = 8
 
 @dataclass(frozen=True)
 class FirstConnection:
-    """A pod has accepted its first connection."""
+    """A report that a pod has accepted its first connection."""
 
     pod: IPv4Address
 

@@ -99,8 +99,8 @@ COUNTER_TTL_S = 86_400.0
 BACKENDS = tuple(f"backends{number}" for number in range(16))
 """The names of the nftables maps across which the Services' backends are sharded.
 
-The kernel checks a whole map for every rule that uses it. Loading 5,000 Services takes 6 s with one map, and 1 s with
-these.
+The kernel checks a whole map for every rule that uses it. Loading 5,000 Services takes 6 s with one map, but only 1 s
+with 16 maps.
 """
 
 NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, HAIRPIN, REFUSED, COUNTS, FRESH, AFFINITY, *_ = (

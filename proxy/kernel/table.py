@@ -34,7 +34,10 @@ from knarr.proxy.planning.services import Listener
 log = logging.getLogger(__name__)
 
 SEARCHES_MAX = 4
-"""The maximum number of pods to look up individually in conntrack (10 ms each) instead of reading it all."""
+"""The maximum number of pods to look up individually in conntrack, which takes 10 ms per pod.
+
+For more pods, the whole conntrack table is read instead.
+"""
 
 
 class KernelTable:
@@ -84,7 +87,7 @@ class KernelTable:
         return ListenerRules(listener, next(self._numbers), tuple(ids))
 
     def keep(self) -> None:
-        """Update the kernel's table. Raises NetlinkError if the kernel rejects it; the table is then removed."""
+        """Update the nftables table. If the kernel rejects the update, remove the table and raise NetlinkError."""
         filters_bridges = self._is_filtered()
         if filters_bridges != self._filters_bridges:
             self._filters_bridges = filters_bridges

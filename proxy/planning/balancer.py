@@ -91,7 +91,7 @@ class Balancer:
         )  # client -> backend, last seen; oldest first
 
     def update(self, backends: Sequence[Backend]) -> None:
-        """Set the backends that get new connections; all others drain."""
+        """Set the backends that receive new connections. All other backends start draining."""
         desired = {(backend.address, backend.port): backend for backend in backends}
         for key, slot in list(self._slots.items()):
             slot.draining = key not in desired

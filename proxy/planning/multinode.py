@@ -20,7 +20,7 @@ from knarr.proxy.planning.services import Listener, Place, plan_listeners, plan_
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """A node of this host: its name, its zone, its pod CIDR and its InternalIP. The last three may be empty."""
+    """The name, zone, pod CIDR and InternalIP of a node on this host. All fields except the name may be empty."""
 
     node: str
     zone: str = ""

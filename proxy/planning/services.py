@@ -347,7 +347,7 @@ def _pod(reference: "ObjectReference") -> str:
 
 
 def policy_of(service: Service) -> Policy:
-    """Return the balancing policy that the service requests; an unknown value is ignored."""
+    """Return the load balancing policy that the Service requests. An unknown policy is ignored."""
     try:
         policy = Policy(service.metadata.annotations.get(POLICY_ANNOTATION, Policy.ROUND_ROBIN))
     except ValueError:

@@ -46,7 +46,7 @@ class Session(asyncio.Protocol, Events):
         """Called after all frames from one socket read have been handled."""
 
     def forget(self, stream: Stream) -> None:
-        """Remove a finished stream. If it was the last one after a GOAWAY, close the connection."""
+        """Remove a finished stream. After a GOAWAY, close the connection once no streams remain."""
         self.streams.pop(stream.id, None)
         if self.is_leaving and not self.streams:
             self.leave()

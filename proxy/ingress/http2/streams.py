@@ -55,7 +55,7 @@ class Stream(core.Stream):
             self.session.on_sent(self)
 
     def send(self, data: bytes) -> None:
-        """Send a part of the body, or queue it until the peer's windows allow it."""
+        """Send a chunk of the body, or queue the chunk until flow control allows sending it."""
         connection = self.session.core
         size = len(data)
         if connection.fits(self, size):
