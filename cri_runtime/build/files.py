@@ -152,7 +152,8 @@ def resolve_owner(text: str, stage: Stack, line: int, warn: Warn) -> tuple[int, 
 def _lookup_ids(name: str, file: str, stage: Stack) -> tuple[int, int] | None:
     """Resolve a user name to (UID, GID), or a group name to a pair that starts with the GID.
 
-    Return None if the name is not in ``file``.
+    Numeric IDs, "root" and the empty name (which means root) need no entry in ``file``. For any other name, return None
+    if the file has no entry.
     """
     if name in ("", "root"):
         return 0, 0

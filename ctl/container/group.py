@@ -65,7 +65,7 @@ def engine_command(
     """Return a decorator that turns ``f(client, ...)`` into a command that connects to the container engine.
 
     Engine errors are printed in Docker's format. ``fails_with`` is the exit code for usage errors, and for other errors
-    that have no exit code of their own.
+    that have no exit code of their own. However, a failure to start the engine exits with code 1.
     """
 
     def decorate(function: Callable[..., None]) -> cli.Command:

@@ -30,7 +30,11 @@ class Entry:
 
 
 def parse(line: bytes) -> Entry | None:
-    """Parse a log line, with or without its newline. Return None if it is not in CRI format."""
+    """Parse a CRI log line, with or without its newline.
+
+    Return None if the line has fewer than three fields, or if its stream is neither stdout nor stderr. The other fields
+    are not validated.
+    """
     parts = line.removesuffix(b"\n").split(b" ", 3)
     if len(parts) < 3 or parts[1] not in (b"stdout", b"stderr"):
         return None

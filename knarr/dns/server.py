@@ -113,7 +113,10 @@ class Resolver:
         return reply
 
     async def _follow(self, query: DNSRecord, local: LookupResult) -> DNSRecord:
-        """Build a response that contains a local CNAME record and the records of its target."""
+        """Build a response that contains a local CNAME record and the records of its target.
+
+        If the target is itself a local alias, it is looked up on the upstream servers instead of locally.
+        """
         reply = self._reply(query, local)
         alias_query = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
         local_response = self.resolve_locally(alias_query.pack(), tcp=True)

@@ -325,7 +325,7 @@ class Exchange:
             self._fail(LocalResponse(502, f"the backend of {self._name} closed the connection without a response"))
 
     def on_invalid_response(self, reason: str) -> None:
-        """Fail the request with a 502 error, because the backend sent an invalid response."""
+        """Handle an invalid backend response by sending a 502 error, or by aborting a response that has started."""
         if not self.has_response:
             self._fail(LocalResponse(502, f"the backend of {self._name} sent an invalid response: {reason}"))
 

@@ -22,7 +22,10 @@ from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Delay
 
 STARTUP_S = 30.0
-"""How long a service may take to become ready before that is treated as a problem."""
+"""How long a service may take to become ready before the delay is treated as a problem.
+
+While Kubernetes reports a pod as unready, the initial delay of the pod's probes is added to this time.
+"""
 STABLE_S = 5.0
 """How long a container must run after a restart to count as ready."""
 CHECK_S = 2.0

@@ -1,4 +1,7 @@
-"""Watches the listening ports of the host and of a rootless cluster, and relays each port to the other network."""
+"""Forwards ports between the host's network and a rootless cluster's network.
+
+The forwarder watches the listening ports in both networks, and relays only the ports that :mod:`.plan` selects.
+"""
 
 import asyncio
 import json
