@@ -44,7 +44,10 @@ _FOREIGN_ARCHITECTURE = (
 _ONE_OWNER = "without subordinate IDs, root owns all files that RUN writes, also after chown; COPY --chown is recorded"
 _LAST_LINES = 10
 _LAYER = "files"
-"""Part of the cache keys. Change it whenever a new version would write another layer for the same items."""
+"""A version tag in the cache keys.
+
+Change it whenever the builder starts to write different layers for the same files.
+"""
 _SELECTION = "selection"
 """Part of the keys of cached COPY checksums. Change it if a new version selects different files for the same COPY."""
 _FILE_DIGESTS_MAX = 2000
@@ -233,9 +236,10 @@ class ActionExecutor:
         return bounds, marks, variables
 
     async def _seeded_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[MountSource, str]:
-        """The mount of a cache that is seeded from a stage or image. Changes by commands are stored separately.
+        """Return the mount for a cache whose initial content comes from a stage or image.
 
-        Only one command at a time can use it, since the kernel writes to a directory through only one overlay.
+        Changes made by commands are stored separately. Only one command at a time can use the cache, because overlays
+        cannot share a writable directory.
         """
         bound, mark = await self._bind(mount, line)
         cache = replace(mount, id=f"{mount.id or mount.target}\0{mark}", sharing="locked")
@@ -298,7 +302,7 @@ class ActionExecutor:
         diff_ids: Sequence[Digest],
         mounts: Sequence[MountSource],
     ) -> Record:
-        """Run a command, and return the record of its changes. It has no layer if the command changed nothing."""
+        """Run a command, and return a cache record of its changes. The record has no layer if nothing changed."""
         if self._tools.runner is None:
             raise StepFailed(action.line, _NO_RUN)
         lower = self._paths(chain)
@@ -371,7 +375,7 @@ class ActionExecutor:
 
 
 def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:
-    """Replace the values of inputs by their digests before storing them: they may be secret or long."""
+    """Replace each input value with its digest for storage, because the values may be secret or long."""
     return {
         key: value if key == TEXT else Digest.of(value.encode("utf-8", "surrogateescape"))
         for key, value in parts.items()
@@ -379,7 +383,7 @@ def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:
 
 
 def _format_command(action: RunCommand) -> str:
-    """The command as shown to users: the text for the shell, or the words."""
+    """Format a RUN command for display, using the command text (shell form) or the arguments (exec form)."""
     return f'"{action.argv[-1] if action.shell else " ".join(action.argv)}"'
 
 

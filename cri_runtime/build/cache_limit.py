@@ -67,7 +67,7 @@ class CacheLimit:
             await self.enforce()
 
     async def enforce(self) -> int:
-        """Evict what exceeds the limit, and return the bytes freed. Errors are logged, not raised."""
+        """Evict cache entries until the cache fits its limit, and return the bytes freed. Errors are only logged."""
         if not self.bytes_max:
             return 0
         async with self._lock:

@@ -29,7 +29,7 @@ from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, resolve
 
 @dataclass(frozen=True)
 class Source:
-    """The files from which a COPY copies."""
+    """The source files of a COPY instruction."""
 
     stack: Stack
     title: str
@@ -289,7 +289,7 @@ class _SourceReader:
                 yield from self._glob((*at, name), pattern[1:])
 
     def _with_parents(self, match: _Match) -> Iterator[Item]:
-        """Copy a match into the target directory, with the directories in the path of its source."""
+        """Copy a matched path into the target directory, preserving its parent directories."""
         parents = match.named[match.pivot :]
         stack = self._source.stack
         for depth in range(1, len(parents)):

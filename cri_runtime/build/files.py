@@ -93,7 +93,7 @@ class Files:
         return None if contents is None else Stack([contents])
 
     async def _download(self, opened: ExitStack, action: CopyFiles, url: str) -> copy.Source:
-        """Download a URL to an empty directory, as a file that is named as in the URL."""
+        """Download a URL into an empty directory, taking the file name from the URL."""
         downloaded = await self._tools.download(url, action.checksum)
         name = "" if "/" in downloaded.name or downloaded.name in (".", "..") else downloaded.name
         directory = self._scratch(opened)

@@ -40,7 +40,7 @@ class Instruction:
 
     line: int
     text: str
-    """The instruction on one line, for users, without passwords in URLs."""
+    """The instruction as a single line for display, with passwords removed from URLs."""
     has_quoted_blank: bool = field(default=False, kw_only=True)
     """Whether an argument contains a quoted or escaped space that BuildKit would still treat as a separator."""
 
@@ -95,7 +95,7 @@ class Copy(Instruction):
     """The digest of a URL's content, or the commit of a git repository."""
     keep_git_dir: bool = False
     parents: bool = False
-    """Create the directories in the source's path too."""
+    """Whether to recreate the source's parent directories at the destination (``--parents``)."""
     link: bool = False
     """Create the layer independently of the layers below it."""
 

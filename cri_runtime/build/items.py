@@ -56,7 +56,7 @@ class Item:
 
     @property
     def inode(self) -> tuple[int, int, int] | None:
-        """A key that hard links to the same file share; None for a file with a single link."""
+        """A key that is shared by all hard links to the same file, or None if the file has only one link."""
         if self.source is None:
             return None
         st = self.source[2].st
@@ -150,7 +150,7 @@ def hard_links(items: Iterable[Item]) -> Iterator[tuple[Item, str]]:
 
 
 def write_layer(items: Iterable[Item], writer: LayerWriter) -> WrittenLayer:
-    """Write a layer with the items. The same items with the same times give the same bytes. Blocks."""
+    """Write the files to a layer. Identical files and timestamps produce identical bytes. Does blocking I/O."""
     for item, linked in hard_links(items):
         name = "/".join(item.target)
         kind = item.kind

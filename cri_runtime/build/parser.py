@@ -41,7 +41,7 @@ class Heredoc:
     expand: bool
     """Whether variables in the content are expanded. This is false if the delimiter was quoted."""
     original: str = field(default="", compare=False)
-    """The content with the leading tabs that ``<<-`` removes."""
+    """The original content, before ``<<-`` strips the leading tabs."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +112,10 @@ def _encoding_warnings(data: bytes) -> Iterator[str]:
 
 
 def _text(data: bytes) -> str:
-    """Decode the text by its byte order mark, else as UTF-8. Undecodable bytes are kept: they may be in a comment."""
+    """Decode the text according to its byte order mark, or as UTF-8 if there is none.
+
+    Invalid bytes are preserved, because they may be part of a comment.
+    """
     try:
         return decode_text(data)
     except UnicodeDecodeError:

@@ -29,7 +29,7 @@ class Stage:
     name: str | None
     line: int
     base: "int | str"
-    """Number of an earlier stage, an image, or ``scratch``."""
+    """The stage's base, which is the index of an earlier stage, an image name, or ``scratch``."""
     platform: str
     instructions: tuple[Instruction, ...]
 

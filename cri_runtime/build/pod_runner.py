@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 _HOSTNAME = "buildkitsandbox"
 _DEFAULT_SHELL = ("/bin/sh",)
 _LINE_BYTES_MAX = 64 << 10
-"""Longer lines are reported in chunks."""
+"""The length above which an output line is reported in several chunks."""
 _READ_BYTES = 64 << 10
 
 
@@ -178,7 +178,7 @@ class _Run:
         return _Shell(read, terminal, exited)
 
     async def _attach(self) -> None:
-        """Give the pod a network, unless the command requests none or the host's."""
+        """Set up the pod's network, unless the network mode is ``none`` or ``host``."""
         if self._command.network == "default":
             identity = PodIdentity("knarr-build", "build", self.id)
             network = await self._runtime.network.attach(self.id, self._state / NETNS, identity, [])
@@ -272,7 +272,7 @@ class _Run:
         return config
 
     def _spec(self, name: str, config: cri.ContainerConfig) -> Spec:
-        """The container's spec, as for the equivalent CRI request, with the mounts of RUN."""
+        """Build the container's spec from a CRI container config, and add the RUN instruction's mounts."""
         places = spec.HostPaths(
             self.home,
             self._shared,

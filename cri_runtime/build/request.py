@@ -60,7 +60,7 @@ class BuildRequest:
     contexts: Mapping[str, str] = field(default_factory=dict)
     """Maps the lower-case names of additional build contexts to images. These names override stage and image names."""
     hosts: Sequence[tuple[str, str]] = ()
-    """Extra names and addresses for /etc/hosts of RUN."""
+    """Extra (name, address) entries to add to /etc/hosts for RUN commands."""
     shm_bytes: int = 0
     """The size of /dev/shm for RUN commands, or 0 for the default size."""
     no_cache_stages: Sequence[str] = ()
@@ -78,7 +78,7 @@ class Download:
     name: str
     digest: Digest
     mtime_s: int
-    """The modification time that the server reports; 0 if it does not."""
+    """The modification time reported by the server, or 0 if the server reported none."""
 
 
 @dataclass(frozen=True)

@@ -280,7 +280,7 @@ def _run(state: StageState, i: Run) -> Step:
 
 
 def _proxies(build_args: Mapping[str, str]) -> dict[str, str]:
-    """The proxies among the build arguments, in upper and lower case, since programs differ in which they read."""
+    """Return the proxy build arguments in both upper and lower case, because programs expect different spellings."""
     proxies = {name: value for name, value in build_args.items() if name in PROXY_ARGS and value}
     return {other: value for name, value in proxies.items() for other in (name.upper(), name.lower())} | proxies
 

@@ -7,7 +7,7 @@ from knarr.cri_runtime.cgroups.limits import Limits
 
 
 class CgroupError(OSError):
-    """A cgroup could not be created, updated or removed; the message names the file and the value."""
+    """A cgroup could not be created, updated or removed. The message includes the file and the value."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +81,7 @@ class Cgroups(Protocol):
         """Send SIGKILL to all processes in the cgroup, without waiting for them to exit."""
 
     def freeze(self, path: str, frozen: bool) -> None:
-        """Freeze or thaw all processes in the cgroup; takes effect asynchronously. Raises CgroupError."""
+        """Freeze or thaw all processes in the cgroup. The change takes effect asynchronously. Raises CgroupError."""
 
     def is_frozen(self, path: str) -> bool:
         """Whether the cgroup is frozen or freezing."""

@@ -56,7 +56,7 @@ def resolve_subdirectory(root: Path, name: str) -> Path:
 
 
 def download(url: str, opened: ExitStack) -> IO[bytes]:
-    """Download a URL; the file is valid until ``opened`` closes. Raises BuildError."""
+    """Download a URL to a file that stays valid until ``opened`` closes. Raises BuildError."""
     import gzip
     import http.client
     import urllib.error
