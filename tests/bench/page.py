@@ -19,6 +19,9 @@ Clients and servers share these cores. Each figure is the median of the rounds. 
 latency, and p99 is the 99th percentile. PSS is a measure of memory that divides shared pages among the processes that
 use them.
 
+The ratio is computed separately for each round, and the tables show the median of those ratios. It can therefore
+differ from the number that you get by dividing knarr's and the peer's figures, which are also rounded.
+
 A ratio above 1 means that knarr is better, and a **bold** ratio means that the peer is better. The lowest and highest
 ratios of the rounds follow in parentheses. If that range includes 1, the result is a tie. For the reasons behind the
 results, see [what limits knarr](../internals/speed.md#what-limits-knarr).
