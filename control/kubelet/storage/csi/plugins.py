@@ -175,7 +175,8 @@ class Plugins:
 
     async def _forget(self, path: Path) -> None:
         _, name = self._known.pop(path)
-        if name.startswith(DEVICE_PLUGIN) and self.device_drivers.pop(name.removeprefix(f"{DEVICE_PLUGIN} "), None):
+        driver = name.removeprefix(f"{DEVICE_PLUGIN} ")
+        if driver != name and self.device_drivers.pop(driver, None) is not None:
             log.info("device driver is gone", extra={"driver": name})
             self._wipe_at = time.monotonic() + WIPE_DELAY_S
         if self.drivers.pop(name, None) is not None:
