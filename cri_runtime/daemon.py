@@ -214,7 +214,7 @@ def _create_activator(runtime: RuntimeState, config: Config, stack: AsyncExitSta
 
 
 async def _set_up_network(network: Network) -> None:
-    """Set up the network. If it fails, log the error and continue: Status reports it in the NetworkReady condition."""
+    """Set up the pod network. A failure is logged and reported in CRI's NetworkReady condition, but is not raised."""
     try:
         await network.setup()
     except NetworkError as err:

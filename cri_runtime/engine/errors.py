@@ -46,7 +46,7 @@ class Conflict(EngineError):
 
 
 class Unsupported(EngineError):
-    """Docker has the feature, and this engine or its runtime does not."""
+    """The request uses a Docker feature that this engine or its runtime does not support."""
 
     status = 501
 

@@ -185,7 +185,10 @@ async def update(request: web.Request) -> web.Response:
 
 @routes.post("/containers/{name}/wait")
 async def wait(request: web.Request) -> web.StreamResponse:
-    """Wait for a condition. The headers are sent immediately: they signal that the client may start the container."""
+    """Wait until a container reaches the requested condition.
+
+    The response headers are sent immediately, to tell the client that it may now start the container.
+    """
     container = container_of(request)
     condition = request.query.get("condition") or "not-running"
     if condition not in ("not-running", "next-exit", "removed"):
@@ -231,7 +234,10 @@ async def prune(request: web.Request) -> web.Response:
 
 @routes.post("/knarr/shutdown")
 async def shut_down(request: web.Request) -> web.Response:
-    """A knarr extension that ``ctl down`` calls before it stops the runtime. ``t`` limits the grace periods."""
+    """Stop all containers. The query parameter ``t`` limits their grace periods.
+
+    This route is a knarr extension, which ``ctl down`` calls before it stops the runtime.
+    """
     containers = engine_of(request).containers
     await containers.shut_down(int_param(request, "t") or 0)
     return json_response({"Containers": len(containers.all())})

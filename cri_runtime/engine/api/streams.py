@@ -167,7 +167,10 @@ def _parse_log_options(request: web.Request, container: Container) -> LogOptions
 
 @routes.get("/containers/{name}/stats")
 async def stats(request: web.Request) -> web.StreamResponse:
-    """Send a container's resource usage every second, or once. A single response takes two samples unless one-shot."""
+    """Send a container's resource usage, either once or as a stream with one update per second.
+
+    A single response is based on two samples, unless the client sets ``one-shot``.
+    """
     container = container_of(request)
     stream = bool_param(request, "stream", True)
     one_shot = bool_param(request, "one-shot")

@@ -25,7 +25,7 @@ Send = Callable[[JsonMessage], Awaitable[None]]
 
 
 def build(engine: Engine, start: pb.BuildStart, context: AsyncIterable[bytes]) -> AsyncGenerator[pb.Progress, None]:
-    """Build an image from a tar archive. The last message has its id. Raises CallFailed."""
+    """Build an image from a tar archive. The last progress message contains the image ID. Raises CallFailed."""
 
     async def requests() -> AsyncIterator[pb.BuildRequest]:
         yield pb.BuildRequest(start=start)

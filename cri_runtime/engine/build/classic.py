@@ -20,7 +20,7 @@ _PLAIN = "\x1b[0m"
 
 
 class CommandFailed(EngineError):
-    """The command of a RUN has failed. ``docker build`` exits with its code."""
+    """A RUN command failed. ``docker build`` exits with the command's exit code."""
 
     def __init__(self, exited: pb.Progress) -> None:
         super().__init__(f"The command '{' '.join(exited.command)}' returned a non-zero code: {exited.exit_code}")

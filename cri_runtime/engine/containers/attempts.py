@@ -243,7 +243,10 @@ def _end_last_line(log: Path) -> None:
 
 
 def _group_ids(container: Container, layers: Sequence[str]) -> list[int]:
-    """Resolve GroupAdd to IDs, since CRI accepts no names. ``layers`` are those of the image. Raises BadRequest."""
+    """Resolve ``--group-add`` names to IDs using the image's ``layers``, because CRI only accepts IDs.
+
+    Raises BadRequest.
+    """
     ids = []
     for name in container.host["GroupAdd"] or ():
         table = "" if translate.is_id(name) else read_from_layers([*map(Path, layers)], "etc/group")

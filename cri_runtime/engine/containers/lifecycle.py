@@ -428,7 +428,10 @@ class Lifecycle:
     # --- wait and remove
 
     def wait(self, container: Container, condition: str) -> asyncio.Future[None]:
-        """Return a future for the condition ``not-running``, ``next-exit`` or ``removed``. Removal meets all three."""
+        """Return a future that completes when the container meets ``condition``.
+
+        The condition is ``not-running``, ``next-exit`` or ``removed``. Removing the container satisfies any of them.
+        """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters[future] = container, condition
         future.add_done_callback(self._waiters.pop)

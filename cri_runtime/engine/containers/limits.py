@@ -38,7 +38,7 @@ class NodeLimits:
     controllers: set[str]
     is_rootless: bool
     hard_ulimits: Mapping[str, int]
-    """The hard limits by their names in ``--ulimit``, with -1 for no limit. Only root can raise them."""
+    """The hard resource limits, keyed by ``--ulimit`` name, where -1 means unlimited. Only root can raise them."""
     oom_score_adj: int
 
     @classmethod

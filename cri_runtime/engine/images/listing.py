@@ -75,7 +75,7 @@ async def summaries(
 
 
 async def document(engine: Engine, name: str, version: Version) -> JsonObject:
-    """What ``docker image inspect`` shows. Raises NotFound, BadRequest."""
+    """Build the response for ``docker image inspect``. Raises NotFound, BadRequest."""
     response = await inspect(engine, name)
     steps = (await engine.images.History(pb.HistoryRequest(image=response.image.id))).entries
     fields = document_of(response, steps)

@@ -143,7 +143,10 @@ async def pull(
 async def _pull_one(
     engine: Engine, reference: Reference, platform: str, login: pb.Auth | None
 ) -> AsyncIterator[JsonMessage]:
-    """Pull one image. The heading is delayed until the registry responds, so an error can still set the HTTP status."""
+    """Pull one image, and yield its progress messages.
+
+    The first message is delayed until the registry responds, so that an error can still set the HTTP status.
+    """
     heading: list[JsonMessage] = [{"status": f"Pulling from {reference.path}", "id": reference.selector}]
     downloads: list[str] = []
     async for progress in engine.images.Pull(pb.PullRequest(image=str(reference), platform=platform, auth=login)):

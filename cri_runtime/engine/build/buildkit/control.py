@@ -175,7 +175,7 @@ class _Services:
         return bk.StatResponse(file=bk.File(path=request.path.encode(), mode=0o644, size=size))
 
     async def _evaluate(self, request: bk.Empty, call: Call) -> bk.Empty:
-        """Do nothing: BuildKit evaluates results lazily, but here the result is already built."""
+        """Do nothing. BuildKit needs this call to evaluate lazy results, but knarr has already built the result."""
         return bk.Empty()
 
     async def _return(self, request: bk.ReturnRequest, call: Call) -> bk.Empty:

@@ -58,7 +58,7 @@ class Exporters:
                 )
 
     async def export(self, client: Session, image_id: str) -> dict[str, str]:
-        """Write all outputs, and return what ``--metadata-file`` shows."""
+        """Write all build outputs, and return the metadata for ``--metadata-file``."""
         metadata = {}
         if self.keeps_image:
             await publish_tags(self._engine, image_id, self.tags)

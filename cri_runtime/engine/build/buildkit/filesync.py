@@ -35,7 +35,7 @@ Select = Callable[[Sequence[bytes]], Iterable[int]]
 
 
 class _Encoded:
-    """A gRPC message type that leaves received packets as bytes, because most need only be compared, not decoded."""
+    """A gRPC message type that keeps received packets as raw bytes, because most packets are only compared."""
 
     SerializeToString = bk.Packet.SerializeToString
     FromString = bytes
@@ -110,7 +110,7 @@ def _decode(encoded: bytes, expected: int) -> bk.Packet:
 
 
 def parse_entry(encoded: bytes) -> bk.File:
-    """Decode an entry of a listing."""
+    """Decode one entry of the client's file list."""
     return bk.Packet.FromString(encoded).file
 
 
@@ -120,7 +120,7 @@ def is_directory(file: bk.File) -> bool:
 
 
 def is_special(file: bk.File) -> bool:
-    """Whether an entry is of a kind that build contexts omit."""
+    """Return whether an entry is a special file, such as a device or socket, which build contexts omit."""
     return bool(file.mode & _SPECIAL)
 
 

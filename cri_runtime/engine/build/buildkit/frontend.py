@@ -286,7 +286,10 @@ class Frontend:
         return await self._run(pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag]), archive)
 
     async def _add_secrets(self, needs: BuildInputs) -> None:
-        """Add the secrets and SSH agents that the client provides. The builder reports missing required ones."""
+        """Add the client's secrets and SSH agents to the build request.
+
+        If a required secret or agent is missing, the builder reports the error later.
+        """
         for name in needs.secrets:
             if (secret := await self._client.maybe_secret(name)) is not None:
                 self._start.secrets[name] = secret

@@ -31,7 +31,10 @@ async def build(
     warnings: Sequence[str],
     send: Send,
 ) -> None:
-    """Build from ``remote``, or else from ``body``. The progress is BuildKit's, encoded in JSON lines."""
+    """Build an image from the ``remote`` context if given, or else from ``body``.
+
+    Progress is reported as BuildKit messages wrapped in JSON lines.
+    """
     feed = Feed()
     feed.warn(*warnings)
     requested = [bk.Exporter(type=output["Type"], attributes=output["Attrs"]) for output in outputs]

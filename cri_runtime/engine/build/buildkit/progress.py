@@ -119,7 +119,7 @@ class InstructionProgress:
         self._totals = totals
         self._started: Counter[tuple[str, str]] = Counter()
         self._running: dict[str, tuple[Step, int]] = {}
-        """Each step and its line in the Dockerfile, by the builder's id."""
+        """Maps the builder's ID for each running step to the step and its Dockerfile line number."""
         self.exit_text = ""
         """The error of the first failed command, in BuildKit's format."""
 
