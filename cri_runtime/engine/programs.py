@@ -1,4 +1,4 @@
-"""Finds out which program a command of a container runs, before the container starts."""
+"""Resolves a container's command to an executable before the container starts."""
 
 from pathlib import Path
 

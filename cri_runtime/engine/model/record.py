@@ -32,7 +32,7 @@ LOG_NAME = "container.log"
 SETTINGS = "settings.json"
 STATE = "state.json"
 Document = dict[str, Any]
-"""JSON without a type: a response that is being built, or a stored record that is being read."""
+"""An untyped JSON object, used while building a response or reading a stored record."""
 NamespaceMode = Literal["NetworkMode", "PidMode", "IpcMode"]
 _SETTINGS_FIELDS = ("id", "name", "created_ns", "image_id", "config", "host", "endpoints")
 _WRITERS = [ThreadPoolExecutor(1, f"state-{number}") for number in range(4)]
@@ -211,7 +211,10 @@ class Container:
         replace_file(self.directory / SETTINGS, self.encode(), 0o600, durable=True)
 
     def save_state(self) -> None:
-        """Save the state durably. Blocks. Errors are only logged: a full disk must not prevent a container's exit."""
+        """Save the container's state durably. Does blocking I/O.
+
+        Errors are only logged, because a full disk must not prevent the engine from handling a container's exit.
+        """
         self._submit(self._write_state, stored.encode(asdict(self.state))).result()
 
     async def commit_state(self) -> None:

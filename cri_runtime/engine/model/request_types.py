@@ -50,7 +50,7 @@ class IPAMConfig(TypedDict):
 
 
 class IPAM(TypedDict):
-    """The address management of a new network."""
+    """The IP address management (IPAM) settings for a new network."""
 
     Driver: str
     Config: list[IPAMConfig] | None
@@ -119,7 +119,7 @@ class AuthConfig(TypedDict):
 
 
 class BuildOutput(TypedDict):
-    """An item of the parameter ``outputs`` of ``POST /build``."""
+    """One entry in the ``outputs`` parameter of ``POST /build``."""
 
     Type: str
     Attrs: StringMap

@@ -43,7 +43,7 @@ class SandboxConnections:
     files: Mapping[str, str] = field(default_factory=dict)
     """Host files to mount in the container, keyed by container path, such as /etc/hosts."""
     env: Sequence[str] = ()
-    """Additional environment variables. The container's own take precedence."""
+    """Additional environment variables. The container's own variables take precedence."""
     ipc: str = ""
     """The IPC namespace to join, as "host" or a sandbox ID. If empty, the container's IpcMode applies."""
     pid_target: str = ""
@@ -209,7 +209,7 @@ def cdi_names(request: DeviceRequest) -> list[str]:
 
 
 def resources(host: HostConfig) -> cri.LinuxContainerResources:
-    """CRI's limits for the resources of a HostConfig."""
+    """Convert the resource limits in a Docker HostConfig to CRI format."""
     pids = host["PidsLimit"]
     return cri.LinuxContainerResources(
         memory_limit_in_bytes=host["Memory"],

@@ -119,7 +119,7 @@ def _host_config(host: HostConfig) -> JsonObject:
 
 
 def _links(container: Container) -> list[str] | None:
-    """Format a container's links as ``/TARGET:/CONTAINER/ALIAS``. Only the default bridge network lists them here."""
+    """Format a container's links on the default bridge network as ``/TARGET:/CONTAINER/ALIAS``."""
     if container.host["NetworkMode"] != "bridge":
         return None
     links = []

@@ -56,7 +56,7 @@ class Pool(TypedDict, total=False):
 
 @dataclass(eq=False)
 class Network:
-    """A network, as it is stored."""
+    """The stored definition of a Docker network."""
 
     id: str
     name: str

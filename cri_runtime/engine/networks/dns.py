@@ -40,7 +40,7 @@ class Host:
 
 @dataclass(frozen=True)
 class View:
-    """What a container can resolve: its networks with their members, and the upstream servers for other names."""
+    """The DNS settings for one container, including its networks, their members, and the upstream servers."""
 
     networks: Mapping[str, Callable[[], Iterable[Host]]]
     servers: Sequence[str] = ()

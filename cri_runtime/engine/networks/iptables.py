@@ -26,7 +26,7 @@ from knarr.linux.xtables import Jump, Nat, Rule
 log = logging.getLogger(__name__)
 
 LEGACY_PROGRAMS = ("xtables-legacy-multi", "xtables-multi")
-"""The files to which ``iptables`` links if it does not use nftables."""
+"""The executables that the ``iptables`` symlink points to when it uses the legacy backend instead of nftables."""
 
 
 def _chains() -> dict[str, list[Rule]]:

@@ -255,7 +255,7 @@ class Networks:
             container.save_state()
 
     def _published_address(self, container_id: str) -> str:
-        """The address to which a container's published ports lead. Raises ConnectionRefusedError."""
+        """Return the address that a container's published ports are forwarded to. Raises ConnectionRefusedError."""
         if not ((member := self._members.get(container_id)) and member.gateway):
             raise ConnectionRefusedError
         return member.ips(member.gateway)[0]
@@ -440,7 +440,7 @@ class Networks:
             self.catalog.announce(network, action, container=container.id)
 
     def unlink(self, container: Container, alias: str) -> None:
-        """Remove a link. A running container keeps its variables and its line in /etc/hosts."""
+        """Remove a ``--link``. A running container keeps the link's environment variables and /etc/hosts entry."""
         links = container.host["Links"] or []
         remaining = [text for text in links if endpoints.links([text])[0][1] != alias]
         if remaining == links:
@@ -491,7 +491,7 @@ def _had_dns(member: Member) -> bool:
 
 @contextmanager
 def _log_errors(name: str) -> Iterator[None]:
-    """Log recovery errors: one network or container must not prevent the engine from starting."""
+    """Log and suppress recovery errors, so that one broken network or container cannot block the engine's startup."""
     try:
         yield
     except EXPECTED_ERRORS as err:

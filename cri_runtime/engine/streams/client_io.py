@@ -40,7 +40,7 @@ class OutputBuffer:
         self._has_ended = False
 
     async def put(self, stream: int, data: bytes) -> None:
-        """Add output, and wait while the reader lags."""
+        """Add output to the buffer, and wait if the reader has fallen behind."""
         if stream in self._streams and not self._has_ended:
             self._chunks.append((stream, data))
             self._size_bytes += len(data)

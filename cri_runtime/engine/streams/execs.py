@@ -149,18 +149,18 @@ class Execs:
         return command
 
     def find(self, id: str) -> Exec:
-        """The command with this id. Raises NotFound."""
+        """Look up an exec instance by ID. Raises NotFound."""
         if id not in self._execs:
             raise NotFound(f"No such exec instance: {id}")
         return self._execs[id]
 
     def forget(self, *commands: Exec) -> None:
-        """Drop the records of commands."""
+        """Discard the given exec instances."""
         for command in commands:
             self._execs.pop(command.id, None)
 
     def forget_all_in(self, container: Container) -> None:
-        """Drop the records of a container that is removed."""
+        """Discard all exec instances of a removed container."""
         self.forget(*(command for command in self._execs.values() if command.container is container))
 
     def _sweep(self) -> None:

@@ -118,7 +118,7 @@ class HealthMonitor:
             await container.commit_state()
 
     def removed(self, container: Container) -> None:
-        """Do nothing: monitoring stopped when the container exited."""
+        """Do nothing, because health monitoring already stopped when the container exited."""
 
     async def _watch(self, container: Container, check: HealthCheck) -> None:
         state = container.state

@@ -95,7 +95,7 @@ async def read_log(
 
 @contextmanager
 def _watch_directory(directory: Path) -> Iterator[Callable[[], Any]]:
-    """A coroutine function that waits until a file in ``directory`` has been written to."""
+    """Yield an async function that waits for the next write to a file in ``directory``."""
     with inotify.DirectoryWatcher(inotify.WRITES, POLL_S) as watcher:
         watcher.watch(directory)
         yield watcher.changed

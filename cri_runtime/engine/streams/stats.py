@@ -69,7 +69,7 @@ def _cpu(usage: Usage | None, counters: dict[str, int]) -> CpuStats:
 
 
 def _memory(usage: Usage, counters: dict[str, int]) -> MemoryStats:
-    """Report the details under both their cgroup v1 and v2 names, because clients read either."""
+    """Build Docker's memory statistics, using both cgroup v1 and v2 field names because clients may read either."""
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     details = {
         ("rss", "anon"): usage.rss_bytes,
@@ -121,7 +121,7 @@ def _networks(pid: int) -> dict[str, NetworkStats]:
 
 
 async def top(pids: list[int], ps_args: str) -> Processes:
-    """The processes as ``ps -ef`` shows them, or as the host's ps does with ``ps_args``. Raises EngineError."""
+    """List the processes in ``ps -ef`` format, or run the host's ps with custom ``ps_args``. Raises EngineError."""
     if ps_args.strip() in ("", "-ef"):
         return {"Titles": TITLES, "Processes": [row for pid in pids if (row := process_row(pid))]}
     try:

@@ -32,7 +32,7 @@ class AttachOptions:
     stdin: bool
     keys: bytes
     logs: bool
-    """Send the log first."""
+    """Whether to send the container's existing log first."""
     stream: bool
     """Stay attached until the container exits."""
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from knarr.containers.kind.network import Container, address_in_network, find_member, list_containers
 
 TIMEOUT_S = 30.0
-"""How long to wait for the daemon, which may have to start first."""
+"""How long to wait for the Docker daemon, which may have to start first."""
 DOTTED_TIMEOUT_S = 5.0
 """The timeout for looking up a dotted host name among the Docker containers.
 

@@ -86,7 +86,7 @@ class Endpoint:
     """The server's base URL, without a trailing slash."""
     auth: Auth
     tls: ssl.SSLContext | bool
-    """The ``ssl`` argument for aiohttp: a context, True for the system's CAs, False to check nothing."""
+    """The ``ssl`` argument for aiohttp: an SSL context, True to use the system's CAs, or False to skip verification."""
     is_mirror: bool = False
     root: str = ""
     """The API URL without a trailing slash, or an empty string for the default, ``<url>/v2``."""
