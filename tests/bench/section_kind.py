@@ -74,7 +74,9 @@ def run(rounds: int, seconds: float) -> Section:
         "loaded, and contains the Kubernetes images. The published run used a [substitute node "
         "image](conformance.md#nested-clusters) with etcd 3.5 and CoreDNS 1.8, in which CoreDNS runs but "
         f"never becomes ready. Memory and CPU time are measured {SETTLE_S} s after the pod is ready. They "
-        "cover the processes that the cluster added, and exclude the Docker engine."
+        "cover the processes that the cluster added, and exclude the Docker engine. The image is loaded "
+        "without waiting for kind's system pods to become ready, so the ratio for `load docker-image` "
+        "overstates knarr's advantage."
     )
     return Section(NAME, "kind", rows, facts=facts)
 
