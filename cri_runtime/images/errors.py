@@ -66,7 +66,7 @@ class InvalidArchive(ImageInputError):
 
 
 class HostProgramError(ImageInputError):
-    """A program of this host does not exist or cannot be packed."""
+    """A host program does not exist or cannot be packed into an image."""
 
 
 class ImageNotFound(ImageError):

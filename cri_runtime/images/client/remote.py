@@ -35,7 +35,7 @@ _PAGES_MAX = 1000
 _BACKOFF_S = 0.25
 _BACKOFF_S_MAX = 8.0
 _WAIT_S_MAX = 30.0
-"""The longest retry delay that a registry may request. For a longer one, the request fails immediately."""
+"""The longest retry delay that a registry may request. If it asks for more, the request fails immediately."""
 _REPORTED_WAIT_S_MIN = 1.0
 _PROBE_TIMEOUT_S = 10.0
 _ERROR_BODY_BYTES_MAX = 8 << 10

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from yarl import URL
 
 TOKEN_LIFETIME_S = 60.0
-"""How long a token is valid if its service does not say."""
+"""The assumed lifetime of a token if the token service does not specify one."""
 _CONNECT_TIMEOUT_S = 10.0
 _STALL_TIMEOUT_S = 60.0
 _READ_BUFFER_BYTES = 1 << 18
@@ -195,7 +195,10 @@ class Session:
         return self._requested_urls.get(response) or str(response.url)
 
     async def _find_local_registry(self, url: SplitResult, is_confined: bool) -> str:
-        """Return the verified server address if ``url`` uses the local registry's localhost port, or else ""."""
+        """Return the verified server address if ``url`` uses the local registry's localhost port.
+
+        For any other URL, return an empty string.
+        """
         if self._borrowed is None or url.port != self._borrowed.port:
             return ""
         if re.fullmatch(r"127(\.\d+){3}", url.hostname or "") and url.hostname != "127.0.0.1":

@@ -26,7 +26,7 @@ class Elf:
     machine: int
     """The CPU architecture, from the ``e_machine`` field of the ELF header."""
     interpreter: str | None
-    """Path of the dynamic linker (PT_INTERP); None for libraries and static programs."""
+    """The path of the dynamic linker (PT_INTERP), or None for libraries and static programs."""
     needed: tuple[str, ...]
     rpath: tuple[str, ...]
     runpath: tuple[str, ...]

@@ -31,7 +31,7 @@ class Link:
 
 @dataclass(frozen=True)
 class HostFile:
-    """A copy of a file of the host."""
+    """A file that is copied from the host into the image."""
 
     path: str
 

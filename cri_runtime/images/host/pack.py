@@ -46,7 +46,7 @@ _DATA = {
 """Maps the name prefix of a library or program to the data files that it needs. Missing files are skipped."""
 _SHELL = "/bin/sh"
 _COMPANIONS = (_SHELL, "/bin/tar")
-"""Programs for every image: ``exec`` and ``system()`` need a shell, and ``ctl cp`` needs tar."""
+"""Programs that are added to every image, because ``exec`` and ``system()`` need a shell and ``ctl cp`` needs tar."""
 _STANDARD_BIN = DEFAULT_PATH.split(":")
 _PASSWD = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/nonexistent:/bin/false\n"
 _GROUP = b"root:x:0:\nnogroup:x:65534:\n"

@@ -1,4 +1,4 @@
-"""Find the programs that a user specifies, and their kind: ELF file, script, BusyBox, or Python via a shim or venv."""
+"""Locates host programs, and detects whether each is an ELF file, a script, BusyBox or a Python interpreter."""
 
 import json
 import os

@@ -84,7 +84,10 @@ class LayerReader(io.RawIOBase):
         return b"".join(parts)
 
     def peek(self, size: int) -> bytes:
-        """Return the next ``size`` bytes, fewer only at the end, without moving the position."""
+        """Return the next ``size`` bytes without consuming them.
+
+        The result is shorter only at the end of the stream.
+        """
         while len(self._buffer) < size:
             previous = self._buffer
             if not self._next_chunk():

@@ -21,7 +21,7 @@ OPAQUE_XATTR = f"{PRIVILEGES.overlay_marks}opaque"
 SYMLINKS_MAX = 40
 """How many symbolic links one path may cross. The kernel has the same limit."""
 DEPTH_MAX = 256
-"""How many directories may be nested: far more than images need, and few enough for recursive functions."""
+"""The maximum directory depth. It is far more than images need, but low enough for recursive functions."""
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _CACHED_FDS_MAX = 32
 _BLOCKED = (errno.ENOTDIR, errno.ELOOP)

@@ -207,7 +207,7 @@ class Upper:
             self.owner = None
 
     def clear(self, rel: Rel) -> None:
-        """Remove what an earlier entry of this layer has created at ``rel``."""
+        """Remove any file or directory that an earlier entry of this layer created at ``rel``."""
         self.has_replaced = True
         parent = self.at(rel[:-1])
         present = os.stat(rel[-1], dir_fd=parent, follow_symlinks=False)

@@ -19,7 +19,7 @@ _VERSION = 1
 
 @dataclass(frozen=True)
 class ImageRow:
-    """An image: its manifest, and whether it was removed while a container was using it."""
+    """The catalog entry of an image, which records its manifest and whether it was removed while in use."""
 
     manifest: Descriptor
     removed: bool = False

@@ -41,7 +41,7 @@ class Image:
 
 @dataclass(frozen=True)
 class Artifact:
-    """Content that is stored and transferred like an image but is not one, such as a chart, a signature or an SBOM."""
+    """An OCI artifact, such as a Helm chart, signature or SBOM, which is stored and transferred like an image."""
 
     manifest: Descriptor
     """The manifest's descriptor, including the artifact type and annotations."""
