@@ -107,8 +107,10 @@ def set_link_up(device: int | str) -> Request:
 
 
 def mac_of(address: Address) -> bytes:
-    """A locally administered MAC derived from the address, so that a neighbor's cache entry stays valid when another
-    pod gets the address."""
+    """Derive a locally administered MAC address from an IP address.
+
+    This keeps neighbor cache entries valid when the IP address is reused by another pod.
+    """
     return b"\x0a\x58" + address.packed
 
 
@@ -129,7 +131,7 @@ def without_link_local(name: int | str) -> Request:
 
 
 def delete_link(name: str, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Delete a device by name; deleting one end of a veth pair deletes both."""
+    """Return a request that deletes a device by name. Deleting one end of a veth pair deletes both ends."""
     return Request(RTM_DELLINK, 0, _ifinfomsg() + attr(IFLA_IFNAME, name), f"delete device {name}", tolerated)
 
 
@@ -230,7 +232,7 @@ def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None,
 
 
 def dump_routes() -> Request:
-    """List the routes of all tables; :func:`parse_route` decodes the responses."""
+    """Return a request that lists the routes in all tables. Decode the responses with :func:`parse_route`."""
     return Request(RTM_GETROUTE, NLM_F_DUMP, bytes(12), "list the routes")
 
 

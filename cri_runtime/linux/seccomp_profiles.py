@@ -129,7 +129,7 @@ def default_program(capabilities: frozenset[str], machine: str, extra: tuple[Rul
 
 
 class InvalidProfile(ValueError):
-    """The JSON is not a valid OCI seccomp profile; the message names the field."""
+    """The JSON is not a valid OCI seccomp profile. The message identifies the invalid field."""
 
 
 def parse_profile(

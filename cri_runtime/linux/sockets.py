@@ -27,7 +27,10 @@ def bind_unix(directory: str, name: str) -> socket.socket:
 
 
 def connect_unix(directory: str, name: str) -> socket.socket:
-    """Connect to ``directory/name``. Raises OSError; ConnectionRefusedError if no process is listening."""
+    """Connect to the Unix socket ``directory/name``.
+
+    Raises ConnectionRefusedError if no process is listening, and OSError for other failures.
+    """
     dirfd = os.open(directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

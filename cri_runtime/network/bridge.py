@@ -49,7 +49,7 @@ POOLS = ("addresses", "addresses6")
 """The directories with the records of IPv4 and IPv6 addresses."""
 
 CHECK_INTERVAL_S = 3.0
-"""How often to check the bridge and the sysctls, seconds. The kernel does not report all their changes."""
+"""The interval in seconds for polling the bridge and sysctls, because the kernel does not report every change."""
 
 GONE = frozenset({errno.ENODEV})
 EXISTS = frozenset({errno.EEXIST})
@@ -216,12 +216,12 @@ class BridgeNetwork:
         return await in_executor(self._thread, self._open_firewalls, known)
 
     async def teardown(self) -> None:
-        """Remove the bridge, its table, and what :meth:`setup` changed on the node."""
+        """Remove the bridge and its nftables table, and undo the changes that :meth:`setup` made to the node."""
         await self._run(self._teardown)
         self._state = (False, "NetworkPluginNotReady", "the bridge network was torn down")
 
     async def aclose(self) -> None:
-        """Wait for deletions and close the sockets; pods keep their network. Idempotent."""
+        """Wait for pending device deletions, and close the sockets. Pods stay connected. Idempotent."""
         await in_thread(self._deleter.shutdown)
         await in_thread(self._thread.shutdown)
         self._pod_ports = []

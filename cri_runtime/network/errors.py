@@ -16,7 +16,7 @@ class NetworkError(Exception):
 
 
 class AddressesExhausted(NetworkError):
-    """Every address of the pod CIDR is taken: remove pods or give the node a larger CIDR."""
+    """Every address in the pod CIDR is in use. The remedy is to remove pods or to give the node a larger CIDR."""
 
 
 class AddressTaken(NetworkError):
@@ -24,7 +24,7 @@ class AddressTaken(NetworkError):
 
 
 class HostPortTaken(NetworkError):
-    """Another pod on this node has the host port."""
+    """Another pod on this node already uses the host port."""
 
 
 class DeviceConflict(NetworkError):
@@ -32,11 +32,11 @@ class DeviceConflict(NetworkError):
 
 
 class ConfigInvalid(NetworkError):
-    """A CNI configuration cannot be used; the message names the file."""
+    """A CNI configuration is invalid. The message identifies the file."""
 
 
 class KernelRefused(NetworkError):
-    """The kernel rejected a netlink request; ``__cause__`` has the details."""
+    """The kernel rejected a netlink request. The original error is in ``__cause__``."""
 
 
 class PluginFailed(NetworkError):

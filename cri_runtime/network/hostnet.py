@@ -92,7 +92,7 @@ class HostNamespace:
         netns.remove(self._host.netns)
 
     def close(self) -> None:
-        """Close the sockets; the namespace stays."""
+        """Close the sockets without removing the namespace."""
         for kernel in self._sockets or ():
             kernel.close()
         self._sockets = self._ports = None

@@ -156,7 +156,7 @@ class HostPorts:
         forget_ports(kernel, {port.host_port for port in ports if port.protocol == UDP})
 
     def release(self, owner: str, kernel: Netlink) -> None:
-        """Close the host ports of ``owner``, which may have none."""
+        """Close any host ports that belong to ``owner``."""
         if owner not in self._held:
             return
         for port in self._held[owner]:

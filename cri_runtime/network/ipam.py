@@ -103,7 +103,7 @@ class AddressPool:
         return next((a for a, o in self._owners.items() if o == owner and a in self.network), None)
 
     def release(self, owner: str) -> None:
-        """Free every address of ``owner``, which may have none."""
+        """Free any addresses that are allocated to ``owner``."""
         for address in [address for address, holder in self._owners.items() if holder == owner]:
             (self._directory / str(address)).unlink(missing_ok=True)
             del self._owners[address]

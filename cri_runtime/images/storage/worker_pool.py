@@ -26,7 +26,7 @@ Below = Callable[[], Awaitable[None]]
 
 
 class WorkerLost(OSError):
-    """The process exited during a job."""
+    """A worker process exited while it was unpacking a layer."""
 
 
 @dataclass(frozen=True)

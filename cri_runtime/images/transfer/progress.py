@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Progress:
-    """The progress of one blob, or of the whole transfer if ``id`` is empty."""
+    """A progress update for one blob, or for the whole transfer if ``id`` is empty."""
 
     id: str
     status: str

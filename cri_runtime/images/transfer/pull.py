@@ -394,7 +394,7 @@ class Puller:
                 await self.blob(remote, descriptor, report)
 
     async def blob(self, remote: Remote, descriptor: Descriptor, report: Report) -> None:
-        """Download a blob unless the store has it. Raises as :meth:`pull`."""
+        """Download a blob unless it is already stored. Raises the same errors as :meth:`pull`."""
         async with self._locks(descriptor.digest):
             if descriptor.digest in self._store.blobs:
                 report(Progress(descriptor.digest, "exists", descriptor.size, descriptor.size))
@@ -408,7 +408,7 @@ class Puller:
             report(Progress(descriptor.digest, "done", descriptor.size, descriptor.size))
 
     async def _download_foreign(self, blob: Descriptor, report: Report) -> None:
-        """Download a blob that the registry does not have from the URLs in its descriptor."""
+        """Download a foreign blob, which the registry does not host, from the URLs in its descriptor."""
         for number, url in enumerate(blob.urls):
             server = Remote(self._session, self._registries.upstream(url), "", outage_s=OUTAGE_S)
             try:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _CHUNK_BYTES = 1 << 20
 _PATCH_BYTES = 4 << 20
-"""The largest chunk that some registries accept, for example GitHub's."""
+"""The chunk size for uploads. Some registries, such as GitHub's, reject larger chunks."""
 _PATCH_BYTES_MAX = 256 << 20
 _PARALLEL = 3
 _ATTEMPTS = 4
@@ -32,7 +32,7 @@ _OCTETS = {"Content-Type": "application/octet-stream"}
 
 
 class Pusher:
-    """Pushes images of a store."""
+    """Pushes images from the local store to registries."""
 
     def __init__(self, store: ImageStore, registries: Registries, session: Session) -> None:
         self._store = store
