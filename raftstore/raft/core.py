@@ -71,7 +71,7 @@ class Config:
     """The maximum total size of the entries in one message. A single larger entry is still sent."""
     inflight_messages_max: int = 256
     inflight_bytes_max: int = 16 << 20
-    """The maximum total size of the unacknowledged entries sent to each follower."""
+    """The maximum number of unacknowledged messages, and total size of their entries, for each follower."""
     uncommitted_bytes_max: int = 64 << 20
     apply_bytes_max: int = 16 << 20
     """The maximum total size of the committed entries that are handed out for applying at once."""
