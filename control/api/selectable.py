@@ -73,7 +73,7 @@ JOB: Fields = {"status.successful": lambda job: str(job.status.succeeded)}
 
 
 def _selectable_fields(kind: Kind) -> Fields:
-    """The selectable fields of a kind. For a custom kind, its definition lists them."""
+    """Return the fields that field selectors can use for a kind. For a custom kind, they are listed in the CRD."""
     if kind.custom is None:
         return {**COMMON, **(load(kind.fields) if kind.fields else {})}
     paths = (field.jsonPath for field in kind.custom.version.selectableFields)

@@ -27,7 +27,7 @@ def amount(name: str, text: str) -> int:
 
 
 def amounts(resources: Mapping[str, Quantity]) -> Amounts:
-    """A resource list as integers."""
+    """Convert a resource list's quantities to integer amounts."""
     return {name: amount(name, value.string) for name, value in resources.items()}
 
 
@@ -53,8 +53,10 @@ def pod_requests(pod: core.Pod) -> Amounts:
 
 
 def pod_limits(pod: core.Pod) -> Amounts:
-    """The pod's limits, summed like its requests. A container without a limit adds nothing, and the overhead only adds
-    to resources that have a limit."""
+    """Return a pod's effective resource limits, which are summed in the same way as its requests.
+
+    Containers without a limit contribute nothing. The pod overhead is added only to resources that have a limit.
+    """
     total = container_total(pod, lambda resources: resources.limits) | amounts(pod.spec.resources.limits)
     _add(total, {name: value for name, value in amounts(pod.spec.overhead).items() if name in total})
     return total

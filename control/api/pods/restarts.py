@@ -13,7 +13,7 @@ RESTART_ALL = "RestartAllContainers"
 
 
 def rule_action(container: core.Container, exit_code: int) -> str:
-    """The action of the first rule that matches the exit code, or ""."""
+    """Return the action of the container's first restart rule that matches the exit code, or "" if no rule matches."""
     for rule in container.restartPolicyRules:
         if (exit_code in rule.exitCodes.values) == (rule.exitCodes.operator == "In"):
             return rule.action

@@ -11,7 +11,7 @@ from knarr.protos.k8s.core_v1_pb2 import Pod
 SOURCE, HASH = "kubernetes.io/config.source", "kubernetes.io/config.hash"
 """Annotations of a static pod: its source (``file``), and the hash of its manifest."""
 MIRROR = "kubernetes.io/config.mirror"
-"""Annotation of a mirror pod: the hash of its static pod."""
+"""The annotation on a mirror pod that holds the hash of the corresponding static pod."""
 
 
 def is_mirror(pod: Pod) -> bool:

@@ -3,7 +3,7 @@
 from knarr.protos.k8s import core_v1_pb2 as core
 
 FAILED_MOUNT = "FailedMount"
-"""The reason of the event for a volume that cannot be set up."""
+"""The event reason used when a volume cannot be set up."""
 STARTING = ("", "ContainerCreating", "PodInitializing")
 
 

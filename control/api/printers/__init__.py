@@ -14,7 +14,7 @@ from knarr.control.api.printers.model import Printer
 
 
 def printer_of(kind: Kind) -> Printer:
-    """The printer of ``kind``."""
+    """Return the table printer for ``kind``."""
     if kind.custom:
         from knarr.control.api.printers.custom import CustomPrinter
 

@@ -80,7 +80,7 @@ def node_status(node: core.Node) -> str:
 
 
 def node_roles(node: core.Node) -> str:
-    """Roles from ``node-role.kubernetes.io/ROLE`` and ``kubernetes.io/role``."""
+    """Format a node's roles, taken from its ``node-role.kubernetes.io/ROLE`` and ``kubernetes.io/role`` labels."""
     labels = node.metadata.labels
     roles = {key.removeprefix(ROLE_LABEL) for key in labels if key.startswith(ROLE_LABEL)}
     roles |= {value for key, value in labels.items() if key == "kubernetes.io/role" and value}

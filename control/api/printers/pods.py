@@ -27,7 +27,7 @@ def cells(pod: core.Pod, now_s: float) -> dict[str, str]:
 
 
 def sidecar_names(pod: core.Pod) -> set[str]:
-    """Init containers that keep running (restartPolicy Always)."""
+    """Return the names of the pod's sidecars, which are init containers with restartPolicy Always."""
     return {container.name for container in pod.spec.initContainers if container.restartPolicy == "Always"}
 
 

@@ -30,7 +30,7 @@ def generate_key() -> "ec.EllipticCurvePrivateKey":
 
 
 def to_pem(key: "ec.EllipticCurvePrivateKey") -> bytes:
-    """The key in PEM."""
+    """Serialize a private key in PEM format."""
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -15,7 +15,10 @@ NAMESPACE, NAME, KEY = "kube-system", "knarr-revoked", "users.json"
 BACKDATED_S = 300
 """How far the cluster's CA backdates the start of a certificate's validity."""
 RETURNED = "knarr.dev/returned"
-"""Annotation of a node that was deleted and has re-registered with an old certificate. The node cannot remove it."""
+"""The annotation that marks a deleted node that has re-registered with an old certificate.
+
+The node cannot remove this annotation.
+"""
 JOIN_S = 900
 """The number of seconds within which a new node is expected to register after receiving its certificate."""
 

@@ -37,11 +37,11 @@ def message_class(name: str) -> type[Any]:
 
 
 def content_of(obj: Any) -> dict[str, JSON]:
-    """A copy of a custom object's members, without apiVersion, kind and metadata."""
+    """Return a copy of a custom object's top-level fields, except apiVersion, kind and metadata."""
     content: dict[str, JSON] = json.loads(obj.content.raw or b"{}")
     return content
 
 
 def set_content(obj: Any, content: dict[str, JSON]) -> None:
-    """Replace the members of a custom object, except apiVersion, kind and metadata."""
+    """Replace a custom object's top-level fields, except apiVersion, kind and metadata."""
     obj.content.raw = canonical(content)

@@ -122,7 +122,7 @@ def _flatten(data: JSON) -> list[JSON]:
 
 
 def to_yaml(message: MessageLike | dict[str, JSON]) -> str:
-    """YAML text of an object (or of JSON data), in the order of its JSON members."""
+    """Convert an object or JSON data to YAML text, keeping the JSON field order."""
     from knarr.control.api.serialization import yaml_io
 
     return yaml_io.dump(to_json(message) if isinstance(message, Message) else message)

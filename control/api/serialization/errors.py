@@ -1,4 +1,4 @@
-"""The error of a document that cannot be decoded."""
+"""The error raised when a document cannot be decoded."""
 
 from collections.abc import Sequence
 

@@ -106,7 +106,7 @@ def descriptions() -> dict[str, str]:
 
 
 def _read_table(table: Path) -> str:
-    """The text of a table. Raises RuntimeError if it was not generated."""
+    """Read a generated field table. Raises RuntimeError if the file has not been generated."""
     try:
         return table.read_text(encoding="utf-8")
     except FileNotFoundError:
@@ -143,7 +143,7 @@ def _resolve(descriptor: Any) -> Fields:
 
 
 def _field(message: Any, line: str) -> Field:
-    """Build a Field from a line of the table."""
+    """Parse one line of fields.tsv into a Field."""
     name, json, presence, strategy, merge_key, list_type, go_type, enum, default = line.split("\t")
     proto = message.fields_by_name[name]
     is_map = proto.message_type is not None and proto.message_type.GetOptions().map_entry

@@ -34,7 +34,7 @@ class Finding:
 
     @property
     def detail(self) -> str:
-        """What is unsupported, and what happens instead."""
+        """A description of the unsupported setting and of what knarr does instead."""
         return f"{self.gap.case + ' is ' if self.gap.case else ''}not supported by knarr: {self.gap.effect}"
 
     def __str__(self) -> str:
@@ -113,7 +113,7 @@ def _can_report(descriptor: MessageDescriptor) -> bool:
 
 @cache
 def _steps(descriptor: MessageDescriptor) -> dict[Any, _Step]:
-    """The fields of a message that need a check, by their descriptors."""
+    """Return the checks to run on a protobuf message's fields, keyed by field descriptor."""
     steps = (
         _Step(name, field, gaps, inner is not None and _can_report(inner))
         for name, field, gaps, inner in classify_fields(descriptor)

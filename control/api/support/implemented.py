@@ -475,7 +475,7 @@ cluster on Linux.
 
 
 def parse_table(table: str) -> Iterator[str]:
-    """The names in a table, as ``group.Message.field``."""
+    """Yield each field that a support table lists, as ``group.Message.field``."""
     for line in table.strip().splitlines():
         message, _, fields = line.partition(":")
         yield from (f"{message}.{field}" for field in fields.split())

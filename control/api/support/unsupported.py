@@ -41,7 +41,7 @@ class Gap:
 
     @property
     def is_partial(self) -> bool:
-        """Whether other values of the fields are supported."""
+        """Whether only some values of the fields are unsupported."""
         return self.applies is not None or bool(self.annotation)
 
 

@@ -198,7 +198,7 @@ def validate_ephemeral_update(new: core.Pod, old: core.Pod) -> list[Cause]:
 
 
 def validate_resize_update(new: core.Pod, old: core.Pod) -> list[Cause]:
-    """Return all errors of resizing the containers of the pod ``old`` to the resources in ``new``."""
+    """Return all validation errors for an in-place resize of the pod ``old`` to the resources in ``new``."""
     errors = FieldErrors()
     validate_resize(new, old, errors)
     known = validate(old)

@@ -17,7 +17,7 @@ METRICS = {
     "Resource": "resource",
     "ContainerResource": "containerResource",
 }
-"""The field of each metric type, in the order in which Kubernetes checks them."""
+"""Maps each metric type to its field name, in the order in which Kubernetes checks the fields."""
 TARGETS = enum_of(autoscaling.MetricTarget, "type")
 WINDOW_S_MAX, PERIOD_S_MAX = 3600, 1800
 

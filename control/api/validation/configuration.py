@@ -14,7 +14,7 @@ REQUIRED_KEYS = {
     "kubernetes.io/dockerconfigjson": (".dockerconfigjson",),
     "kubernetes.io/dockercfg": (".dockercfg",),
 }
-"""Secret types that must have certain keys."""
+"""The data keys that certain Secret types require."""
 JSON_KEYS = (".dockerconfigjson", ".dockercfg")
 LOGIN = ("username", "password")
 """The keys of a basic-auth Secret, which must contain at least one of them."""
@@ -66,7 +66,7 @@ def _size(data: Mapping[str, str] | Mapping[str, bytes]) -> int:
 
 
 def validate_service_account(account: core.ServiceAccount, errors: FieldErrors) -> None:
-    """There is nothing to check besides the metadata."""
+    """Do nothing, because only a ServiceAccount's metadata needs validation."""
 
 
 def validate_immutable_update(

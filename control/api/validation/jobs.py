@@ -306,7 +306,7 @@ def validate_cron_job(job: batch.CronJob, errors: FieldErrors) -> None:
 
 
 def validate_new_cron_job(job: batch.CronJob, errors: FieldErrors) -> None:
-    """Limit the name's length, because the names of its Jobs add a suffix to it."""
+    """Limit the length of a CronJob's name, because Job names are formed by adding a suffix."""
     if len(job.metadata.name) > CRON_JOB_NAME_MAX:
         errors.invalid("metadata.name", job.metadata.name, names.too_long(CRON_JOB_NAME_MAX))
 
