@@ -1,4 +1,4 @@
-"""The user who makes a request. In a client certificate, CN is the user's name and each O a group, as in Kubernetes."""
+"""User identities. As in Kubernetes, a client certificate's CN is the user name, and each O field is a group."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -74,7 +74,7 @@ ANONYMOUS = User("system:anonymous", (UNAUTHENTICATED,))
 
 
 def user_of(auth_context: Mapping[str, Any]) -> User:
-    """The user of a gRPC call's auth context. Raises Unauthorized for a TLS client without a certificate or name."""
+    """Return the user who made a gRPC call. Raises Unauthorized if a TLS client has no certificate or no name."""
     pems = auth_context.get("x509_pem_cert")
     if pems:
         return _user_of_pem(bytes(pems[0]))
@@ -85,7 +85,7 @@ def user_of(auth_context: Mapping[str, Any]) -> User:
 
 @lru_cache(maxsize=256)
 def user_of_der(certificate: bytes) -> User:
-    """The user of a certificate in DER. Raises Unauthorized if it has no name."""
+    """Return the user identified by a DER certificate. Raises Unauthorized if the certificate contains no name."""
     return _user_of_certificate(x509.load_der_x509_certificate(certificate))
 
 

@@ -28,7 +28,7 @@ ROOT_KEYWORDS = (
 )
 """The keywords allowed at the root of a schema if the status subresource is enabled, spelled as Go field names."""
 STRUCTURAL_KEYWORDS = ("type", "default", "title", "description", "nullable", "additionalProperties")
-"""Keywords that are forbidden within allOf, anyOf, oneOf and not, as are all extensions of Kubernetes."""
+"""The keywords that are forbidden inside allOf, anyOf, oneOf and not. Kubernetes extensions are forbidden too."""
 UNSET = {
     **dict.fromkeys(("additionalProperties", "default", LIST_TYPE, MAP_TYPE), "undefined"),
     **dict.fromkeys(("nullable", PRESERVE, EMBEDDED, INT_OR_STRING), "false"),

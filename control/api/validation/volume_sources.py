@@ -39,7 +39,7 @@ REQUIRED_FIELDS = {
     "storageos": ("volumeName",),
     "vsphereVolume": ("volumePath",),
 }
-"""The required fields of each source."""
+"""The required fields for each type of volume source."""
 NAMES_IN_ERRORS = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
 """How Kubernetes spells these volume types in the "more than 1 volume type" error."""
 DRIVER_MAX = 63

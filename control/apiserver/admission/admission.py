@@ -84,7 +84,7 @@ def _namespace_lifecycle(request: Request, feed: Feed) -> None:
 
 
 def _definition_lifecycle(request: Request, feed: Feed) -> None:
-    """Refuse to create objects of a custom kind whose definition is being deleted."""
+    """Refuse to create a custom object while its CRD is being deleted."""
     if request.kind.custom is None or request.verb != "create":
         return
     definition = feed.cache(DEFINITIONS).get(DEFINITIONS.registry_prefix + request.kind.custom.definition)

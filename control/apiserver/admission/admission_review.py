@@ -65,7 +65,7 @@ def _are_equivalent(one: Kind, other: Kind) -> bool:
 
 
 def namespace_of(request: Request, feed: Feed) -> Namespace | None:
-    """Return the request's Namespace object from the cache, or None if there is none."""
+    """Return the request's Namespace object from the cache, or None if it is not found."""
     return feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", request.namespace)) if request.namespace else None
 
 

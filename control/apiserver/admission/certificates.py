@@ -16,7 +16,7 @@ from knarr.control.apiserver.store.feed import Feed
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 CLIENT = "kubernetes.io/kube-apiserver-client"
-"""The signer of certificates with which users authenticate."""
+"""The name of the signer for client certificates that authenticate users."""
 
 
 def admit_certificate_request(request: Request, feed: Feed) -> None:
@@ -39,7 +39,7 @@ def restrict_subject(request: Request, feed: Feed) -> None:
 
 
 def authorize_signer(subresource: str, verb: str, request: Request, feed: Feed) -> None:
-    """Reject a change through ``subresource`` by a user who may not use ``verb`` on the CSR's signer."""
+    """Reject a change to a CSR's ``subresource`` unless the user has the permission ``verb`` on the CSR's signer."""
     if (request.kind.native, request.subresource) != ("CertificateSigningRequest", subresource):
         return
     if request.obj.status != request.old.status and not _is_authorized(verb, request, feed):

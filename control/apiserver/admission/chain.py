@@ -49,7 +49,7 @@ class Steps(NamedTuple):
 
 
 class Write(Protocol):
-    """A create or an update; see ``objects/writes.py``."""
+    """The interface of a create or update operation, which ``objects/writes.py`` implements."""
 
     request: Request
 

@@ -22,7 +22,7 @@ def prepare_create(kind: Kind, obj: CustomObject) -> None:
 
 
 def prepare_update(kind: Kind, new: CustomObject, old: CustomObject) -> None:
-    """Keep the old status if only the status subresource may write it. Any other change increments the generation."""
+    """Discard status changes if the kind has a status subresource, and increment the generation for other changes."""
     if STATUS in kind.subresources:
         _copy_status(new, old)
     normalize(kind, new)

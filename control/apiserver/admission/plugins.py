@@ -32,7 +32,7 @@ NODE_SELECTOR = "PodNodeSelector"
 EXTENDED_RESOURCES = "ExtendedResourceToleration"
 ANTI_AFFINITY = "LimitPodHardAntiAffinityTopology"
 UNSUPPORTED_SETTINGS = "UnsupportedSettings"
-"""knarr's own plugin. It warns about, or refuses, the settings that a knarr cluster would not carry out."""
+"""The name of knarr's admission plugin that warns about or rejects unsupported settings."""
 
 KUBERNETES_DEFAULT = frozenset(
     {

@@ -51,7 +51,10 @@ def check_security(request: Request, feed: Feed) -> None:
 
 
 def _check_namespace(request: Request, feed: Feed) -> None:
-    """Reject unknown levels. Warn about existing pods that violate a new level, since they keep running."""
+    """Validate a namespace's Pod Security levels, and warn about existing pods that violate a new level.
+
+    Such pods keep running.
+    """
     field_errors = FieldErrors()
     new, old = (dict(obj.metadata.labels if obj is not None else ()) for obj in (request.obj, request.old))
     validate_labels(new, old, field_errors)
@@ -80,7 +83,7 @@ def _violations(pod: Pod | PodTemplateSpec, standard: Standard) -> list[str]:
 
 
 def _checked_fields(pod: Pod | PodTemplateSpec) -> tuple[PodSpec, dict[str, str]]:
-    """The parts of a pod that the standards check."""
+    """Return the parts of a pod that the Pod Security Standards check."""
     return pod.spec, {
         key: value for key, value in pod.metadata.annotations.items() if key.startswith(APPARMOR_CONTAINER)
     }

@@ -144,7 +144,7 @@ def prepare(kind: Kind, new: Any, old: Any, subresource: str, now: Time) -> None
 
 
 def prepare_update(kind: Kind, new: Any, old: Any) -> None:
-    """Restore what an update of the main resource may not change; increment the generation if the spec has changed."""
+    """Undo changes to fields that a normal update may not modify, and increment the generation if the spec changed."""
     _keep_identity(new.metadata, old.metadata)
     _drop_duplicate_owners(new.metadata)
     if kind.custom:

@@ -15,7 +15,7 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 ACCOUNT = "system:serviceaccount:"
 COMPONENT_ROLE_PREFIXES = ("system:kube-", "system:volume-", "knarr:")
-"""Prefixes of roles that are never proposed for users."""
+"""The name prefixes of component roles, which are never suggested as roles to grant to a user."""
 
 
 def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) -> pb.WhyResponse:

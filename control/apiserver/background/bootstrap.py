@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 SECURE_PORT = 443
 DNS_NUMBER = 10
-"""The cluster DNS has the tenth address of the service range, by convention."""
+"""The position of the cluster DNS address in the Service IP range. By convention, it is the tenth address."""
 
 
 async def bootstrap(

@@ -22,7 +22,7 @@ RESYNC_S = 5.0
 
 
 async def run_definition_lifecycle(registry: Registry) -> None:
-    """Delete the objects of definitions marked for deletion, then the definitions. Runs until canceled."""
+    """Clean up terminating CRDs until canceled, deleting each CRD's objects before the CRD itself."""
     feed = registry.feed
     cache = registry.feed.cache(DEFINITIONS)
     await feed.ready.wait()

@@ -146,7 +146,7 @@ class EndpointReconciler:
         return [address for kv in response.kvs for address in _addresses(kv.value)]
 
     async def _empty(self) -> None:
-        """Remove the endpoints that earlier servers have left."""
+        """Remove the endpoints that earlier API servers left behind."""
         for kind, part in ((ENDPOINTS, "subsets"), (SLICES, "endpoints")):
             current = self._registry.feed.cache(kind).get(key_of(kind, NAMESPACE, NAME))
             if current is not None and getattr(current, part):

@@ -83,7 +83,7 @@ async def _sync_ranges(registry: Registry) -> None:
 
 
 async def _finalize(registry: Registry, deleted: ServiceCIDR) -> None:
-    """Remove the finalizer of a deleted range once no address depends on it."""
+    """Remove a terminating ServiceCIDR's finalizer once no allocated address depends on its range."""
     if remaining := in_use(deleted, registry.feed):
         message = (
             f"still has the addresses of services: {', '.join(remaining[:3])}{' ...' if len(remaining) > 3 else ''}"

@@ -19,7 +19,10 @@ SETTLE_S = 3.0
 
 POST_S = 5.0
 WAITING_MAX = 200
-"""Maximum number of queued pods. Further pods are dropped, so that a slow collector has no effect on the server."""
+"""The maximum number of pods queued for tracing.
+
+Further pods are dropped, so that a slow collector cannot affect the API server.
+"""
 
 
 async def run_export(registry: Registry, endpoint: str) -> None:

@@ -16,7 +16,7 @@ from knarr.control.apiserver.store.storage import prefix_of
 from knarr.control.insight.cluster_view import ClusterView
 
 SCHEDULING_KINDS = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentvolumes", "storageclasses")
-"""The kinds that decide where a pod runs."""
+"""The kinds whose objects affect where a pod is scheduled."""
 
 
 def _can_list(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:

@@ -24,7 +24,8 @@ from knarr.protos.knarr import insight_pb2 as pb
 ENDPOINTS = by_name("endpoints")
 NODES = by_name("nodes")
 CAUSE_S = 60.0
-"""An owner's write counts as the cause of a pod only if it is at most this many seconds older."""
+"""The maximum time, in seconds, between a write to an owner and a pod's creation for the write to count as the cause.
+"""
 SERVICES_MAX = 5
 
 
@@ -105,7 +106,7 @@ async def _causes(
 
 
 async def _endpoint_writes(registry: Registry, user: User, pod: Pod, since: int) -> AsyncIterator[pb.Version]:
-    """For each service of a pod, the first write of its Endpoints that contained the pod's address."""
+    """For each of a pod's Services, yield the first version of the Endpoints that contained the pod's address."""
     cluster = snapshots.current_snapshot(registry, user)
     services = [s for s in cluster.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, cluster)]
     for service in services[:SERVICES_MAX]:
