@@ -43,7 +43,7 @@ EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "t
 """Maps exec options to the query parameters of the kubelet's HTTP API."""
 
 BUFFER_BYTES = 256 << 10
-"""How much of a stream this process buffers for a client that does not read. gRPC's default is 4 MiB or more."""
+"""The maximum bytes of a stream to buffer while the client is not reading. gRPC's default is 4 MiB or more."""
 FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", BUFFER_BYTES))
 
 
@@ -96,38 +96,38 @@ class GrpcKubelet:
         self._streams, self._unary = map(NodeStub, self._channels)
 
     async def aclose(self) -> None:
-        """See Kubelet."""
+        """Close the connection to the kubelet."""
         for channel in self._channels:
             await channel.close()
 
     def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
-        """See Kubelet."""
+        """Stream a container's log."""
         return _responses(self._streams.Log(request))
 
     def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
     ) -> AsyncIterator[stream.StreamResponse]:
-        """See Kubelet."""
+        """Run a command in a container, streaming its input and output."""
         return _bidirectional(self._streams.Exec(), first, rest)
 
     def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
     ) -> AsyncIterator[stream.StreamResponse]:
-        """See Kubelet."""
+        """Attach to a container's main process, streaming its input and output."""
         return _bidirectional(self._streams.Attach(), first, rest)
 
     def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
-        """See Kubelet."""
+        """Forward one TCP connection to a pod."""
         return _bidirectional(self._streams.PortForward(), first, rest)
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
-        """See Kubelet."""
+        """Return the resource usage of the node and its pods."""
         return await self.call(lambda node: node.Stats(pb.StatsRequest(), timeout=timeout_s))
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
-        """See Kubelet."""
+        """Return the kubelet's recent container runtime calls for a pod."""
         response = await self.call(lambda node: node.Spans(pb.SpansRequest(uid=uid), timeout=timeout_s))
         return response.spans
 
@@ -216,7 +216,7 @@ def _unavailable(cause: object) -> errors.ApiError:
 
 
 class HttpKubelet:
-    """A client of Kubernetes' kubelet."""
+    """An HTTP client for the upstream Kubernetes kubelet."""
 
     def __init__(self, address: str, tls: TLS | None) -> None:
         self._url = f"{'https' if tls else 'http'}://{address}"
@@ -228,12 +228,12 @@ class HttpKubelet:
         return self._context.current() if self._context else None
 
     async def aclose(self) -> None:
-        """See Kubelet."""
+        """Close all connections to the kubelet."""
         if self._session is not None:
             await self._session.close()
 
     async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
-        """See Kubelet."""
+        """Stream a container's log."""
         target = request.target
         url = f"{self._url}/{_path('containerLogs', target.namespace, target.pod, target.container)}"
         async with aclosing(self._get(url, log_query(request))) as chunks:
@@ -241,7 +241,7 @@ class HttpKubelet:
                 yield stream.LogChunk(data=data)
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
-        """See Kubelet."""
+        """Return the resource usage of the node and its pods."""
         try:
             async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as chunks:
                 return stats_of(json.loads(b"".join([data async for data in chunks])))
@@ -255,14 +255,14 @@ class HttpKubelet:
     async def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """See Kubelet."""
+        """Run a command in a container, streaming its input and output."""
         async for message in self._command("exec", first.start, rest):
             yield message
 
     async def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """See Kubelet."""
+        """Attach to a container's main process, streaming its input and output."""
         async for message in self._command("attach", first.start, rest):
             yield message
 
@@ -284,7 +284,7 @@ class HttpKubelet:
     async def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
-        """See Kubelet."""
+        """Forward one TCP connection to a pod."""
         start = first.start
         url = f"{self._url}/{_path('portForward', start.namespace, start.pod)}"
         with _translate_errors():

@@ -324,14 +324,17 @@ def tls_of(flags: str, cert: Path | None, key: Path | None, ca: Path | None) -> 
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Serve with the options in the flags until canceled."""
+    """Run the API server with the parsed command-line flags until canceled."""
     gc.freeze()  # a full collection pauses all requests, so exclude the modules from it
     gc.set_threshold(10_000)  # the objects of most requests are freed before a collection looks at them
     await serve_options(options_of(args))
 
 
 async def serve_options(options: Options, ready: asyncio.Event | None = None) -> None:
-    """Serve until canceled; ``ready`` is set once requests are served. Raises OSError when it cannot listen."""
+    """Run the API server until canceled, and set ``ready`` once it accepts requests.
+
+    Raises OSError if the server cannot listen on its address.
+    """
     async with apiserver(options) as registry:
         relay = NodeRelay(registry, options.kubelet_tls)
         registry.measure = Usage(registry.feed, relay).objects

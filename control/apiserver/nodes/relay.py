@@ -22,7 +22,7 @@ from knarr.rpc.tls import TLS, Reloading
 PODS = by_name("pods")
 NODES = by_name("nodes")
 SPANS_S = 0.5
-"""Timeout for fetching a kubelet's recent calls, in seconds."""
+"""The timeout, in seconds, for fetching a kubelet's recent container runtime calls."""
 SHUTTING_DOWN = "the API server that relayed this stream is stopping: run the command again to use another one"
 """The error message for open streams at shutdown. Streams cannot fail over, because their input cannot be replayed."""
 ADDRESS_TYPES = ("InternalIP", "Hostname", "ExternalIP")
@@ -39,7 +39,7 @@ class NodeRelay:
         self._is_closed = False
 
     async def aclose(self) -> None:
-        """Close every connection; streams through them end."""
+        """Close all kubelet connections, which also ends their streams."""
         self._is_closed = True
         for kubelet in self._kubelets.values():
             await kubelet.aclose()

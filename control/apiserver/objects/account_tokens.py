@@ -156,7 +156,7 @@ async def user_of_token(registry: Registry, token: str) -> User:
 
 
 def _bootstrap_user(registry: Registry, token: jointokens.Token) -> User:
-    """The user of a bootstrap token. Raises Unauthorized."""
+    """Authenticate a bootstrap token and return its user. Raises Unauthorized."""
     secret = registry.feed.cache(SECRETS).get(key_of(SECRETS, jointokens.NAMESPACE, jointokens.PREFIX + token.id))
     stored = jointokens.token_of(secret, "authentication", time.time()) if secret is not None else None
     if secret is None or stored is None or not hmac.compare_digest(stored.secret, token.secret):
@@ -185,7 +185,7 @@ def _own_audiences(registry: Registry) -> tuple[str, ...]:
 
 
 async def _claims(registry: Registry, token: str, audiences: Collection[str]) -> dict[str, Any]:
-    """The claims of a valid token for one of ``audiences``. Raises Unauthorized."""
+    """Verify that a token is valid for one of ``audiences``, and return its JWT claims. Raises Unauthorized."""
     claims = jwt.decode(token, registry.signer, time.time()) if registry.signer is not None else None
     if claims is None or set(audiences).isdisjoint(claims["aud"]):
         raise errors.Unauthorized("Unauthorized")

@@ -39,7 +39,7 @@ IP_ADDRESSES = by_name("ipaddresses")
 
 
 class Server(Protocol):
-    """The part of the registry that these functions use."""
+    """The subset of the Registry interface that the allocation functions use."""
 
     feed: Feed
     allocator: Allocator
@@ -142,7 +142,7 @@ async def settle_node(server: Server, new: core.Node | None, old: core.Node | No
 async def settle_definition(
     server: Server, new: CustomResourceDefinition | None, old: CustomResourceDefinition | None
 ) -> tuple[Companion, ...]:
-    """Write to a definition's status whether its names are accepted, and which rules are not evaluated."""
+    """Record in a CRD's status whether its names are accepted, and which of its CEL rules are not evaluated."""
     if new is not None:
         report_unevaluated_rules(new)
         accept_names(new, _others(server, DEFINITIONS, new))

@@ -142,7 +142,7 @@ def _plain(obj: ApiObject) -> JSON:
 
 
 def _without_nulls(value: JSON) -> JSON:
-    """``value`` without its null members."""
+    """Return ``value`` with its null fields removed."""
     if isinstance(value, dict):
         return {key: _without_nulls(item) for key, item in value.items() if item is not None}
     return [_without_nulls(item) for item in value] if isinstance(value, list) else value

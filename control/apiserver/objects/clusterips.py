@@ -33,7 +33,7 @@ FAMILY = "ipaddress.kubernetes.io/ip-family"
 
 
 def other_ranges(feed: Feed) -> list[Network]:
-    """The ranges that users have added, in the order of their names."""
+    """Return the ranges of the user-defined ServiceCIDRs, ordered by ServiceCIDR name."""
     networks: list[Network] = []
     for entry in feed.cache(RANGES).items(RANGES.registry_prefix):
         if entry.obj.metadata.name != NAME and not meta.is_deleting(entry.obj):

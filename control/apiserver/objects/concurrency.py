@@ -102,7 +102,7 @@ class Decisions:
         return [quota for quota in quotas if self._counts_quotas or quota.status.hard]
 
     async def deletion_basis(self, kind: Kind, old: Stored) -> Basis:
-        """The operations that accompany the deletion of an object."""
+        """Return the additional store operations for the transaction that deletes an object."""
         if kind is admission.NAMESPACES:
             return Basis(ended=(f"{admission.QUOTAS.plural}/{old.obj.metadata.name}",))
         if not kind.settlement:
@@ -127,7 +127,7 @@ def has_webhooks(feed: Feed) -> bool:
 
 
 def _is_contested(kind: Kind, new: ApiObject, old: ApiObject | None) -> bool:
-    """Whether a write requests something that other objects may compete for."""
+    """Return whether a write needs a shared value, such as a cluster IP, that other objects may compete for."""
     if not kind.contested:
         return True
     part = load(kind.contested)

@@ -16,7 +16,7 @@ from knarr.control.api.meta import ApiObject, copy_of, pod_is_finished, set_cond
 FOREGROUND = "foregroundDeletion"
 ORPHAN = "orphan"
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
-"""Finalizer that keeps a definition until the objects of its kind are gone."""
+"""The finalizer that keeps a CRD until all of its custom objects are deleted."""
 ORPHANING_KINDS = ("Job", "ReplicationController")
 """Kinds whose pods are orphaned when an HTTP request has no propagation policy, for compatibility with old clients."""
 ORPHAN_BY_DEFAULT = "OrphanByDefault"

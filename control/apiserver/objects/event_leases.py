@@ -27,7 +27,7 @@ class _Lease:
 
 
 class EventLeases:
-    """Provides the store lease for an event that is written now."""
+    """Manages the etcd leases that make stored events expire."""
 
     def __init__(self, storage: Storage, ttl_s: int = TTL_S, reuse_s: float = REUSE_S) -> None:
         self._storage = storage

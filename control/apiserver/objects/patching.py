@@ -159,7 +159,7 @@ def _patch_json(obj: ApiObject, type_: str, body: JSON) -> JSON:
 
 
 def _prune_list_items(value: JSON, is_in_list: bool = False) -> JSON:
-    """A merge patch without the null members inside its lists. Kubernetes drops them, although RFC 7386 does not."""
+    """Remove the null fields inside a merge patch's lists, as Kubernetes does. RFC 7386 would keep them."""
     if isinstance(value, dict):
         members = ((key, item) for key, item in value.items() if item is not None or not is_in_list)
         return {key: _prune_list_items(item, is_in_list) for key, item in members}

@@ -45,7 +45,7 @@ TOO_OLD = (
 )
 
 FRESH_S = 0.25
-"""How long a list waits for the watch cache to catch up with the store before it reads the store itself, seconds."""
+"""How many seconds a list request waits for the watch cache to catch up before reading directly from the store."""
 CONFIRM_S = 3.0
 """The seconds to wait for a lagging watch cache, so that a rejected request can be retried with fresh data."""
 
@@ -128,7 +128,7 @@ def _check_labels(selector: selectors.Selector) -> None:
 
 @dataclass(frozen=True)
 class Listing:
-    """The result of a list."""
+    """The result of a list request."""
 
     items: list[Any]
     revision: int
@@ -221,9 +221,9 @@ class Reader:
         return await self._storage.disk_trouble()
 
     async def has_caught_up(self, seen: int) -> bool:
-        """If the store is ahead of revision ``seen``, wait for the caches and return whether they caught up.
+        """Wait for the caches to catch up with the store, and return whether they did.
 
-        Otherwise return False.
+        Return False without waiting if the store has not advanced past revision ``seen``.
         """
         try:
             return seen < (now := await self._storage.revision()) and await self.feed.reach(now, CONFIRM_S)

@@ -42,9 +42,9 @@ class Registry(Writer):
     """Implements all API verbs for all kinds, on top of the store and the watch caches."""
 
     kubelet_of: "Callable[[Node], Kubelet] | None" = None
-    """Returns the ``Kubelet`` of a node. ``main.py`` sets it."""
+    """A function that returns the kubelet client for a node. It is set at startup."""
     client_ca: Path | None = None
-    """The CA of client certificates. ``main.py`` sets it."""
+    """The path of the CA certificate for verifying clients. It is set at startup."""
     store: "Client"
     """The etcd client, for data other than API objects. It is set at startup."""
 
@@ -100,7 +100,10 @@ class Registry(Writer):
     async def _review_scale(
         self, kind: Kind, user: User, dry_run: bool, sent: Scale | None, old: ApiObject, new: ApiObject
     ) -> None:
-        """Run policies and webhooks on the Scale of a change. ``sent`` is the Scale in the request, if it has one."""
+        """Run admission policies and webhooks for a scale update.
+
+        ``sent`` is the Scale that the client sent, if any.
+        """
         desired = scale.to_scale(kind, new) if sent is None else meta.copy_of(sent)
         identity = old.metadata.namespace, old.metadata.name
         replicas = desired.spec.replicas

@@ -60,7 +60,7 @@ def _limits() -> Iterator[None]:
 async def run_stream_handler(
     registry: Registry, handle: Callable[[], AsyncGenerator[Any, None]]
 ) -> AsyncGenerator[Any, None]:
-    """Like ``run_handler``, for a stream. It is retried only before its first message."""
+    """Run a streaming handler like ``run_handler``, but retry only if no message has been sent yet."""
     seen = registry.feed.revision
     is_open = False
     with _limits():

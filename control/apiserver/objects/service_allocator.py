@@ -23,7 +23,7 @@ MANAGER, ALLOCATOR_NAME = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s
 
 
 class NotAvailable(Exception):
-    """An address or port is not available; ``cause`` names the field."""
+    """Raised when an IP address or port cannot be allocated. ``cause`` identifies the field."""
 
     def __init__(self, cause: Cause, *others: Cause) -> None:
         super().__init__(cause.message)

@@ -153,7 +153,7 @@ def _item(value: JSON, key: str) -> JSON:
 
 
 def _message_of(owner: Descriptor, field: Field) -> Any:
-    """The message of a field, or of the values of a map."""
+    """Return a field's protobuf message type. For a map field, return the type of the values."""
     descriptor = owner.fields_by_name.get(field.name)
     inner = descriptor.message_type if descriptor is not None else None
     return inner.fields_by_name["value"].message_type if inner is not None and field.map else inner

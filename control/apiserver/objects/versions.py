@@ -142,7 +142,7 @@ def _stored_selection(selection: Selection) -> Selection:
 
 
 def to_served_version(kind: Kind, obj: Any) -> Any:
-    """A stored object in the version of ``kind``."""
+    """Convert a stored object to the API version of ``kind``."""
     return load(kind.from_stored)(obj) if kind.stored_as else obj
 
 

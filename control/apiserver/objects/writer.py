@@ -81,7 +81,7 @@ class DeleteOptions:
 
 NOW = DeleteOptions()
 Removal = Callable[[Storage, Stored, Any, Basis], Awaitable[int]]
-"""Removes a stored object, given its last state. Returns the revision."""
+"""A function that removes an object from the store, given the object's final state, and returns the revision."""
 
 
 class Writer(Reader):
@@ -214,7 +214,7 @@ class Writer(Reader):
     async def change(
         self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
     ) -> Any:
-        """Replace the object by ``change(old)``, which is called again if another write came first."""
+        """Replace an object with ``change(old)``. After a concurrent write, ``change`` is called again."""
         subresource = options.subresource
         check_subresource(kind, subresource)
         if subresource not in PARTS:  # permission for a subresource does not cover the rest of the object
@@ -356,7 +356,10 @@ class Writer(Reader):
 
 
 async def _store_within_size_limit(obj: ApiObject, options: WriteOptions, store: Callable[[], Awaitable[int]]) -> int:
-    """Call ``store``. If the object is too large, try without managedFields, unless an apply depends on them."""
+    """Store an object by calling ``store``.
+
+    If the object is too large, retry without its managedFields, unless server-side apply needs them.
+    """
     try:
         return await store()
     except ObjectTooLarge:

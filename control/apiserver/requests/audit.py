@@ -188,7 +188,7 @@ def record_objects(sent: object = None, response_object: object = None) -> None:
 
 
 def annotate(key: str, value: str) -> None:
-    """Add an annotation to the event of the current request. The first value of a key wins."""
+    """Add an annotation to the current request's audit event. If a key is repeated, the first value is kept."""
     if (entry := _current.get()) is not None:
         entry.annotations.setdefault(key, value)
 

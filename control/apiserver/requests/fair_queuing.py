@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 WAIT_S = 15.0
-"""The maximum time that a request waits."""
+"""The maximum time that a request may wait in a queue, in seconds."""
 
 
 class Full(Exception):
-    """The level cannot accept more requests now. The message is Kubernetes' rejection reason."""
+    """Raised when a priority level cannot accept more requests. The message is Kubernetes' rejection reason."""
 
 
 @dataclass(eq=False)
@@ -77,7 +77,7 @@ class Level:
         return self.executing - self.seats < self.borrowable and self._free_to_borrow() > 0
 
     def _free_to_borrow(self) -> int:
-        """How many seats of other levels are free to borrow."""
+        """Return the number of concurrency slots that can be borrowed from other priority levels."""
         free = borrowed = 0
         for other in self.others:
             assert other.seats is not None
@@ -86,7 +86,7 @@ class Level:
         return free - borrowed
 
     def dispatch(self) -> None:
-        """Give free seats to waiting requests."""
+        """Admit waiting requests while concurrency slots are free."""
         while self._queues and self._has_seat():
             number, queue = min(self._queues.items(), key=lambda item: item[1].served)
             waiter = queue.waiting.popleft()
@@ -138,5 +138,5 @@ class Level:
 
 @lru_cache(1024)
 def _hand(flow: str, queues: int, size: int) -> tuple[int, ...]:
-    """Shuffle sharding: the numbers of the queues that a flow may use. Two flows rarely have the same set."""
+    """Choose the queues that a flow may use by shuffle sharding, so that two flows rarely get the same set."""
     return tuple(random.Random(flow).sample(range(queues), min(size, queues)))

@@ -60,7 +60,7 @@ class Seat:
         self.is_taken = is_taken
 
     def leave(self) -> None:
-        """Release the seat to the next request."""
+        """Release the concurrency slot, so that the next request can run."""
         if self.is_taken:
             self.is_taken = False
             self.flow.level.leave()
@@ -74,7 +74,7 @@ class Busy(Exception):
         self.seat = seat
 
     async def wait_for_seat(self) -> None:
-        """Wait for the seat. Raises TooManyRequests."""
+        """Wait for a free concurrency slot. Raises TooManyRequests."""
         try:
             await self.seat.flow.level.wait(self.seat.flow.name)
         except Full as err:
@@ -144,7 +144,7 @@ class Fairness:
         return None
 
     def _forget(self) -> None:
-        """Empty the table of flows, but keep their counts."""
+        """Clear the cached request flows, but keep their request counts."""
         self._count()
         self._flows.clear()
 
@@ -154,7 +154,7 @@ class Fairness:
             flow.seen = 0
 
     def _read(self) -> None:
-        """Reload the schemas and levels. Requests that have a seat, or wait for one, keep their level."""
+        """Reload the FlowSchemas and priority levels. Running and queued requests keep their current level."""
         schemas = self._schema_cache
         levels = self._level_cache
         self._seen = schemas.changes + levels.changes

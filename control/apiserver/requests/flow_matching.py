@@ -16,7 +16,7 @@ ACCOUNT = "system:serviceaccount:"
 
 
 def sort_by_precedence(schemas: Iterable[flowcontrol.FlowSchema]) -> list[flowcontrol.FlowSchema]:
-    """The schemas in matching order."""
+    """Sort FlowSchemas into the order in which they are matched against requests."""
     return sorted(schemas, key=lambda schema: (schema.spec.matchingPrecedence, schema.metadata.name))
 
 

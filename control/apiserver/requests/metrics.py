@@ -24,7 +24,7 @@ VERBS = {
 """Maps authorization verbs to the verbs in Kubernetes' metrics."""
 
 STREAMS = ("exec", "attach", "portforward", "proxy", "log")
-"""Long-running subresources, whose duration the client decides."""
+"""The long-running subresources, where the client decides how long a request lasts."""
 
 PODS = by_name("pods")
 NODES = by_name("nodes")

@@ -271,7 +271,7 @@ class Aggregator:
             return document
 
     async def _find_document(self, service: APIService, path: str) -> None:
-        """Record the API service's OpenAPI v3 document. Old servers have none."""
+        """Record the APIService's OpenAPI v3 document, if it has one. Older servers do not provide this document."""
         try:
             entry = (await self._read(service, DOCUMENTS))["paths"][path.strip("/")]
             self._documents[service.metadata.name] = entry

@@ -147,7 +147,7 @@ def _syntax_error(kind: Kind, data: bytes) -> errors.BadRequest:
 def _decode_error(
     kind: Kind, field_errors: list[tuple[str, str]], content: JSON, message: type[Any]
 ) -> errors.BadRequest:
-    """The error for content that is not an object of the kind."""
+    """Build the error for a request body that cannot be decoded as the expected kind."""
     path, text = field_errors[0]
     detail = type_error_message(content, message, path) if path and content is not None else text
     name = kind.kind

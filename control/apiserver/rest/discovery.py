@@ -51,7 +51,7 @@ def _options(kind: Kind, name: str) -> tuple[str, str, str]:
 
 
 def subresources_of(kind: Kind) -> Iterable[tuple[str, tuple[str, str, str], list[str]]]:
-    """The name, the kind of the body (group, version, kind) and the verbs of each subresource."""
+    """Return (name, body type, verbs) for each of a kind's subresources. The body type is (group, version, kind)."""
     for name in kind.subresources:
         if name in SUBRESOURCES:
             body, verbs = SUBRESOURCES[name]

@@ -55,7 +55,7 @@ class Documents:
         return responses.document(document) if document else None
 
     def _issuer(self, path: str) -> web.Response | None:
-        """The OIDC documents for verifying service account tokens; None if the server signs no tokens."""
+        """Serve an OIDC document for verifying service account tokens, or return None if the server signs no tokens."""
         signer = self._registry.signer
         if signer is None:
             return None
