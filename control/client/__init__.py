@@ -17,7 +17,7 @@ _LAZY_IMPORTS = {"Informer": "informer", "LeaderElector": "election", "WorkQueue
 
 
 def __getattr__(name: str) -> Any:
-    """Import on first use the classes that most command line programs do not need."""
+    """Lazily import the classes that most command-line programs do not need."""
     if name not in _LAZY_IMPORTS:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(importlib.import_module(f"{__name__}.{_LAZY_IMPORTS[name]}"), name)

@@ -1,4 +1,4 @@
-"""The HTTP API handler: it authenticates a request, parses its path, and passes it to the part that serves it."""
+"""The HTTP API's entry point, which authenticates each request and routes it to a handler by path."""
 
 import asyncio
 import logging
@@ -43,7 +43,7 @@ RESPONSE_STARTED = request_key("begun")
 """Key that marks requests whose response has started."""
 
 ENTRY = request_key("entry")
-"""Key of the audit log's entry for the request."""
+"""The request key that stores the request's audit log entry."""
 
 SEAT = request_key("seat")
 """The request key that stores the flow control classification of a non-resource request."""
@@ -213,7 +213,7 @@ class Gateway:
             request[SEAT] = fairness.classify(user, request.method.lower(), path)
 
     async def _user(self, request: web.Request) -> User:
-        """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
+        """Return the authenticated user, or the impersonated user if any. Raises Unauthorized or Forbidden."""
         return resolve_impersonation(await self._caller(request), request.headers.items(), self._registry.feed)
 
     async def _caller(self, request: web.Request) -> User:

@@ -10,7 +10,7 @@ from knarr.processes.metrics import Text
 
 ENDPOINTS = ("/healthz", "/livez", "/readyz")
 WITH_STORE = ("/healthz", "/readyz")
-"""The endpoints that fail without the store. /livez does not, because restarting the server would not help."""
+"""The health endpoints that fail when the store is down. /livez is excluded, because a restart would not help."""
 
 
 class Health:

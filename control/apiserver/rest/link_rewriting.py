@@ -33,7 +33,7 @@ def rewrite(page: str, prefix: str, host: str) -> str:
 
 
 class _Writer(HTMLParser):
-    """Collects the tags that change, with their positions in the page."""
+    """An HTML parser that collects the tags whose links are rewritten, with their positions in the page."""
 
     def __init__(self, prefix: str, host: str) -> None:
         super().__init__(convert_charrefs=False)
@@ -52,7 +52,7 @@ class _Writer(HTMLParser):
             self._changes.append((self.getpos(), before, after))
 
     def result(self, page: str) -> str:
-        """The page with the changed tags."""
+        """Return the page with the rewritten tags substituted."""
         starts = [0]
         for line in page.split("\n"):
             starts.append(starts[-1] + len(line) + 1)

@@ -18,7 +18,7 @@ ACCEPT_MAX = 2048
 
 
 class NotAcceptable(ApiError):
-    """The Accept header asks for a form that is not served."""
+    """Raised when the Accept header asks only for unsupported response formats."""
 
     code = 406
     reason = "NotAcceptable"

@@ -68,7 +68,7 @@ def split_name(text: str) -> tuple[str, str, str]:
 
 
 async def find(registry: Registry, relay: NodeRelay, target: Target) -> Backend:
-    """The server behind a pod, service or node. Raises NotFound, BadRequest, Unavailable."""
+    """Resolve a pod, Service or node to the server to proxy to. Raises NotFound, BadRequest or Unavailable."""
     scheme, name, port = split_name(target.name)
     tls = None
     if target.kind is SERVICES:

@@ -47,7 +47,7 @@ async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bod
 
 
 def check_name(target: Target, obj: ApiObject) -> None:
-    """Check that an object has the name in the path. Raises BadRequest."""
+    """Raise BadRequest unless the object's name matches the name in the URL path."""
     if not obj.metadata.name:
         message = "was undeterminable: name must be provided"
         raise errors.BadRequest(f"the name of the object ({target.name} based on URL) {message}")
@@ -58,7 +58,7 @@ def check_name(target: Target, obj: ApiObject) -> None:
 
 
 async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions:
-    """Options from the body, or else from the query. Raises BadRequest, Invalid."""
+    """Read the delete options from the request body, or else from the query. Raises BadRequest or Invalid."""
     data = await body_of(request)
     type_ = bodies.media_type(request.headers.get("Content-Type", ""))
     options = await compute(_decode_options, data, type_) if data else queried_delete_options(request.query)

@@ -107,7 +107,7 @@ ROUTES: dict[tuple[str, str], tuple[str, str]] = {
 }
 
 WARNINGS = request_key("warnings")
-"""Key of the warnings about the request, which are also sent with an error."""
+"""The request key that stores the request's warnings, which are also included in error responses."""
 
 
 class Resources:

@@ -1,4 +1,4 @@
-"""Streams of old clients over plain SPDY, which are tunneled unchanged to the pod's kubelet."""
+"""Tunnel the plain SPDY streams of older clients unchanged to the pod's kubelet."""
 
 from urllib.parse import quote, urlencode
 

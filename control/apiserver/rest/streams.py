@@ -46,7 +46,7 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
 
 
 async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk]) -> web.WebSocketResponse:
-    """Respond to ``request`` with a log. Raises ApiError when there is no log."""
+    """Stream a container's log to the client over a WebSocket. Raises ApiError if the log is not available."""
     first = await anext(chunks, None)  # before the upgrade, while an error can still be an HTTP response
     socket = await accept(request, ("binary.k8s.io", BASE64))
     try:
@@ -63,7 +63,7 @@ async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk
 
 
 async def _send_text(socket: web.WebSocketResponse, data: bytes) -> None:
-    """Send a part of a log in the form that the client chose."""
+    """Send a log chunk in the encoding that the client chose."""
     for part in split_data(data):
         if socket.ws_protocol == BASE64:
             await socket.send_str(base64.b64encode(part).decode())

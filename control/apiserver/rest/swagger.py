@@ -58,7 +58,7 @@ class Document(NamedTuple):
 
 
 class Part(NamedTuple):
-    """The part of a document that describes some of the kinds."""
+    """The part of the Swagger document that describes a subset of the kinds."""
 
     paths: dict[str, Any]
     definitions: dict[str, Any]

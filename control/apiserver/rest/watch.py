@@ -91,7 +91,7 @@ async def stream_events(
 async def _stream_messages(
     request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
 ) -> web.WebSocketResponse:
-    """Like ``stream_events``, over a WebSocket. It ends when the client closes it, even if there are no events."""
+    """Send watch events over a WebSocket. Stop when the client closes the socket, even if no events arrive."""
     socket = await accept(request, offered_protocols(request))
 
     async def send(event: bytes) -> None:

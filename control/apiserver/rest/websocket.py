@@ -85,7 +85,7 @@ class ClientMessages:
         self._socket = socket
 
     async def receive(self) -> bytes | None:
-        """The next message, binary or text; None once the client has disconnected."""
+        """Return the next binary or text message, or None once the client has disconnected."""
         async for message in self._socket:
             if message.type is WSMsgType.BINARY:
                 return bytes(message.data)

@@ -41,7 +41,7 @@ KindsAndObjects = list[tuple[Kind, Any]]
 
 
 class CommandServicer(ClusterServicer):
-    """The RPCs of the service that run commands."""
+    """Implements the gRPC methods that run ctl commands on the server."""
 
     _registry: Registry
 
@@ -131,14 +131,14 @@ class _LoopbackStub:
 
 
 class _Warnings:
-    """The warnings of a command's calls, without duplicates."""
+    """Collects the warnings from a command's API calls, without duplicates."""
 
     def __init__(self) -> None:
         self.all: list[str] = []
         self._sent = 0
 
     def add(self, text: str) -> None:
-        """Add the warning of a call."""
+        """Record a warning from an API call."""
         if text not in self.all:
             self.all.append(text)
 

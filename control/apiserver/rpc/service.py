@@ -344,7 +344,7 @@ class Cluster(CommandServicer):
     async def Definitions(
         self, request: pb.DefinitionsRequest, context: grpc.aio.ServicerContext
     ) -> pb.DefinitionsResponse:
-        """List the definitions of custom kinds, which clients need to encode and decode them."""
+        """List the CRDs, which clients need to encode and decode custom objects."""
         self._authenticate(context)
         cached = (entry.obj for entry in self._registry.feed.cache(DEFINITIONS).items(DEFINITIONS.registry_prefix))
         definitions = [definition for definition in cached if not request.name or is_named(definition, request.name)]
@@ -396,13 +396,13 @@ class Cluster(CommandServicer):
         return pb.WorkloadImagesResponse(images=sorted(workload_images(feed)))
 
     def _caller(self, context: grpc.aio.ServicerContext) -> User:
-        """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
+        """Return the authenticated user, or the impersonated user if any. Raises Unauthorized or Forbidden."""
         return resolve_impersonation(
             self._authenticate(context), context.invocation_metadata() or (), self._registry.feed
         )
 
     def _authenticate(self, context: grpc.aio.ServicerContext) -> User:
-        """The user of the caller's certificate. Raises Unauthorized."""
+        """Return the user identified by the caller's certificate. Raises Unauthorized."""
         return require_not_revoked(user_of(context.auth_context()), self._registry.feed)
 
     def _authorize(
@@ -436,7 +436,7 @@ class Cluster(CommandServicer):
             raise errors.NotFound(str(err)) from err
 
     def _unpack(self, packed: AnyMessage) -> tuple[Any, Kind]:
-        """The object in an Any, and its kind. Raises BadRequest."""
+        """Unpack a protobuf Any, and return the object and its kind. Raises BadRequest."""
         name = packed.type_url.rpartition("/")[2]
         try:
             kinds = self._registry.feed.kinds

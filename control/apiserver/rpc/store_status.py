@@ -18,7 +18,7 @@ from knarr.rpc.serving import unimplemented
 
 @unimplemented
 class StoreStatus(MaintenanceServicer):
-    """Serves Status, and no other RPC, to every client with a certificate of the cluster."""
+    """Serves only etcd's Status RPC, to any client that has a cluster certificate."""
 
     def __init__(self, registry: Reader, is_external: bool = False) -> None:
         self._registry = registry

@@ -56,12 +56,12 @@ class Change:
 
     @property
     def now(self) -> Any:
-        """The object after the change; None if it was deleted."""
+        """The object after the change, or None if it was deleted."""
         return self.new.obj if self.new else None
 
     @property
     def before(self) -> Any:
-        """The object before the change; None if it was created."""
+        """The object before the change, or None if it was created."""
         return self.old.obj if self.old else None
 
     def with_objects(self, now: Any, before: Any) -> "Change":
@@ -139,7 +139,7 @@ class Cache:
     # -- feeding -------------------------------------------------------------------------------------------------
 
     def reset(self, items: Iterable[Stored], revision: int) -> None:
-        """Replace everything by a list read at ``revision``. Every running watch ends with Expired."""
+        """Replace the cache's contents with the objects listed at ``revision``. All active watches end with Expired."""
         self._objects = {item.key: item for item in items}
         self._keys = sorted(self._objects)
         self._ring.clear()
@@ -310,7 +310,7 @@ class Cache:
         return self.count(prefix, start) + sum((obj is not None) - (key in self._objects) for key, obj in undone)
 
     def _previous_states(self, prefix: str, start: str, revision: int) -> dict[str, Any | None]:
-        """The objects that have changed since ``revision``, as they were then."""
+        """Return the state at ``revision`` of each object that has changed since that revision."""
         undone: dict[str, Any | None] = {}
         for at in range(self._next - 1, self._first - 1, -1):
             change = self._at(at)

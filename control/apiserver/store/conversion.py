@@ -51,7 +51,7 @@ class ConvertingStorage(Storage):
         return [past._replace(stored=await self._convert_one(kind, past.stored)) for past in versions], oldest
 
     async def create(self, kind: Kind, key: str, obj: ApiObject, lease: int = 0, basis: Basis = NOTHING) -> int:
-        """Write a new key; returns its revision. Raises KeyExists, Outdated."""
+        """Store a new object and return its revision. Raises KeyExists or Outdated."""
         return await super().create(kind, key, await self._to_store(kind, obj), lease, basis)
 
     async def replace(
@@ -64,9 +64,9 @@ class ConvertingStorage(Storage):
             raise Changed(await self._convert_one(kind, err.current)) from err
 
     async def delete(self, kind: Kind, key: str, revision: int, basis: Basis = NOTHING) -> int:
-        """Delete ``key`` if it is still at ``revision``; returns the revision of the deletion.
+        """Delete ``key`` if it is still at ``revision``, and return the revision of the deletion.
 
-        Raises Changed, Outdated.
+        Raises Changed or Outdated.
         """
         try:
             return await super().delete(kind, key, revision, basis)
@@ -74,7 +74,7 @@ class ConvertingStorage(Storage):
             raise Changed(await self._convert_one(kind, err.current)) from err
 
     async def page(self, kind: Kind, prefix: str, start: str, limit: int, revision: int) -> KeyPage:
-        """Up to ``limit`` objects from key ``start`` on, as they were at ``revision``. Raises Expired."""
+        """Return up to ``limit`` objects as of ``revision``, beginning at key ``start``. Raises Expired."""
         page = await super().page(kind, prefix, start, limit, revision)
         return replace(page, items=await self._convert_all(kind, page.items))
 

@@ -32,7 +32,7 @@ class ConfigError(ValueError):
 
 @dataclass(frozen=True)
 class Key:
-    """A key of a provider, and the prefix of the values that it encrypts."""
+    """An encryption key, with the prefix that marks the values encrypted with that key."""
 
     prefix: bytes
     seal: Callable[[bytes, bytes], bytes]

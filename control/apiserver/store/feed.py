@@ -64,7 +64,7 @@ class Feed:
         return cache
 
     def stored(self, kind: Kind, key: str) -> Stored | None:
-        """The cached object at ``key``. None if there is none, or if it was decoded with an earlier schema."""
+        """Return the cached object at ``key``, or None if it is missing or was decoded with an outdated schema."""
         cache = self._caches.get(kind)
         return None if cache is None or kind in self._unread else cache.stored(key)
 
@@ -108,7 +108,10 @@ class Feed:
                 self._waiters.remove(entry)
 
     async def run(self) -> None:
-        """List everything, then watch; list again if the store has compacted the history. Runs until canceled."""
+        """List and then watch all objects until canceled.
+
+        List again if the store has compacted the watched revision.
+        """
         while True:
             try:
                 await self._list()
@@ -227,7 +230,7 @@ class Feed:
         self._advance(events[-1].kv.mod_revision, touched)
 
     async def _follow_definition(self, kv: kv_pb2.KeyValue) -> list[Kind]:
-        """Register the kinds of a definition that has changed, and read their objects."""
+        """Register the kinds of a changed CRD, and load their objects."""
         key = kv.key.decode()
         definition = self._caches[DEFINITIONS].get(key)
         kinds = await compute(kinds_of, definition) if definition is not None else ()

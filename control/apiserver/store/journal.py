@@ -98,7 +98,7 @@ def set_author(user: User, part: str = "") -> None:
 
 
 def trace_of(header: str) -> str:
-    """The trace ID of a W3C ``traceparent`` header; "" if the header is invalid."""
+    """Extract the trace ID from a W3C ``traceparent`` header, or return "" if the header is invalid."""
     parts = header.split("-")
     is_valid = (
         len(parts) >= 4 and len(parts[1]) == 32 and not parts[1].strip("0123456789abcdef") and parts[1].strip("0")
@@ -108,7 +108,7 @@ def trace_of(header: str) -> str:
 
 @dataclass
 class Clock:
-    """Seconds since the cluster's first start, by the monotonic clock while this process runs."""
+    """Measures the seconds since the cluster first started, using the monotonic clock while this process runs."""
 
     now: Callable[[], float] = time.time
     monotonic: Callable[[], float] = time.monotonic
@@ -130,7 +130,7 @@ class Clock:
 
 
 class Journal:
-    """Records writes, and finds the time and author of a revision, and the revision at a time."""
+    """Records the time and author of writes, and converts between store revisions and times."""
 
     def __init__(self, etcd: Client, clock: Clock | None = None) -> None:
         self._etcd = etcd

@@ -35,21 +35,21 @@ TABLES = "/registry/.tables/"
 """
 NO_ENCRYPTION = Encryptor()
 PAGE = 500
-"""Keys per read of a long range."""
+"""The number of keys to fetch per request when reading a large range."""
 STATUS_S = 1.0
 """Timeout for checking whether the store's disk is full."""
 
 
 class KeyExists(Exception):
-    """The key of an object to create exists already."""
+    """Raised when an object cannot be created because its storage key already exists."""
 
 
 class ObjectTooLarge(BadRequest):
-    """The store refuses a value of this size."""
+    """Raised when an object exceeds the store's size limit."""
 
 
 class Changed(Exception):
-    """The key is not at the revision that the write expected. ``current`` is the object there now, or None."""
+    """Raised when a key is not at the revision that a write expected. ``current`` is the stored object, or None."""
 
     def __init__(self, current: "Stored | None") -> None:
         super().__init__("the object changed")
@@ -107,7 +107,7 @@ def prefix_of(kind: Kind, namespace: str = "") -> str:
 
 
 def decode(kind: Kind, kv: KeyValue, encryptor: Encryptor = NO_ENCRYPTION) -> Stored:
-    """The object of a key-value pair. Raises codec.DecodeError for bytes that are not an object."""
+    """Decode the object in an etcd key-value pair. Raises codec.DecodeError if the value is not a valid object."""
     key = kv.key.decode()
     value, is_stale = encryptor.open(kind, key, kv.value)
     obj = from_envelope(value, kind.message) if value.startswith(MAGIC) else _from_json(kind, value)
@@ -135,7 +135,7 @@ def _from_json(kind: Kind, value: bytes) -> Any:
 
 
 def encode(kind: Kind, obj: "ApiObject") -> bytes:
-    """The stored bytes of an object, without its resourceVersion."""
+    """Serialize an object for storage, leaving out its resourceVersion."""
     copy: Any = type(obj)()
     copy.CopyFrom(obj)
     copy.metadata.ClearField("resourceVersion")
@@ -153,7 +153,7 @@ def _table(name: str) -> bytes:
 
 
 def translate(err: etcd_errors.EtcdError) -> Exception:
-    """The ApiError for a failure of the store."""
+    """Convert an etcd error to an ApiError."""
     if isinstance(err, etcd_errors.Compacted):
         return Expired("the resource version is too old: the store has compacted it; list again")
     if isinstance(err, etcd_errors.TooLarge | etcd_errors.MessageTooLarge):
@@ -164,14 +164,17 @@ def translate(err: etcd_errors.EtcdError) -> Exception:
 
 
 class Past(NamedTuple):
-    """A version of an object; ``stored`` is None for its deletion."""
+    """A past version of an object. ``stored`` is None if this version is a deletion."""
 
     revision: int
     stored: Stored | None
 
 
 class Storage:
-    """Reads and writes objects. Raises ApiErrors for failures of the store, KeyExists and Changed for races."""
+    """Reads and writes objects in etcd.
+
+    Store failures raise ApiError, and conflicts with concurrent writes raise KeyExists or Changed.
+    """
 
     def __init__(self, etcd: Client, encryptor: Encryptor = NO_ENCRYPTION) -> None:
         self._etcd = etcd
@@ -205,7 +208,7 @@ class Storage:
         return await self._etcd.disk_trouble(STATUS_S)
 
     async def create(self, kind: Kind, key: str, obj: "ApiObject", lease: int = 0, basis: Basis = NOTHING) -> int:
-        """Write a new key; returns its revision. Raises KeyExists, Outdated."""
+        """Store a new object and return its revision. Raises KeyExists or Outdated."""
         name = key.encode()
         value = self._encryptor.seal(kind, key, await compute(encode, kind, obj))
         started_at = monotonic()
@@ -231,9 +234,9 @@ class Storage:
         return written
 
     async def delete(self, kind: Kind, key: str, revision: int, basis: Basis = NOTHING) -> int:
-        """Delete ``key`` if it is still at ``revision``; returns the revision of the deletion.
+        """Delete ``key`` if it is still at ``revision``, and return the revision of the deletion.
 
-        Raises Changed, Outdated.
+        Raises Changed or Outdated.
         """
         name = key.encode()
         started_at = monotonic()
@@ -278,7 +281,7 @@ class Storage:
             raise translate(err) from err
 
     async def page(self, kind: Kind, prefix: str, start: str, limit: int, revision: int) -> KeyPage:
-        """Up to ``limit`` objects from key ``start`` on, as they were at ``revision``. Raises Expired."""
+        """Return up to ``limit`` objects as of ``revision``, beginning at key ``start``. Raises Expired."""
         try:
             response = await self._etcd.range(
                 start.encode(), prefix_end(prefix.encode()), revision=revision, limit=limit
@@ -289,7 +292,7 @@ class Storage:
         return KeyPage(items, revision or response.header.revision, response.more, response.count)
 
     async def grant_lease(self, ttl_s: int) -> int:
-        """A store lease that deletes its keys after ``ttl_s`` seconds."""
+        """Create an etcd lease whose keys are deleted after ``ttl_s`` seconds, and return the lease ID."""
         try:
             return (await self._etcd.lease_grant(ttl_s)).ID
         except etcd_errors.EtcdError as err:

@@ -45,7 +45,7 @@ SESSION = PREFIX + "session"
 HOST = PREFIX + "host/"
 STORED = b"/registry/.page/"
 STORE_S = 2.0
-"""How long the store may take to read or write the sessions, seconds."""
+"""The timeout, in seconds, for reading or writing the UI sessions in the store."""
 NAMES = frozenset(["127.0.0.1", "localhost"])
 """The host names that requests may use."""
 
@@ -111,7 +111,7 @@ class WebUI:
         self._starting = asyncio.Lock()
 
     async def invite(self, user: User, owner: int | None = None) -> tuple[str, str]:
-        """The UI's URL, and the secret with which one browser can sign in as ``user``. Raises InternalError."""
+        """Return the UI's URL and a secret that lets one browser sign in as ``user``. Raises InternalError."""
         async with self._starting:
             if self._runner is None:
                 self._runner = await self._start()
@@ -120,7 +120,9 @@ class WebUI:
         return f"http://{host}:{port}{PREFIX}", self._sessions.invite(user, owner)
 
     async def resume(self) -> None:
-        """Serve on the previous port if sessions of an earlier process are open, so that their browsers reconnect."""
+        """Start serving on the previous port if sessions from before a restart are still open, so browsers can
+        reconnect.
+        """
         assert self._store is not None
         try:
             async with asyncio.timeout(STORE_S):
@@ -202,7 +204,10 @@ class WebUI:
         return await handler(request)
 
     async def _session(self, request: "web.Request") -> "web.StreamResponse":
-        """POST a secret or ticket to sign in, DELETE to sign out. Raises Unauthorized, Forbidden, MethodNotAllowed."""
+        """Handle a sign-in (a POST with a secret or ticket) or a sign-out (a DELETE).
+
+        Raises Unauthorized, Forbidden or MethodNotAllowed.
+        """
         from aiohttp import web
 
         port = self._runner.addresses[0][1] if self._runner is not None else 0
@@ -244,7 +249,7 @@ def _owner(request: "web.Request") -> int | None:
 
 
 def _file(name: str) -> "web.StreamResponse":
-    """A file of the UI. Raises NotFound."""
+    """Serve one of the web UI's files. Raises NotFound."""
     from aiohttp import web
 
     path = FILES / name
@@ -263,6 +268,6 @@ def _file(name: str) -> "web.StreamResponse":
 
 
 async def _add_security_headers(request: "web.Request", response: "web.StreamResponse") -> None:
-    """Add the security headers, which forbid everything that the UI does not need, also to the API's responses."""
+    """Add security headers that forbid everything the UI does not need. API responses get these headers too."""
     response.headers.update(HEADERS)
     response.headers["Content-Security-Policy"] = POLICY.format(host=request.host)

@@ -95,7 +95,7 @@ class Sessions:
         return self._tokens.get(_hash(token), _Token())
 
     def session_of(self, token: str) -> Credential | None:
-        """The session of a token, unless it has ended."""
+        """Return the session that a token belongs to, or None if there is no such active session."""
         session = self._sessions.get(self._find_token(token).ticket_hash)
         return session if session is not None and session.is_valid(self._clock(), SESSION_S) else None
 
@@ -104,7 +104,10 @@ class Sessions:
         return session.user if (session := self.session_of(token)) else None
 
     def leave(self, token: str) -> bool:
-        """End a token's session, with all its tokens. False if the token is unknown."""
+        """End the session that a token belongs to, invalidating all its tokens.
+
+        Return False if the token is unknown.
+        """
         return self._sessions.pop(self._find_token(token).ticket_hash, None) is not None
 
     def dump(self) -> str:
