@@ -227,7 +227,7 @@ def split_servers(server: str | Sequence[str]) -> list[str]:
 
 
 def _blocking_service(servers: Sequence[str], tls: TLS | None) -> Any:
-    """The methods of the cluster API as blocking calls."""
+    """Return a cluster API stub whose methods are blocking calls."""
     methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
     if len(servers) != 1:
         from knarr.control.client.failover import BlockingFailover

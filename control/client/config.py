@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class ConfigError(ValueError):
-    """The config cannot be used; the message names the file and the entry."""
+    """Raised when a kubeconfig cannot be used. The message identifies the file and the entry."""
 
 
 class HttpApiRequired(ConfigError):

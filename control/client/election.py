@@ -34,9 +34,9 @@ RETRY_S = 2.0
 RENEW_AT = 0.5
 """The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
 QUICK = 0.05
-"""The fraction of the renewal period below which a renewal counts as fast.
+"""The fraction of the renewal period below which a lease renewal counts as fast.
 
-After a slow renewal, the next starts earlier.
+After a slow renewal, the next renewal starts earlier.
 """
 
 

@@ -101,7 +101,7 @@ class EventRecorder:
         self._wake.set()
 
     async def run(self) -> None:
-        """Send events until canceled. Then try for a second to send those that are still queued."""
+        """Send events until canceled. After cancellation, spend up to a second sending any queued events."""
         try:
             while True:
                 await self._wake.wait()

@@ -27,12 +27,12 @@ READS = frozenset(
 STREAMS = frozenset({"Exec", "Attach", "PortForward", "WatchTables"})
 """Streams that cannot be resumed on another server."""
 CONNECTION_LOST_CODES = frozenset({"UNAVAILABLE", "CANCELLED", "INTERNAL", "UNKNOWN"})
-"""Status codes that indicate a lost connection, unless a server sent them."""
+"""The gRPC status codes that indicate a lost connection when they do not come from the server."""
 RETRY_TIMEOUT_S = 3.0
 """How long to retry while no server responds, in seconds."""
 PAUSE_S = 0.1
 CONNECT_S = 2.0
-"""How long a server may take to accept a blocking connection before the next is tried, seconds."""
+"""The connect timeout of a blocking client, in seconds, after which the next server is tried."""
 BOOKMARK = pb.WatchEvent.BOOKMARK
 
 
@@ -179,7 +179,7 @@ def _is_lost(failure: CallFailed) -> bool:
 
 
 class Stream:
-    """A call with a stream of responses, over which the caller iterates once."""
+    """A server-streaming call whose responses can be iterated over once."""
 
     def __init__(self, servers: Failover, request: Any, options: dict[str, Any]) -> None:
         self._servers = servers
@@ -317,7 +317,7 @@ class _WatchPosition:
         """The number of already delivered events that the server will send again if the watch is resumed."""
 
     def advance(self, event: pb.WatchEvent) -> None:
-        """Move past ``event``."""
+        """Advance the watch's resume position past ``event``."""
         if event.initial_events_end:
             self.can_resume = True
         if not self.can_resume:

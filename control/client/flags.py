@@ -49,9 +49,10 @@ def _target(args: argparse.Namespace) -> Target:
 
 
 def client_tls(args: argparse.Namespace) -> TLS | None:
-    """The TLS files from the flags or the kubeconfig. None if there are none, or the kubeconfig uses other credentials.
+    """Return the TLS files from the flags or the kubeconfig.
 
-    Exits with an error message when only some flags are given.
+    Return None if no files are configured, or if the kubeconfig uses other credentials. Exit with an error message if
+    only some of the TLS flags are given.
     """
     if args.kubeconfig is not None:
         target = _target(args)

@@ -20,7 +20,7 @@ T = TypeVar("T", bound=ApiObject)
 Handler = Callable[[Any | None, Any | None], None]
 
 PAGE = 500
-"""Objects per page of the first list."""
+"""The page size for the informer's initial list request."""
 
 BACKOFF_S, BACKOFF_S_MAX = 0.1, 5.0
 """The initial and the maximum delay after a failure, in seconds."""

@@ -28,7 +28,7 @@ def extension(grpc: str, state_dir: Path) -> list[dict[str, Any]]:
 
 
 def mark_of(entry: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The fields of knarr's extension in a cluster, user or context; empty if there is none."""
+    """Return the fields of knarr's extension in a kubeconfig entry, or an empty mapping if the extension is missing."""
     for item in entry.get("extensions") or ():
         if isinstance(item, dict) and item.get("name") == EXTENSION and isinstance(item.get("extension"), dict):
             return dict(item["extension"])

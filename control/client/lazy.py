@@ -1,4 +1,4 @@
-"""Informers that start on first use, because few clusters have their objects and each informer costs a watch."""
+"""Informers that start on first use, to avoid watching kinds that few clusters use."""
 
 import asyncio
 from typing import Any

@@ -1,4 +1,4 @@
-"""An informer for handlers of several controllers: a failure in one handler does not affect the others."""
+"""An informer that several controllers share. A failure in one handler does not affect the other handlers."""
 
 import logging
 from typing import TypeVar

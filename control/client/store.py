@@ -50,7 +50,7 @@ class Store(Generic[T]):
         return len(self._indexes[name].get(value, ()))
 
     def put(self, obj: T) -> T | None:
-        """Add or replace an object. Returns the previous one, or None."""
+        """Add or replace an object. Return the replaced object, or None."""
         key = meta.key(obj)
         old = self.remove(key)
         self._objects[key] = obj
@@ -59,7 +59,7 @@ class Store(Generic[T]):
         return old
 
     def remove(self, key: str) -> T | None:
-        """Remove an object. Returns it, or None if there was none."""
+        """Remove and return an object, or return None if the key is unknown."""
         old = self._objects.pop(key, None)
         if old is not None:
             for name in self._functions:

@@ -20,12 +20,14 @@ STEP_CPU_S = 2.0
 """The CPU seconds that a coroutine may use between two awaits. It is well below the 10 s lease renewal deadline."""
 
 TICKS = 4
-"""The number of timer signals after which a step is interrupted. The timer counts only the CPU time of the process, so
-an idle process gets no signals."""
+"""The number of CPU timer signals after which code that blocks the event loop is interrupted.
+
+The timer counts only the process's CPU time, so an idle process gets no signals.
+"""
 
 
 class EventLoopBlocked(Exception):
-    """A step used too much CPU time and was interrupted."""
+    """Raised to interrupt code that has used too much CPU time without yielding to the event loop."""
 
     def __init__(self) -> None:
         super().__init__(f"it blocked the event loop for {STEP_CPU_S:g} s of CPU time, and was interrupted")

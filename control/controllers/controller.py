@@ -98,7 +98,7 @@ class Environment:
             queue.flush_delayed()
 
     async def synced(self) -> None:
-        """Wait until every informer has its first list."""
+        """Wait until every informer has completed its initial list."""
         for informer in list(self._informers.values()):
             await informer.synced()
 

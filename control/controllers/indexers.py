@@ -81,7 +81,7 @@ class SelectorIndex(Generic[T]):
         informer.add_index(self._index, self._index_keys)
 
     def keys(self, *objects: ApiObject | None) -> set[str]:
-        """The keys of the indexed objects that select one of ``objects``."""
+        """Return the keys of the indexed objects whose selectors match at least one of ``objects``."""
         return {
             meta.key(match)
             for obj in objects

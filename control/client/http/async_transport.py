@@ -160,7 +160,7 @@ class AsyncTransport:
 
 
 class _Socket:
-    """An async context manager of a WebSocket."""
+    """An async context manager that opens a WebSocket."""
 
     def __init__(self, transport: AsyncTransport, target: str, options: dict[str, Any]) -> None:
         self._transport = transport

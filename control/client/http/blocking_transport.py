@@ -88,7 +88,7 @@ class BlockingTransport:
 
 
 def _tunnel(proxy: Proxy, host: str, port: int, context: SSLContext | None, timeout_s: float | None) -> Any:
-    """Connect to the server through the proxy and return the socket, or an object like one. Raises OSError."""
+    """Connect to the server through the proxy, and return a socket or socket-like object. Raises OSError."""
     from python_socks import ProxyError
     from python_socks.sync import v2
 

@@ -300,7 +300,7 @@ class HttpCluster:
     async def Definitions(
         self, request: pb.DefinitionsRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.DefinitionsResponse:
-        """List the definitions of custom kinds, and synthesize definitions for the kinds of aggregated API servers."""
+        """List the CRDs, adding synthetic CRDs for the kinds that aggregated API servers provide."""
         call = Call("GET", collection_path(DEFINITIONS), accept=_accept_header(DEFINITIONS), metadata=metadata)
         try:
             stored = (await self._request(call, timeout)).message(DEFINITIONS.list_message).items

@@ -192,7 +192,7 @@ class Credentials:
             return 0
 
     def forget(self) -> bool:
-        """Discard the plugin's credential, because the server rejected it. Returns whether there was one."""
+        """Discard the exec plugin's credential after the server rejected it. Return whether a credential was cached."""
         had = self._issued is not None
         self._issued = None
         return had

@@ -56,7 +56,7 @@ class Reply:
 
     @property
     def wait_s(self) -> int | None:
-        """The seconds after which the server wants the request retried; None if it should not be retried."""
+        """The number of seconds that the server asks the client to wait before retrying, or None for no retry."""
         is_busy = self.status == 429 or self.status >= 500
         return int(self.retry_after) if is_busy and self.retry_after.isdigit() else None
 
@@ -79,7 +79,7 @@ class Reply:
         return kinds.get(self.status, InternalError)(text)
 
     def message(self, cls: type[MessageT]) -> MessageT:
-        """The object in the body. Raises ValueError if it is not a ``cls``."""
+        """Decode the response body as an instance of ``cls``. Raises ValueError if the body has another type."""
         if self.content_type.startswith(PROTOBUF):
             return cls.FromString(self.unknown().raw)
         obj: MessageT = from_json(self.json(), cls, unknown=[])

@@ -18,7 +18,7 @@ TIMEOUT_S = 30.0
 
 
 class RenewalError(Exception):
-    """There is no valid ID token. The message contains no credential."""
+    """Raised when no valid ID token can be obtained. The message never contains credentials."""
 
 
 class OidcProvider:

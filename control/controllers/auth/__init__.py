@@ -1,1 +1,1 @@
-"""The controllers of certificates, bootstrap tokens and default service accounts."""
+"""The controllers for certificates, bootstrap tokens and default service accounts."""

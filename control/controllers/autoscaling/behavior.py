@@ -77,7 +77,7 @@ def apply_behavior(
 def _stabilize(
     behavior: autoscaling.HorizontalPodAutoscalerBehavior, replicas: int, proposed: int, history: History, now: float
 ) -> int:
-    """The number nearest to ``proposed`` that every proposal within the stabilization windows allows."""
+    """Return the replica count closest to ``proposed`` that the recommendations in the stabilization windows allow."""
     up = behavior.scaleUp
     down = behavior.scaleDown
     down_s = down.stabilizationWindowSeconds if down.HasField("stabilizationWindowSeconds") else DOWN_WINDOW_S

@@ -34,7 +34,7 @@ TARGETS = {
     "Object": ("value", "averageValue"),
     "External": ("value", "averageValue"),
 }
-"""The targets that a metric of each type can have."""
+"""The allowed target types for each metric type."""
 
 Values = Mapping[str, Fraction]
 """The values of a custom or external metric by object name. An external metric uses the empty name."""
@@ -101,7 +101,7 @@ def _loads(
     now: float,
     values: Values,
 ) -> tuple[list[Load], list[Load], list[Load]]:
-    """The loads of the pods that have metrics, of pods that are starting, and of pods whose metrics are missing."""
+    """Return the pods' usage and targets in three groups: measured pods, starting pods, and pods without metrics."""
     known: list[Load] = []
     starting: list[Load] = []
     missing: list[Load] = []
@@ -133,7 +133,7 @@ def _source_of(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec |
 
 
 def _amount(target: autoscaling.MetricTarget) -> Load:
-    """The load of a pod whose target is an average value."""
+    """Return the per-pod Load for a metric whose target is an average value."""
     return Load(Fraction(0), parse(target.averageValue.string), Fraction(0))
 
 
@@ -237,7 +237,7 @@ def _ratio(loads: Iterable[Load]) -> Fraction:
 
 
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
-    """The pods' average usage."""
+    """Build a MetricStatus that reports the pods' average usage."""
     used = sum((load.used for load in known), Fraction(0))
     status = autoscaling.MetricStatus(type=metric.type)
     source = _source_of(metric, metric)
@@ -259,7 +259,7 @@ def _format_milli(value: Fraction) -> str:
 
 
 def _name(metric: autoscaling.MetricSpec) -> str:
-    """The metric's name, or that of its resource."""
+    """Return the metric's name, or the resource name for a resource metric."""
     source = _source_of(metric, metric)
     name: str = source.name if metric.type in ("Resource", "ContainerResource") else source.metric.name
     return name

@@ -1,1 +1,1 @@
-"""The garbage collectors of dependents and of pods."""
+"""The garbage collectors for dependent objects and for pods."""

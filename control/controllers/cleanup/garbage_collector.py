@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 FOREGROUND = "foregroundDeletion"
 ORPHAN = "orphan"
 NOT_COLLECTED = ("Event", "Lease")
-"""Kinds with many short-lived objects that own nothing."""
+"""The kinds that the garbage collector skips, because their objects are numerous, short-lived and own nothing."""
 
 T = TypeVar("T")
 

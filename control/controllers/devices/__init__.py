@@ -1,1 +1,1 @@
-"""The controller of ResourceClaims (dynamic resource allocation)."""
+"""The ResourceClaim controller, for dynamic resource allocation."""
