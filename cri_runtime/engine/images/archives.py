@@ -83,8 +83,10 @@ async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[J
     loaded = (await engine.images.Load(pb.Chunk(data=data) async for data in archive)).images
     names = [name for name in loaded if not name.startswith("sha256:")]
     await replicate(engine, names)
+    images = [(await engine.images.Inspect(pb.InspectRequest(image=name))).image for name in loaded]
+    for image in {image.id: image for image in images}.values():
+        publish(engine, "load", image)
     for name in loaded:
-        publish(engine, "load", (await engine.images.Inspect(pb.InspectRequest(image=name))).image)
         yield {"stream": f"Loaded image: {familiar(name)}\n" if name in names else f"Loaded image ID: {name}\n"}
 
 
