@@ -48,5 +48,5 @@ class ImageDocuments:
 
 
 def _as_oci(layer: Descriptor) -> Descriptor:
-    """Convert a layer's Docker media type to its OCI equivalent, because other tools reject manifests that mix the two."""
+    """Convert a layer's Docker media type to OCI, because other tools reject manifests that mix the two."""
     return replace(layer, media_type=f"{OCI_LAYER}+gzip") if layer.media_type == f"{DOCKER_LAYER}.gzip" else layer
