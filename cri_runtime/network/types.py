@@ -42,7 +42,7 @@ class PodIdentity:
 
 @dataclass(frozen=True)
 class Attachment:
-    """A pod's attachment: its addresses (the first is the pod's IP), and its device's name and MAC."""
+    """A pod's IP addresses (primary address first), and the name and MAC address of its network interface."""
 
     ips: list[str]
     interface: str

@@ -41,7 +41,10 @@ class Adjuster:
         self._owners: dict[tuple[str, str], str] = {}
 
     def apply(self, plugin: str, adjustment: nri.ContainerAdjustment) -> None:
-        """Apply a plugin's adjustment to the config. Raises PluginRefused; the config is then partly changed."""
+        """Apply a plugin's adjustment to the container config.
+
+        Raises PluginRefused, in which case the config may be partly changed.
+        """
         if unknown := sorted(
             {*_unsupported_fields(adjustment, SUPPORTED), *_unsupported_fields(adjustment.linux, SUPPORTED_LINUX)}
         ):

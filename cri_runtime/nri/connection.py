@@ -52,8 +52,10 @@ class Connection:
         return response.payload
 
     async def run(self) -> None:
-        """Serve until the plugin closes the connection. Raises FrameError, DecodeError, OSError; every waiting call
-        fails with PluginDisconnected."""
+        """Serve the connection until the plugin closes it, and then fail all pending calls with PluginDisconnected.
+
+        Raises FrameError, DecodeError or OSError.
+        """
         decoder = Decoder()
         limit = asyncio.Semaphore(CALLS_MAX)
         try:

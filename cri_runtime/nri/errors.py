@@ -2,7 +2,7 @@
 
 
 class CallFailed(Exception):
-    """A plugin returned an error; ``code`` is a gRPC status code."""
+    """An NRI plugin returned an error. ``code`` is a gRPC status code."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)

@@ -75,7 +75,7 @@ def new_container(container_id: str, sandbox_id: str, config: cri.ContainerConfi
 
 
 def resources_of(limits: cri.LinuxContainerResources) -> nri.LinuxResources:
-    """Convert CRI limits, in which 0 means unset."""
+    """Convert CRI resource limits, in which 0 means unset, to an NRI message."""
 
     def optional_int(value: int) -> nri.OptionalInt | None:
         return nri.OptionalInt(value=value) if value else None

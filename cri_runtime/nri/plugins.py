@@ -28,7 +28,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 NRI_VERSION = "0.11.0"
-"""The version of the interface that is implemented here."""
+"""The NRI version that the runtime implements."""
 REGISTRATION_S = 5.0
 REQUEST_S = 10.0
 PLUGINS_MAX = 64
@@ -142,7 +142,7 @@ class Plugins(Hooks):
         return nri.UpdateContainersResponse(failed=await self._apply("", request.update)).SerializeToString()
 
     async def _apply(self, plugin: str, updates: Iterable[nri.ContainerUpdate]) -> list[nri.ContainerUpdate]:
-        """Update the limits of containers; logs and returns the updates that failed."""
+        """Apply a plugin's updates to container limits. Log and return the updates that failed."""
         failed = []
         for update in updates:
             change = cri.LinuxContainerResources()

@@ -16,7 +16,7 @@ from knarr.cri_runtime.shim.spec import Hook, Spec
 from knarr.protos.cri import runtime_pb2 as cri
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
-"""Where vendors put their specs. A later directory has priority."""
+"""The directories that contain CDI device specs. Later directories take precedence."""
 SUPPORTED_EDITS = {"env", "deviceNodes", "mounts", "additionalGids", "hooks"}
 HOOK_TIMEOUT_S = 30
 """How long a hook may take if its spec sets no timeout."""

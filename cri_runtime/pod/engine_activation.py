@@ -85,7 +85,7 @@ class _Program:
         self._is_idle.set()
 
     def listen(self, tasks: asyncio.TaskGroup) -> None:
-        """From now on, activate the program when it is not running and a connection is pending on its sockets."""
+        """Watch the engine's sockets, and start the engine if a client connects while it is not running."""
 
         async def watch(listener: socket.socket) -> None:
             while await self._is_idle.wait():
@@ -121,7 +121,7 @@ class _Program:
             self._is_idle.set()
 
     def _refuse_waiting(self) -> None:
-        """Close the connections that wait for a program that has failed, so that their clients do not hang."""
+        """Close pending connections after the engine has failed, so that clients do not hang."""
         for listener in self._sockets:
             listener.setblocking(False)
             with suppress(OSError):

@@ -51,11 +51,11 @@ class UnknownUser(InvalidConfig):
 
 
 class NameTaken(PodError):
-    """Another sandbox or container has this name and attempt; remove it or increase the attempt."""
+    """Another sandbox or container already has the same name and attempt number."""
 
 
 class WrongState(PodError):
-    """The object is not in the state that the call needs."""
+    """The sandbox or container is in the wrong state for the requested operation."""
 
 
 class ExecTimeout(PodError):
@@ -76,7 +76,7 @@ class PluginRefused(PodError):
 
 
 class ResourcesRefused(PodError):
-    """The kernel refused resource limits; nothing was changed."""
+    """The kernel rejected the resource limits, and nothing was changed."""
 
 
 class ShimFailed(PodError):

@@ -63,7 +63,7 @@ class Command:
     size: tuple[int, ...]
     """The terminal's (width, height), or an empty tuple if unknown."""
     stays: bool
-    """The command keeps running when the daemon exits."""
+    """Whether the command keeps running when the runtime daemon exits."""
 
 
 class Collector:

@@ -207,9 +207,9 @@ class ExecOptions:
     Variables are passed this way because gRPC metadata is limited in size.
     """
     privileged: bool = False
-    """The command has all capabilities, and no AppArmor profile."""
+    """Whether the command runs with all capabilities and without an AppArmor profile."""
     stays: bool = False
-    """The command keeps running when the daemon exits."""
+    """Whether the command keeps running when the runtime daemon exits."""
     size: tuple[int, ...] = ()
     """The terminal's initial (width, height)."""
     ends_with_client: bool = False

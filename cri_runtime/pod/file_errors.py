@@ -29,7 +29,7 @@ MISSING = re.compile(r"no such file|ENOENT|cannot find|not found|unable to acces
 PATH = re.compile(r"""(?:(?<=['"])|(?<=\s)(?=[\w.-]*[./]\w))[\w./-]{1,200}(?![\w./-])""", re.ASCII)
 """Matches a likely file path in a log line: a quoted word, or a word with a slash or an extension."""
 APP_DIRECTORIES = ("/", "/app", "/code", "/src", "/srv", "/usr/src/app", "/opt/app", "/workspace", "/home/node/app")
-"""Where images usually have the application's files."""
+"""The directories in which images commonly keep the application's files."""
 UNKNOWN_CONTENT = ("/proc/", "/sys/", "/dev/")
 READ, WRITE, SEARCH = 4, 2, 1
 

@@ -17,10 +17,13 @@ class Hooks:
         """
 
     async def stop_pod(self, record: SandboxRecord) -> None:
-        """A pod's containers have exited. Its namespaces still exist, but its addresses may already be released."""
+        """Called after a pod's containers have exited.
+
+        The pod's namespaces still exist, but its IP addresses may already be released.
+        """
 
     async def remove_pod(self, record: SandboxRecord) -> None:
-        """A pod was removed."""
+        """Called after a pod is removed."""
 
     @asynccontextmanager
     async def creating(self, pod: SandboxRecord, container_id: str, config: cri.ContainerConfig) -> AsyncIterator[None]:
@@ -31,13 +34,13 @@ class Hooks:
         yield
 
     def created(self, record: ContainerRecord) -> None:
-        """A container was created."""
+        """Called after a container is created."""
 
     async def start_container(self, record: ContainerRecord) -> None:
         """Called before a container starts. The hook may reject the start."""
 
     def started(self, record: ContainerRecord) -> None:
-        """A container was started."""
+        """Called after a container has started."""
 
     async def update_container(self, record: ContainerRecord, change: cri.LinuxContainerResources) -> None:
         """Called before a container's resource limits change. The hook may modify or reject ``change``."""
@@ -46,7 +49,7 @@ class Hooks:
         """Called after a container's resource limits have changed."""
 
     def stopped(self, record: ContainerRecord) -> None:
-        """A container has exited."""
+        """Called after a container has exited."""
 
     def removed(self, record: ContainerRecord) -> None:
-        """A container was removed."""
+        """Called after a container is removed."""

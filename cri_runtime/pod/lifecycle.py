@@ -74,7 +74,7 @@ def _exit_status(report: Mapping[str, Any]) -> Status:
 
 
 def start_error_text(error: Mapping[str, Any]) -> str:
-    """The message for users about a failed start."""
+    """Format the user-facing error message for a container that failed to start."""
     path = f": {error['path']}" if error["path"] else ""
     return f"cannot {error['step']}: {error['text']}{path}"
 

@@ -122,7 +122,7 @@ async def _discard_leftover_sandboxes(runtime: RuntimeState, sandboxes: Sandboxe
 
 
 async def _reconnect(runtime: RuntimeState, sandboxes: Sandboxes, containers: Containers, sandbox: Sandbox) -> None:
-    """Reconnect to the sandbox's supervisor; if it is dead, stop the sandbox."""
+    """Reconnect to the sandbox's supervisor process, or stop the sandbox if the supervisor is dead."""
     record = sandbox.record
     supervisor = await Supervisor.find(runtime.sandbox_state(record.id), *sandboxes.callbacks(sandbox))
     reports = {

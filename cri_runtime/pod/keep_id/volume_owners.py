@@ -102,7 +102,7 @@ def write(volume: Path, record: Record, changes: Sequence[Change] = (), is_durab
 
 
 def is_new(volume: Path) -> bool:
-    """Whether a volume is as it was created: empty, and owned by the node's root."""
+    """Return whether a volume is still empty and owned by the node's root user."""
     with os.scandir(volume) as entries:
         return not any(entries) and volume.stat().st_uid == 0
 
