@@ -20,7 +20,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 POOL_SIZE_MAX = 16
-"""The size limit of the pool. Each sandbox in it holds about 2 MiB and an address."""
+"""The maximum number of pre-created sandboxes. Each uses about 2 MiB of memory and one IP address."""
 SURPLUS_S = 60.0
 """How many seconds after a burst of pod starts the pool shrinks back to one sandbox."""
 

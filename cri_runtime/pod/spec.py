@@ -288,7 +288,7 @@ def _row(source: str, target: str, readonly: bool) -> Mount:
 
 
 def _image_mount(mount: cri.Mount, index: int, paths: HostPaths) -> Mount:
-    """A mount whose source is an image: its layers, and the sub-path in them. Raises InvalidConfig."""
+    """Describe an image volume's mount, including the image's layers and the subpath. Raises InvalidConfig."""
     layers = paths.volumes[mount.image.image_ref]
     if mount.image_sub_path and not exists_in_layers(layers, mount.image_sub_path):
         text = f'"{mount.image.image}" has no "{mount.image_sub_path}"'

@@ -70,7 +70,7 @@ class Images(Protocol):
 
 @dataclass(eq=False)
 class Container:
-    """A container in memory. ``lock`` serializes changes; ``exited`` is set once the container is EXITED."""
+    """The in-memory state of a container. ``lock`` serializes changes, and ``exited`` is set when it exits."""
 
     record: ContainerRecord
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)

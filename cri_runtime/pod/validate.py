@@ -57,7 +57,7 @@ def _validate_line(text: str, field: str) -> None:
 
 
 def _validate_known(value: int, enum: EnumTypeWrapper, field: str) -> None:
-    """Refuse unknown enum values: protobuf accepts any number."""
+    """Reject unknown enum values, because protobuf itself accepts any number."""
     if value not in enum.DESCRIPTOR.values_by_number:
         raise InvalidConfig(field, f"must be a {enum.DESCRIPTOR.name} of CRI, not {value}")
 

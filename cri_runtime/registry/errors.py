@@ -22,7 +22,7 @@ class RegistryRefusal(Exception):
 
 
 def blob_unknown(digest: str) -> RegistryRefusal:
-    """The repository has no such blob."""
+    """Return the error for a blob that is not in the repository."""
     return RegistryRefusal(404, "BLOB_UNKNOWN", "the repository has no such blob", {"digest": digest})
 
 
@@ -32,7 +32,7 @@ def upload_unknown() -> RegistryRefusal:
 
 
 def upload_invalid(message: str, status: int = 400) -> RegistryRefusal:
-    """An upload request is invalid."""
+    """Return the error for an invalid upload request."""
     return RegistryRefusal(status, "BLOB_UPLOAD_INVALID", message)
 
 
@@ -42,32 +42,32 @@ def digest_invalid(message: str) -> RegistryRefusal:
 
 
 def manifest_invalid(message: str) -> RegistryRefusal:
-    """A manifest violates the image specification."""
+    """Return the error for a manifest that violates the OCI image specification."""
     return RegistryRefusal(400, "MANIFEST_INVALID", message)
 
 
 def manifest_blob_unknown(digest: str) -> RegistryRefusal:
-    """A manifest refers to a blob or manifest that the repository lacks. The client must push that first."""
+    """Return the error for a manifest that refers to a blob or manifest that has not been pushed yet."""
     return RegistryRefusal(404, "MANIFEST_BLOB_UNKNOWN", "the manifest refers to unknown content", {"digest": digest})
 
 
 def manifest_unknown(reference: str) -> RegistryRefusal:
-    """The repository has no such tag or manifest."""
+    """Return the error for a tag or manifest that is not in the repository."""
     return RegistryRefusal(404, "MANIFEST_UNKNOWN", "the repository has no such manifest", {"reference": reference})
 
 
 def name_unknown(name: str) -> RegistryRefusal:
-    """There is no such repository."""
+    """Return the error for a repository that does not exist."""
     return RegistryRefusal(404, "NAME_UNKNOWN", "there is no such repository", {"name": name})
 
 
 def name_invalid(name: str) -> RegistryRefusal:
-    """The text is not a valid repository name."""
+    """Return the error for an invalid repository name."""
     return RegistryRefusal(400, "NAME_INVALID", "a repository name must be lowercase words joined by /", {"name": name})
 
 
 def size_invalid(message: str) -> RegistryRefusal:
-    """The content is too large."""
+    """Return the error for content that is too large."""
     return RegistryRefusal(413, "SIZE_INVALID", message)
 
 

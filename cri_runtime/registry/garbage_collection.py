@@ -54,7 +54,7 @@ class Collector:
         self._manifests: dict[Digest, ManifestInfo] = {}
 
     async def run(self) -> None:
-        """Collect at every interval until canceled. Return at once if the interval is 0."""
+        """Collect garbage periodically until canceled. Return immediately if the interval is 0."""
         while self._policy.interval_s:
             await asyncio.sleep(self._policy.interval_s)
             await self.collect()

@@ -31,11 +31,11 @@ BACKLOG = 128
 
 
 class ListenError(OSError):
-    """The registry cannot listen on the address. The message names it and suggests a remedy."""
+    """The registry cannot listen on its address. The message includes the address and suggests a remedy."""
 
 
 class CertificateError(OSError):
-    """Certificate and key cannot be used. The message names them."""
+    """The TLS certificate or key cannot be used. The message identifies both files."""
 
 
 @dataclass(frozen=True)

@@ -26,7 +26,7 @@ _crypt.crypt_r.argtypes = (ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p)
 
 
 class UsersFileError(OSError):
-    """The users file cannot be used. The message names file and line."""
+    """The registry's htpasswd file cannot be used. The message identifies the file and line."""
 
 
 def crypt(password: str, setting: str) -> str:

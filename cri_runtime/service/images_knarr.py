@@ -173,7 +173,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Pull(self, request: pb.PullRequest, context: grpc.aio.ServicerContext) -> None:
-        """Pull an image. Streams the progress per layer; the last message has the id."""
+        """Pull an image, streaming the progress of each layer. The last message contains the image ID."""
         platform = Platform.parse(request.platform) if request.platform else None
 
         async def operation(offer: Offer) -> str:
@@ -196,7 +196,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Push(self, request: pb.PushRequest, context: grpc.aio.ServicerContext) -> None:
-        """Push an image. Streams the progress per layer; the last message has the manifest's digest."""
+        """Push an image, streaming the progress of each layer. The last message contains the manifest digest."""
 
         async def operation(offer: Offer) -> str:
             return await self._pusher.push(
@@ -224,7 +224,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Build(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:
-        """Build an image. Streams a line per step; the last message has the id."""
+        """Build an image, streaming one line per step. The last message contains the image ID."""
         first = await anext(aiter(requests), pb.BuildRequest())
         if first.WhichOneof("message") != "start":
             raise ImageInputError("the first message of Build must be start")
@@ -273,7 +273,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def FromHost(self, request: pb.FromHostRequest, context: grpc.aio.ServicerContext) -> None:
-        """Create an image from programs of this host. The last message has the id."""
+        """Create an image from programs installed on this host. The last message contains the image ID."""
 
         async def operation(offer: Offer) -> str:
             def report(text: str) -> None:

@@ -167,7 +167,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def ListPodSandbox(
         self, request: cri.ListPodSandboxRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListPodSandboxResponse:
-        """List sandboxes, stopped ones too."""
+        """List pod sandboxes, including stopped sandboxes."""
         return cri.ListPodSandboxResponse(items=self._sandbox_items(request.filter))
 
     @translate_errors
@@ -213,7 +213,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def StopContainer(
         self, request: cri.StopContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.StopContainerResponse:
-        """Stop a container, by force after the timeout."""
+        """Stop a container, and kill it if it is still running after the timeout."""
         await self._containers.stop(request.container_id, request.timeout)
         return cri.StopContainerResponse()
 
@@ -229,7 +229,7 @@ class RuntimeService(RuntimeServiceServicer):
     async def ListContainers(
         self, request: cri.ListContainersRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListContainersResponse:
-        """List containers, exited ones too."""
+        """List containers, including exited containers."""
         return cri.ListContainersResponse(containers=self._container_items(request.filter))
 
     @translate_errors

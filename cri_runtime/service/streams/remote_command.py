@@ -16,8 +16,10 @@ from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
 from knarr.streams.resize import SizeReader
 
 LINGER_S = 0.5
-"""How long to wait for further output after a command's exit, seconds: a background child may keep the pipe open
-forever."""
+"""How many seconds to wait for more output after a command exits.
+
+The wait is limited because a background child process may keep the pipe open forever.
+"""
 
 
 class Channels(Protocol):
@@ -44,7 +46,10 @@ class Output:
     at_eof: bool = False
 
     async def copy(self, channels: Channels) -> None:
-        """Copy until EOF. Once the client has disconnected, discard the output: the process may still read input."""
+        """Copy the process's output to the client until EOF.
+
+        If the client disconnects, further output is discarded, because the process may still be reading its input.
+        """
         while data := await self._read():
             try:
                 await channels.send(self.channel, data)
@@ -64,10 +69,10 @@ class Output:
 
 
 async def serve_session(session: Session, channels: Channels) -> None:
-    """Relay ``session`` until its process exits, then send the exit code, or until the client has disconnected
-    and the process has received all of its input.
+    """Relay a process's streams to and from a client, and send the exit code when the process exits.
 
-    Closes the session. Raises ConnectionError if the connection to the client is lost.
+    If the client disconnects, relaying ends once the process has received all of the client's input. The session is
+    closed afterwards. Raises ConnectionError if the connection to the client is lost.
     """
     try:
         code = await _relay(session, channels)

@@ -53,8 +53,10 @@ class Command:
     stderr: bool
 
     def channels(self, version: int) -> set[int]:
-        """The channels that a SPDY client opens: error, the requested streams, and (since v3) resize with a
-        terminal."""
+        """Return the channels that a SPDY client opens.
+
+        These are the error channel and the requested streams. Since protocol v3, a terminal also has a resize channel.
+        """
         streams = {STDIN: self.stdin, STDOUT: self.stdout, STDERR: self.stderr and not self.tty}
         resize = {RESIZE} if self.tty and version >= 3 else set()
         return {ERROR, *(channel for channel, requested in streams.items() if requested), *resize}
