@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 
 class NoImages:
-    """An image store without images: a teardown starts no containers. See ``cri_runtime.pod.state.Images``."""
+    """An empty image store, which is sufficient because a teardown starts no containers."""
 
     def get(self, reference: str, removed: bool = False) -> NoReturn:
         """Raises ImageNotFound."""

@@ -41,7 +41,7 @@ class Exec:
         return self._status_pipe.child_pid if self._status_pipe.child_pid > 0 else self._first
 
     def kill(self, number: int) -> None:
-        """Signal the process; SIGKILL also reaches the process group that it leads."""
+        """Send a signal to the process. SIGKILL is also sent to the process group that it leads."""
         self._status_pipe.read_reports()
         if self.pid == self._first:  # the process that replaces it is in its group until it has reported itself
             kill(self._first, os.killpg, number)

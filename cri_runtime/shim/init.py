@@ -215,7 +215,7 @@ def _wait() -> None:
 
 
 def _set_oom_score(adjustment: "int | None") -> list[str]:
-    """Set how readily the OOM killer picks this process. Returns a warning if the node forbids it."""
+    """Set this process's OOM score adjustment. Return a warning if the node does not allow the value."""
     try:
         if adjustment is not None:
             this.write("/proc/self/oom_score_adj", str(adjustment))
@@ -318,17 +318,17 @@ def _execute(process: "Process", step: Steps) -> None:
 
 
 def environment_of(process: "Process") -> dict[str, str]:
-    """The environment of a program; the last value of each name wins."""
+    """Return a process's environment as a dict. If a name is repeated, the last value wins."""
     return {name: value for name, _, value in (pair.partition("=") for pair in process["env"]) if name}
 
 
 def candidate_paths(process: "Process") -> list[str]:
-    """Where the program may be: in each directory of PATH, unless its name has a slash."""
+    """Return the paths at which to look for the program. PATH is searched unless the name contains a slash."""
     name = process["args"][0]
     path = environment_of(process).get("PATH") or PATH
     return [name] if "/" in name else [f"{directory or '.'}/{name}" for directory in path.split(":")]
 
 
 def not_found_failure(program: str) -> Failure:
-    """The failure for a program that is in none of its candidate paths."""
+    """Return the error for a program that cannot be found."""
     return Failure(EXEC, errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))

@@ -96,7 +96,7 @@ class Channel:
         self._flush()
 
     def close(self) -> None:
-        """Close the connection. Idempotent; ``on_end`` is not called."""
+        """Close the connection without calling ``on_end``. Idempotent."""
         if self._sock.fileno() < 0:
             return
         self._loop.forget(self._sock.fileno())

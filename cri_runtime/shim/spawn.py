@@ -89,8 +89,10 @@ class InitProcess:
         self.warnings = self._receive()["warnings"]
 
     def wait_for_pid_namespace(self) -> None:
-        """Wait until the process has entered an existing process namespace. From then on a child continues in its
-        place (see ``init.py``), so track that child. Raises Failure, OSError."""
+        """Wait until the process has joined an existing PID namespace. Raises Failure or OSError.
+
+        The process forks in order to join (see ``init.py``), so this object tracks the new process afterwards.
+        """
         self._receive()
         child_pid = self._reader.sender
         # Fails unless it is a child: another process may have sent BORN.

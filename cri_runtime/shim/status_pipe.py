@@ -34,8 +34,10 @@ class StatusPipe:
         loop.watch(sock.fileno(), self.read_reports)
 
     def read_reports(self) -> None:
-        """Read all reports that have arrived. ``on_end()`` is called once, at EOF: the program is running, unless there
-        is an error."""
+        """Read all pending status reports, and call ``on_end()`` once at EOF.
+
+        EOF means that the program is running, unless an error was reported.
+        """
         while self._socket.fileno() >= 0:
             try:
                 for message, _ in self._reader.receive():

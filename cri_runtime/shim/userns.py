@@ -34,7 +34,10 @@ def create_swapped_namespace(uid: int, gid: int) -> int:
 
 
 def chown_streams(spec: "Spec", fds: tuple[int, ...]) -> None:
-    """Make a process's user the owner of its streams: programs open them by name, as /dev/stdout. Raises OSError."""
+    """Make the container's user the owner of its standard streams. Raises OSError.
+
+    This lets programs reopen the streams through paths such as /dev/stdout.
+    """
     uid, gid = IdSwap(*spec.get("swapped_ids", ()))(spec["process"]["uid"], spec["process"]["gid"])
     if spec["userns"]:
         uid, gid = uid + spec["userns"]["uid"], gid + spec["userns"]["gid"]

@@ -179,9 +179,11 @@ class ProcMount(Tree):
 
 
 class Console(Tree):
-    """The first process's terminal, also mounted on ``/dev/console``. ``/dev`` may be a volume, where others rename
-    files and where ``console`` may be a real device. So the target is never opened for use, and a link is not
-    followed."""
+    """The mount of the main process's terminal on ``/dev/console``.
+
+    The target is never opened for I/O, and symlinks are not followed. This is because ``/dev`` may be a volume, in
+    which other processes can rename files and ``console`` may be a real device.
+    """
 
     def __init__(self, terminal: int) -> None:
         self.terminal = terminal
@@ -230,8 +232,11 @@ class Bind(Tree):
         return f"bind {self.source} on {self.target}, {mode}, {self.propagation}"
 
     def prepare(self, user_namespace: int) -> None:
-        """Open the source in the host's peer group, and map the node's ids to the container's if it asks for that.
-        Raises OSError: ELOOP when the source has become a link, EINVAL when its file system cannot map ids."""
+        """Open the mount source in the host's peer group, and apply an ID mapping if the mount requests it.
+
+        Raises OSError. The errno is ELOOP if the source has become a symlink, and EINVAL if its file system does not
+        support ID-mapped mounts.
+        """
         with Held(open_plain(self.source)) as source:
             try:
                 self.tree = open_tree(source, self.recursive)
@@ -306,8 +311,10 @@ class ImageVolume(Tree):
 
 
 class Volume(Tree):
-    """A path that the image declares as a volume. It stays part of the container's own file system, but is writable
-    even when the rest of that is read-only."""
+    """A path that the image declares as a volume.
+
+    The path stays in the container's root file system, but is writable even if the root is read-only.
+    """
 
     def __init__(self, target: str, owner: "UserNamespace | None") -> None:
         self.target = target

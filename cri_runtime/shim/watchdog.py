@@ -70,9 +70,10 @@ class Watchdog:
 
 
 def _fork_into_root_cgroup(cgroup: str) -> tuple[int, int]:
-    """Like ``clone3``, but into the root cgroup, since systemd may kill all processes in that of the supervisor.
+    """Fork into the root cgroup, because systemd may kill all processes in the supervisor's cgroup.
 
-    That is impossible in a container and without root, but there the containers are below the cgroup that is killed.
+    The root cgroup is unavailable if knarr runs rootless or inside a container. In those cases, the containers are
+    under the cgroup that systemd kills anyway.
     """
     while cgroup and os.path.exists(f"{cgroup}/cgroup.type"):  # only the root lacks this file
         cgroup = os.path.dirname(cgroup)

@@ -69,7 +69,7 @@ def parse_exec(words: Sequence[str]) -> Exec:
 
 
 def run(docker: str, words: Sequence[str]) -> int:
-    """Run a command line of docker. Raises CtlError, OSError."""
+    """Run a docker command line, and return its exit code. Raises CtlError, OSError."""
     command, *arguments = (words[1:] if words[0] == "container" else words) or [""]
     if command == "exec":
         request = parse_exec(arguments)
