@@ -70,8 +70,10 @@ options = cli.options(
 
 
 def names_of(layout: Layout) -> list[str]:
-    """Candidate names for the cluster in kubectl's config, the best first: ``knarr`` for the default cluster, otherwise
-    names built from the last components of its directory."""
+    """Return candidate names for the cluster's kubeconfig entries, in order of preference.
+
+    The default cluster is named ``knarr``. Other clusters are named after the last components of their state directory.
+    """
     parts = layout.state_dir.absolute().parts[1:]
     return ["knarr"] if layout.is_default else ["-".join(("knarr", *parts[-length:])) for length in (1, 2)]
 
@@ -205,7 +207,7 @@ def add_cluster(
 
 
 def standalone_config(cluster: LocalCluster, name: str, server: str) -> Config:
-    """A config whose only context is that of the cluster's admin, at the URL ``server``. Raises OSError."""
+    """Return a kubeconfig that contains only the admin's context, with the URL ``server``. Raises OSError."""
     new_entries = _build_entries(cluster, cluster.layout.admin_tls())
     new_entries["clusters"]["server"] = server
     config: Config = {}

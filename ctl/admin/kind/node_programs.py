@@ -45,7 +45,7 @@ done
 
 
 def run_ctl(cluster: LocalCluster, node: Node, *words: str) -> int:
-    """Run a command of ctl on the node's runtime."""
+    """Run a ctl command against the node's container runtime."""
     argv = [sys.executable, "-P", "-m", "knarr.ctl", "-r", node.files(cluster.layout).runtime_endpoint, *words]
     return subprocess.call(argv, env=environment_for(cluster.layout.state_dir))
 

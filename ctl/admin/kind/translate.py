@@ -36,7 +36,7 @@ KIND_SUBNETS = ("10.244.0.0/16", "10.96.0.0/16")
 PATH_FLAGS = ("file", "config", "path", "dir", "ca", "certificate", "key", "authority", "kubeconfig")
 """Suffixes that identify control plane flags whose values are file paths."""
 DATA_PATHS = ("/var/lib/containerd", "/var/lib/etcd", "/var/local-path-provisioner")
-"""Where kind's nodes keep their data. Configurations mount these paths to choose a faster or larger disk."""
+"""The data directories of a kind node. Users mount over these paths to use a faster or larger disk."""
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 CA_PATHS = ("/usr/local/share/ca-certificates", "/etc/ssl/certs")
 
@@ -217,7 +217,7 @@ class _Translation:
             self._plan.flags.append(f"--node-spec={normalize(f'{number}:{text}')}")
 
     def _read_patches(self, node: Node, key: str, is_first: bool) -> kubeadm.NodeRequests:
-        """Read the patches of the cluster, and then those of the node."""
+        """Read the cluster-wide kubeadm patches, followed by the node's own patches."""
         config = self._config
         shared = kubeadm.read_patches("", config.kubeadmConfigPatches, config.kubeadmConfigPatchesJSON6902, self._warn)
         own = kubeadm.read_patches(f"{key}.", node.kubeadmConfigPatches, node.kubeadmConfigPatchesJSON6902, self._warn)

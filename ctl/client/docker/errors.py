@@ -7,8 +7,10 @@ from knarr.ctl.lib.errors import CtlError
 
 
 class DaemonError(CtlError):
-    """An error response with the HTTP ``status``. ``str()`` is what docker prints after "Error response from
-    daemon: "."""
+    """An error response from the Docker API, with the HTTP code in ``status``.
+
+    The message is the text that docker prints after "Error response from daemon:".
+    """
 
     def __init__(self, text: str, code: int | None = None, status: int = 0) -> None:
         super().__init__(text)

@@ -19,8 +19,10 @@ CDI_NAME = re.compile(r"[a-zA-Z][\w.-]*/[a-zA-Z][\w.-]*=[\w.:-]+")
 
 
 def parse_ports(texts: Iterable[str]) -> dict[str, list[dict[str, str]]]:
-    """Parse ``[[IP:]HOST:]CONTAINER[/PROTOCOL]`` specs into PortBindings. HOST and CONTAINER may be ranges of equal
-    length, and a range of host ports for one port means any of them."""
+    """Parse ``[[IP:]HOST:]CONTAINER[/PROTOCOL]`` specs into PortBindings.
+
+    HOST and CONTAINER may be ranges of equal length. If only HOST is a range, any port in that range may be used.
+    """
     bindings: dict[str, list[dict[str, str]]] = {}
     for text in texts:
         address, protocol = _protocol(text)

@@ -38,7 +38,7 @@ def require_terminal(stdin: bool, tty: bool) -> None:
 
 
 def detach_keys(flag: str = "") -> str:
-    """The keys of ``--detach-keys``, or else those of docker's configuration, or the default. Raises CtlError."""
+    """Return the detach keys from ``--detach-keys``, Docker's config file, or the default. Raises CtlError."""
     keys = flag or preference("detachKeys") or DETACH_KEYS
     parse_detach_keys(keys)
     return keys
@@ -225,8 +225,11 @@ def _send_input(connection: socket.socket, keys: bytes, detached: threading.Even
 
 
 class _Forwarder:
-    """Forwards signals to a container. They are queued until ``release``: the engine would reject a signal for a
-    container that is still starting, and the container would keep running."""
+    """Forwards signals to a container, queuing them until ``release`` is called.
+
+    Without the queue, the engine would reject a signal while the container is starting, and the container would keep
+    running.
+    """
 
     def __init__(self, client: Client, path: str) -> None:
         self._client = client

@@ -15,8 +15,10 @@ PROBES = ("livenessProbe", "readinessProbe", "startupProbe")
 
 
 def ephemeral_container_patch(pod: core.Pod, container: core.Container, target: str, profile: str) -> dict[str, object]:
-    """The patch that adds ``container`` to a running pod. With ``target``, it shares the processes of that
-    container."""
+    """Return the patch that adds an ephemeral container to a running pod.
+
+    If ``target`` is set, the new container shares the target container's PID namespace.
+    """
     _apply_profile(container, profile)
     desired = core.Pod()
     desired.CopyFrom(pod)
