@@ -164,7 +164,7 @@ def override_runtime_variable(context: Context) -> None:
 
 
 def _conflicts(context: Context, given: Mapping[str, object], values: Mapping[str, object]) -> Iterator[str]:
-    """Describe each flag that the command reads, but that something else overrides."""
+    """Yield a message for each global flag that the command supports but that another setting overrides."""
     group = context.command_path[0]
     selects_runtime = group not in ("up", "join")  # for these, the flag is a setting of the cluster
     addresses = ("--server", "--endpoints", *(["--runtime-endpoint"] if selects_runtime else []))

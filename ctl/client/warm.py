@@ -112,7 +112,7 @@ def run(directory: str, words: Sequence[str]) -> int | None:
 
 
 def _hand_over(connection: _socket.socket, directory: str, words: Sequence[str]) -> bool:
-    """Send the request, and return whether it is accepted."""
+    """Send the command to the preloaded background process, and return whether it was accepted."""
     import _socket
 
     request: Request = (installation(), [*words], dict(os.environb))

@@ -163,7 +163,7 @@ class _Attached:
 
 
 def _up_and_watch(session: Session, logs: Logs, creation: Creation) -> int:
-    """Run the edit loop, which always builds the images, and stop the containers after Ctrl-C."""
+    """Build the images and watch for file changes until Ctrl-C, and then stop the containers."""
     from knarr.ctl.compose.watch import watch_target
     from knarr.ctl.projects.watch.loop import Loop
 

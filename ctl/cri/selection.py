@@ -1,5 +1,7 @@
-"""Finds the pods and containers that match a command's filters. The runtime filters by id, state and label; this module
-does the rest."""
+"""Finds the pods and containers that match a command's filters.
+
+The runtime filters by ID, state and label, and this module applies the remaining filters.
+"""
 
 import re
 from collections.abc import Iterable
@@ -80,7 +82,7 @@ async def find_containers(
 
 
 async def id_of_image(cri: Cri, reference: str) -> str:
-    """The id of the image with this reference; empty if there is none."""
+    """Return the ID of the referenced image, or an empty string if the image does not exist."""
     from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference))

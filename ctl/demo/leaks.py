@@ -105,7 +105,7 @@ def take_snapshot(state_dir: Path) -> HostSnapshot:
 def find_leaks(
     before: HostSnapshot, after: HostSnapshot, marks: Markers, strict: bool
 ) -> tuple[list[Resource], list[Resource]]:
-    """The new resources in two lists: those leaked by the cluster, and those of other programs."""
+    """Split the new host resources into two lists, the cluster's leaks and other programs' resources."""
     new = sorted(after.resources - before.resources)
     leaked = [resource for resource in new if strict or marks.matches(resource)]
     return leaked, [resource for resource in new if resource not in leaked]

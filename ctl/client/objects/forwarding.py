@@ -56,7 +56,7 @@ async def splice(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> None:
-    """Copy in both directions until the pod closes the connection."""
+    """Relay data in both directions until the pod closes the connection."""
     start = stream.PortForwardStart(namespace=pod.metadata.namespace, pod=pod.metadata.name, port=port)
     await call.write(stream.PortForwardRequest(start=start))
     upload = asyncio.create_task(_upload(call, reader))

@@ -86,7 +86,7 @@ def container(
     interactive: bool = False,
     tty: bool = False,
 ) -> core.Container:
-    """The container that ``run`` describes. Raises CtlError for an empty image or a bad port."""
+    """Build the container for ``ctl run``. Raises CtlError for an empty image or an invalid port."""
     if not image.strip():
         raise CtlError("--image is required")
     result = core.Container(name=name, image=image)

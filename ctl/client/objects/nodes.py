@@ -19,7 +19,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.protos.k8s import core_v1_pb2 as core
 
 RETRY_S = 5.0
-"""Seconds before an eviction that a disruption budget refused is tried again."""
+"""How many seconds to wait before retrying an eviction that a PodDisruptionBudget has blocked."""
 
 
 TERMINAL_PHASES = ("Succeeded", "Failed")
@@ -27,7 +27,7 @@ TERMINAL_PHASES = ("Succeeded", "Failed")
 
 @dataclass(frozen=True)
 class Rules:
-    """Which pods the user allows to be removed."""
+    """The options that control which pods a drain may remove."""
 
     force: bool = False
     ignore_daemonsets: bool = False
@@ -73,7 +73,7 @@ def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
 
 
 def _format_reasons(reasons: Mapping[str, Sequence[core.Pod]]) -> list[str]:
-    """A line for each reason, with its pods."""
+    """Format one line for each drain warning or error, listing the affected pods."""
     return [
         f"{reason}: {', '.join(f'{pod.metadata.namespace}/{pod.metadata.name}' for pod in pods)}"
         for reason, pods in reasons.items()

@@ -211,7 +211,7 @@ class Shell:
 
 
 def _connect(place: Socket, is_quick: bool) -> Unreachable | None:
-    """Check that a server accepts connections at a socket, and not only a proxy in front of it."""
+    """Check that an address reaches a real server, rather than a proxy that has no backend."""
     try:
         with socket.create_connection(place, CONNECT_S) as connection:
             if _receives_data(connection, RESET_S) or is_quick or _accepts_half_close(connection):
