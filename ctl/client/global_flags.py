@@ -60,6 +60,8 @@ class GlobalFlags:
     act_as_groups: Sequence[str] = ()
     given_flags: Sequence[str] = ()
     """The names of the attributes that were set on the command line rather than by environment variables."""
+    given_options: Sequence[str] = ()
+    """The names of the options that follow the first command word. Defaults and environment variables do not count."""
     has_local_cluster_flag = False
     """Whether a flag such as ``--state-dir`` selects a local cluster, which no variable may then override."""
     command_path: Sequence[str] = ()

@@ -33,7 +33,9 @@ def config(
     session: Session,
     names: Sequence[str],
     output: Path | None,
-    form: str | None = cli.option("--format", type=cli.choice("yaml", "json"), help="Output format [yaml]."),
+    form: str | None = cli.option(
+        "--format", type=cli.choice("yaml", "json"), default="yaml", help="Output format [yaml]."
+    ),
     quiet: bool = cli.option("-q", "--quiet", help="Only validate the files."),
     no_interpolate: bool = cli.option("--no-interpolate", help="Merge the files, but leave their variables in place."),
     no_env_resolution: bool = cli.option("--no-env-resolution", help="Do not read the env files of the services."),
@@ -43,6 +45,8 @@ def config(
     **lists: bool,
 ) -> None:
     """Print the project as one file, with variables interpolated and short syntax expanded."""
+    if "form" not in session.context.given_options:
+        form = None  # without the flag, --variables prints a table
     listed, *others = [kind for kind, is_set in lists.items() if is_set] or [""]
     if listed:
         ignored = {"--output": output, "--format": form and listed != "variables"}

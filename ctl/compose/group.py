@@ -20,9 +20,7 @@ from knarr.ctl.projects.progress import details_hidden, report_progress
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 
-PROGRESS = cli.option(
-    "--progress", type=cli.choice("auto", "tty", "plain", "quiet", "json"), help="How to show progress [auto]."
-)
+PROGRESS = cli.option("--progress", metavar="auto|tty|plain|quiet", help="How to show progress [auto].")
 FLAGS = (
     cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="Compose file (- for stdin); repeatable."),
     cli.option("-p", "--project-name", default="", metavar="NAME", help="Project name [the directory's name]."),
@@ -35,9 +33,7 @@ FLAGS = (
     cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Environment file [.env]; repeatable."),
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
     cli.option("--all-resources", is_flag=True, help="With config, include the resources that no service uses."),
-    cli.option(
-        "--ansi", type=cli.choice("auto", "never", "always"), help="Set to never to disable colored output [auto]."
-    ),
+    cli.option("--ansi", metavar="auto|never", help="Set to never to disable colored output [auto]."),
     PROGRESS,
     cli.Ignored("--parallel"),
 )
@@ -84,16 +80,16 @@ class Session:
         self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
         self._cleanup = ExitStack()
         ansi = self._flags.pop("ansi", None)
-        if ansi == "always":
-            self._warn("--ansi always has no effect: ctl uses colors only in a terminal, unlike 'docker compose'")
+        if ansi not in (None, "auto", "never"):
+            self._warn(f"--ansi {ansi} has no effect: ctl uses colors only in a terminal, unlike 'docker compose'")
         self.has_color: bool = ansi != "never"
         self._progress = "auto" if self.has_color else "plain"
         self.set_progress(self._flags.pop("progress", None))
 
     def set_progress(self, mode: str | None) -> None:
         """Apply a value of ``--progress`` until the session is closed. None changes nothing."""
-        if mode == "json":
-            self._warn("--progress json has no effect in ctl: use 'docker compose' for it")
+        if mode not in (None, "auto", "tty", "plain", "quiet"):
+            self._warn(f"--progress {mode} has no effect in ctl: use 'docker compose' for it")
         elif mode:
             self._progress = mode
         if mode == "quiet":

@@ -22,6 +22,7 @@ FLAGS = (
     cli.option(
         *("-c", "--config", "file"),
         type=cli.PATH,
+        envvar="CRI_CONFIG_FILE",
         metavar="FILE",
         help=f"crictl's settings [$CRI_CONFIG_FILE, else {DEFAULT_PATH}].",
     ),
@@ -29,6 +30,7 @@ FLAGS = (
     cli.option(
         *("-i", "--image-endpoint"),
         default="",
+        envvar="IMAGE_SERVICE_ENDPOINT",
         metavar="URL",
         help="The image service's socket, if it is different [$IMAGE_SERVICE_ENDPOINT].",
     ),
@@ -53,17 +55,12 @@ cri = cli.Group(
 
 def file_of(context: Context) -> Path:
     """The file with crictl's settings."""
-    return _requested_file(context) or DEFAULT_PATH
-
-
-def _requested_file(context: Context) -> Path | None:
-    file = context.of_cri.get("file") or os.environ.get("CRI_CONFIG_FILE")
-    return Path(file) if file else None
+    return context.of_cri.get("file") or DEFAULT_PATH
 
 
 def settings_of(context: Context) -> Settings:
     """The settings from flags, variables and crictl.yaml. Raises CtlError."""
-    file = _requested_file(context)
+    file = context.of_cri.get("file")
     flags = {name: value for name, value in context.of_cri.items() if name != "file" and value not in (None, "")}
     try:
         settings = read(file_of(context))
@@ -72,9 +69,9 @@ def settings_of(context: Context) -> Settings:
             raise CtlError(f"{file} does not exist: write it with ctl cri --config {file} config --set ...") from None
         settings = Settings()
     has_target_flag = context.has_local_cluster_flag or context.runtime_flag or "runtime_endpoint" in flags
-    if not has_target_flag:
-        flags.setdefault("image_endpoint", os.environ.get("IMAGE_SERVICE_ENDPOINT") or settings.image_endpoint)
-    elif context.of_cri.get("file") is None:
+    if has_target_flag and "image_endpoint" not in context.given_options:
+        flags.pop("image_endpoint", None)  # it comes from the environment
+    if has_target_flag and "file" not in context.given_options:
         # The user did not name this file on the command line, and its endpoints may be those of another cluster.
         settings = replace(settings, runtime_endpoint="", image_endpoint="")
     return replace(settings, **{**flags, "runtime_endpoint": _endpoint(context, flags, settings.runtime_endpoint)})
@@ -90,7 +87,7 @@ def _endpoint(context: Context, flags: dict[str, Any], configured: str) -> str:
     cluster_endpoint = context.runtime_endpoint
     if flag or not configured:
         return flag or cluster_endpoint
-    if _requested_file(context) is not None:
+    if context.of_cri.get("file") is not None:
         return configured
     if Path(cluster_endpoint.removeprefix("unix://")).exists():
         return cluster_endpoint

@@ -76,6 +76,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
         raw, rest = _split(root.parameters, words, options_first=True)
         context = context_of(**_values(root.parameters, raw, ()))
         context.given_flags = [option.name for option in raw]
+        context.given_options = []
         while isinstance(command, Group):
             if command.default_command and not rest:
                 return command.default_command, context, _values(command.parameters, raw, ())
@@ -90,6 +91,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
                 inherited = ()
                 rest = _commands_first(command, rest)
             raw, rest = _split([*inherited, *command.parameters], rest, options_first)
+            context.given_options += [option.name for option in raw]
             for option in root.parameters:
                 if option in raw:
                     setattr(context, option.name, _value(option, raw[option]))

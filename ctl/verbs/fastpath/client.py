@@ -18,7 +18,15 @@ TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
 """The gRPC trailer that distinguishes API server errors from connection errors."""
-GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path", "given_flags", "has_local_cluster_flag")
+GLOBAL_FLAGS = (
+    "config",
+    "state_dir",
+    "namespace",
+    "command_path",
+    "given_flags",
+    "given_options",
+    "has_local_cluster_flag",
+)
 """The Context attributes that may be set without disabling the fast path."""
 
 
