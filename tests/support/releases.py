@@ -15,6 +15,7 @@ WITH_ENGINE = "192c479b"
 BEFORE_ENGINE = "0d933ba"
 WITH_SNAPSHOTS = "ed8828ca"
 WITH_KIND = "c2e0cbe7"
+WITH_BORROWED_PORT = "a0878d90"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 

@@ -210,6 +210,11 @@ NOTES = (
         _has_registry,
         "containers and programs can take that port; 'ctl env' prints the registry's own address as KNARR_REGISTRY",
     ),
+    Note(
+        "The history of an image now includes build arguments",
+        _has_cluster,
+        "as with Docker, anyone who can pull the image can read their values, so pass secrets with --secret",
+    ),
 )
 
 

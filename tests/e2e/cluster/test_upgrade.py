@@ -15,7 +15,11 @@ from support.web_pods import start_web
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.long, pytest.mark.timeout(1800)]
 
 Ctl = Callable[..., str]
-COMMITS = os.environ.get("KNARR_OLD", "").split() or [releases.WITH_ENGINE, releases.WITH_KIND]
+COMMITS = os.environ.get("KNARR_OLD", "").split() or [
+    releases.WITH_ENGINE,
+    releases.WITH_KIND,
+    releases.WITH_BORROWED_PORT,
+]
 
 
 @pytest.fixture(scope="module", params=COMMITS)
