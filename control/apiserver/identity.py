@@ -70,7 +70,7 @@ LOCAL = User("system:local", (MASTERS, AUTHENTICATED))
 
 
 ANONYMOUS = User("system:anonymous", (UNAUTHENTICATED,))
-"""The user of requests over HTTPS without any credentials. It has only the permissions that roles grant."""
+"""The identity given to HTTPS requests without credentials. It has only the permissions that RBAC grants it."""
 
 
 def user_of(auth_context: Mapping[str, Any]) -> User:
