@@ -121,7 +121,7 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
 
 
 def _ca_files(args: argparse.Namespace) -> tuple[Path, Path]:
-    """The files of the CA. Exits with an error message if one cannot be read."""
+    """Return the paths of the CA's files. Exit with an error message if a file cannot be read."""
     files = args.cluster_signing_cert_file, args.cluster_signing_key_file
     try:
         for path in files:

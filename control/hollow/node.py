@@ -48,7 +48,7 @@ class HollowWorker(PodWorker):
             await super()._report(pod, runtime, view, now)
 
     async def _unmount(self) -> None:
-        """There is nothing to unmount."""
+        """Do nothing, because a simulated pod has no mounts."""
 
     def _clean(self) -> None:
         """Do nothing, because a hollow pod has no files to clean up."""
@@ -95,7 +95,7 @@ class HollowReporter(NodeReporter):
         self.wake()
 
     async def _list_images(self) -> None:
-        """A hollow node has no images."""
+        """Do nothing, because a simulated node has no images."""
 
     async def _read(self) -> core.Node:
         """Return the Node, preferably from the shared informer cache."""

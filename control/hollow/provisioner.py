@@ -20,7 +20,7 @@ class HollowProvisioner(Provisioner):
         return node in self._nodes
 
     async def _create_storage(self, claim: core.PersistentVolumeClaim, path: Path) -> None:
-        """There is nothing to create."""
+        """Do nothing, because simulated volumes have no real storage."""
 
     async def _remove_storage(self, path: Path) -> None:
-        """There is nothing to remove."""
+        """Do nothing, because simulated volumes have no real storage."""

@@ -108,7 +108,7 @@ class HollowVolumes(PodVolumes):
     """A stub for the volumes of a hollow pod, which has no files."""
 
     async def keep_updated(self) -> None:
-        """There is nothing to update."""
+        """Do nothing, because simulated volumes have no files to update."""
 
 
 class HollowExecutor(Executor):
@@ -179,7 +179,7 @@ class HollowExecutor(Executor):
 
 
 class HollowProber(Prober):
-    """Every probe passes on the first attempt, and is not repeated."""
+    """A simulated prober, whose probes all pass on the first attempt and are not repeated."""
 
     async def _run_probe(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
         return ProbeResult(True)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
 
 CHANGES_MAX = 12
-"""The maximum number of changes that are listed; the rest are counted."""
+"""The maximum number of changes to list. Any further changes are only counted."""
 
 WIDTH = 60
 """The maximum length of a displayed value."""

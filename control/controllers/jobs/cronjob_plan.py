@@ -26,7 +26,7 @@ MANUAL = "cronjob.kubernetes.io/instantiate"
 ZONE_PREFIX = re.compile(r"(?:CRON_)?TZ=(\S+) +")
 
 MISSED_MAX = 100
-"""More missed starts than this cause a warning, because a clock may be wrong."""
+"""The number of missed runs above which a warning is recorded, because a clock may be wrong."""
 
 
 class Event(NamedTuple):
@@ -163,7 +163,7 @@ def _surplus(jobs: Iterable[batch.Job], condition: str, limit: int) -> Sequence[
 
 
 def _job_events(owner: batch.CronJob, jobs: Iterable[batch.Job], deleted: Container[str]) -> Iterable[Event]:
-    """Events for the differences between the jobs and the list of active jobs in the status."""
+    """Return events that report differences between the actual Jobs and the CronJob's ``status.active`` list."""
     active = {reference.uid: reference.name for reference in owner.status.active}
     for job in jobs:
         name = job.metadata.name

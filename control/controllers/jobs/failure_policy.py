@@ -35,7 +35,7 @@ class PolicyMatch(NamedTuple):
 
 
 def match_failure_policy(job: batch.Job, pod: core.Pod) -> PolicyMatch:
-    """Apply the first rule that matches a failed pod. If none does, the failure counts."""
+    """Apply the first pod failure policy rule that matches a failed pod. If no rule matches, the failure is counted."""
     for index, rule in enumerate(job.spec.podFailurePolicy.rules):
         cause = _match_exit_code(rule.onExitCodes, pod) if rule.HasField("onExitCodes") else _match_condition(rule, pod)
         if cause:
@@ -61,7 +61,10 @@ def _match_condition(rule: batch.PodFailurePolicyRule, pod: core.Pod) -> str:
 
 
 def finished_at(pod: core.Pod) -> float:
-    """When the pod's last container exited; if that is unknown, when it became unready, was deleted or was created."""
+    """Return the time at which the pod's last container exited.
+
+    If that time is unknown, fall back to when the pod became unready, was deleted or was created.
+    """
     ends = [container.state.terminated.finishedAt.seconds for container in pod.status.containerStatuses]
     if ends and all(ends):
         return float(max(ends))
@@ -95,12 +98,12 @@ def _remaining_delay(failures: int, last: float, now: float) -> float:
 
 
 def failures_before(pod: core.Pod) -> int:
-    """How often the pod's index had failed before the pod was created."""
+    """Return how many times the pod's completion index had failed before the pod was created."""
     return _count(pod, FAILURES)
 
 
 def successor_annotations(job: batch.Job, failed: core.Pod | None) -> dict[str, str]:
-    """The annotations for the pod that replaces ``failed``: how often its index has failed."""
+    """Return the annotations that carry a completion index's failure count over to the pod that replaces ``failed``."""
     failures, ignored = (_count(failed, name) if failed is not None else 0 for name in (FAILURES, IGNORED_FAILURES))
     if failed is not None:
         counts = match_failure_policy(job, failed).counts

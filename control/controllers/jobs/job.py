@@ -105,7 +105,10 @@ class OrphanedPodController(Controller):
                 self.queue.add(meta.key(new))
 
     async def sync(self, key: str) -> None:
-        """Release pod ``key`` if its job is gone. The job is read from the server, because the cache may be stale."""
+        """Remove the tracking finalizer from pod ``key`` if its Job is gone.
+
+        The Job is read from the server, because the cache may be stale.
+        """
         pod = self.pods.get(key)
         if pod is None or not is_tracked(pod):
             return

@@ -42,7 +42,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 INDEX_VARIABLE = "JOB_COMPLETION_INDEX"
 CONTROLLER = "kubernetes.io/job-controller"
-"""The value of ``spec.managedBy`` in jobs that this controller runs, if it is set."""
+"""The ``spec.managedBy`` value that selects the built-in Job controller."""
 
 GENERATED_NAME_MAX = 58
 
@@ -102,7 +102,10 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
 
 
 def is_managed(job: batch.Job) -> bool:
-    """Whether this controller runs the job. It does not run jobs that an older version stored without a selector."""
+    """Return whether this controller manages the Job.
+
+    Jobs that an older release stored without a selector are skipped.
+    """
     return job.spec.managedBy in ("", CONTROLLER) and bool(job.spec.selector.ListFields())
 
 
@@ -169,9 +172,10 @@ def _deadline_left(job: batch.Job, now: float) -> float | None:
 
 
 def _is_met(rule: batch.SuccessPolicyRule, completed: indexes.Indexes) -> bool:
-    """Whether all indexes of the rule have succeeded, or as many of them as its ``succeededCount``.
+    """Return whether a success policy rule is met.
 
-    A rule without indexes counts all indexes of the job.
+    All of the rule's indexes must have succeeded, or at least ``succeededCount`` of them if that is set. A rule that
+    lists no indexes applies to all of the Job's indexes.
     """
     if not rule.HasField("succeededIndexes"):
         return bool(completed) and indexes.count(completed) >= rule.succeededCount

@@ -125,7 +125,7 @@ def has_valid_index(job: batch.Job, pod: core.Pod) -> bool:
 
 
 def waits_for_termination(job: batch.Job) -> bool:
-    """Whether a deleted pod only counts as failed, and is only replaced, once it has terminated."""
+    """Return whether the Job waits for a deleted pod to terminate before counting it as failed and replacing it."""
     return job.spec.podReplacementPolicy == "Failed" or job.spec.HasField("podFailurePolicy")
 
 
@@ -137,7 +137,7 @@ def has_failed(job: batch.Job, pod: core.Pod) -> bool:
 
 
 def _has_terminated(pod: core.Pod) -> bool:
-    """Whether no container of a deleted pod runs any more: the pod has finished, or its grace period is over."""
+    """Return whether a deleted pod has stopped, meaning that it has finished or its grace period has expired."""
     return meta.pod_is_finished(pod) or not pod.metadata.deletionGracePeriodSeconds
 
 

@@ -1,1 +1,1 @@
-"""The controllers of endpoints, load balancers, ingresses and gateways."""
+"""The controllers for endpoints, load balancers, Ingresses and Gateways."""

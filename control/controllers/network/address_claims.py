@@ -47,7 +47,7 @@ class AddressClaims:
         return True
 
     async def release(self, service: core.Service, address: str) -> None:
-        """Release the claim of a service that no longer uses ``address``. Raises ApiError."""
+        """Release a Service's reservation of an address that the Service no longer uses. Raises ApiError."""
         self._held.pop(service.metadata.uid, None)
         try:
             claim = await self._client.get(IPAddress, address)

@@ -31,7 +31,7 @@ TOPOLOGY_AWARE = ("PreferClose", "PreferSameZone", "PreferSameNode")
 
 @dataclass
 class Plan:
-    """Slices to write and to delete."""
+    """The EndpointSlices to create, update and delete."""
 
     create: list[discovery.EndpointSlice] = field(default_factory=list)
     update: list[discovery.EndpointSlice] = field(default_factory=list)
@@ -172,7 +172,10 @@ def _ports_in(item: discovery.EndpointSlice) -> Ports:
 
 
 class EndpointSliceController(Controller):
-    """Manages the slices of every service with a selector; the garbage collector removes them with the service."""
+    """Manages the EndpointSlices of every Service that has a selector.
+
+    The garbage collector removes the slices when their Service is deleted.
+    """
 
     name = "endpointslices"
 

@@ -15,12 +15,12 @@ log = logging.getLogger(__name__)
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 OWN_MANAGERS = ("kube-controller-manager", "knarr-addons")
-"""The field managers of the processes in which this controller runs."""
+"""The field manager names used by the processes that run this controller."""
 
 
 @dataclass(frozen=True)
 class Assignment:
-    """The address that a service should have, or None. ``problem`` explains why it cannot be assigned one."""
+    """The load balancer address to assign to a Service, or None. ``problem`` explains why assignment failed."""
 
     address: str | None
     problem: str = ""
@@ -104,9 +104,10 @@ class ServiceLBController(Controller):
         self.enqueue_object(old, new)
 
     def _track_clearing(self, old: core.Service, new: core.Service | None) -> None:
-        """Remember if someone else has removed an address that this controller would have kept.
+        """Record that another controller cleared a Service address that this controller would have kept.
 
-        MetalLB does so while it has no address to offer. If knarr assigned another, the two would never stop.
+        MetalLB clears addresses while it has no address to offer. If knarr then assigned a new address, the two
+        controllers would undo each other's changes forever.
         """
         key = meta.key(old)
         is_same = new is not None and new.metadata.uid == old.metadata.uid

@@ -15,14 +15,14 @@ from knarr.protos.k8s import discovery_v1_pb2 as discovery
 MIRROR = "endpointslicemirroring-controller.k8s.io"
 SKIP = "endpointslice.kubernetes.io/skip-mirror"
 LEADER = "control-plane.alpha.kubernetes.io/leader"
-"""Annotation of Endpoints that old programs use as a lock."""
+"""The annotation on Endpoints objects that older programs use as leader election locks."""
 NOT_COPIED = ("endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration")
 ENDPOINTS_MAX = 1000
 """The maximum number of endpoints in a slice."""
 
 
 def is_mirrored(service: core.Service | None, endpoints: core.Endpoints | None) -> bool:
-    """Whether the Endpoints are to be copied."""
+    """Return whether a Service's Endpoints should be mirrored to EndpointSlices."""
     if service is None or endpoints is None or service.spec.selector:
         return False
     return endpoints.metadata.labels.get(SKIP) != "true" and LEADER not in endpoints.metadata.annotations
@@ -98,7 +98,7 @@ def plan(desired: Iterable[discovery.EndpointSlice], current: Sequence[discovery
 
 
 class MirroringController(Controller):
-    """Keeps a copy of the Endpoints of each service without a selector in EndpointSlices."""
+    """Mirrors Endpoints to EndpointSlices for each Service that has no selector."""
 
     name = "endpointslicemirroring"
 
@@ -117,7 +117,7 @@ class MirroringController(Controller):
             self.queue.add(key)
 
     async def sync(self, key: str) -> None:
-        """Bring the copies of the Endpoints ``key`` up to date."""
+        """Update the EndpointSlices that mirror the Endpoints object ``key``."""
         endpoints = self.endpoints.get(key)
         should_mirror = is_mirrored(self.services.get(key), endpoints)
         desired = desired_slices(endpoints) if should_mirror and endpoints is not None else []

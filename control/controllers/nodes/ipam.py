@@ -19,7 +19,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 PREFIX_LENGTH = 24
-"""The size of a node's range, as in Kubernetes: 254 pods."""
+"""The prefix length of each node's pod CIDR. As in Kubernetes, it allows 254 pods."""
 
 
 def free_range(cluster: IPv4Network, taken: Iterable[str]) -> str | None:
@@ -51,7 +51,10 @@ def natural_sort_key(name: str) -> tuple[tuple[int, str], ...]:
 
 
 class NodeIPAMController(Controller):
-    """Allocates ranges of ``cluster_cidr``. It has one worker, and tracks allocations until the informer shows them."""
+    """Allocates pod CIDRs to nodes from ``cluster_cidr``.
+
+    The controller uses a single worker, and remembers each allocation until the informer cache reflects it.
+    """
 
     name = "range"
     workers = 1
@@ -75,7 +78,10 @@ class NodeIPAMController(Controller):
         self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
-        """Allocate ranges to all nodes that have none, in the order of their names. ``key`` is a node that changed."""
+        """Allocate a pod CIDR to every node that lacks one, in name order.
+
+        ``key`` is the node that triggered the sync.
+        """
         changed = self._nodes.get(key)
         if changed is not None and (changed.spec.podCIDR or key in self._allocated or self._is_full):
             return

@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 GRACE_S = 40.0
 EVICTION_TIMEOUT_S = 300.0
 PRESSURES = {"MemoryPressure": MEMORY_PRESSURE, "DiskPressure": DISK_PRESSURE, "PIDPressure": PID_PRESSURE}
-"""The conditions that keep new pods away, each with its taint."""
+"""Maps each node pressure condition to the taint that keeps new pods off the node."""
 MANAGED_TAINTS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
 CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
@@ -90,7 +90,7 @@ def _lacks_time_added(taint: core.Taint) -> bool:
 
 
 def with_unknown(node: core.Node) -> core.Node | None:
-    """A copy of ``node`` with all conditions Unknown; None if they are already."""
+    """Return a copy of ``node`` with all conditions set to Unknown, or None if they are already Unknown."""
     changed: core.Node = meta.copy_of(node)
     for type_ in CONDITIONS:
         never = meta.find_condition(node.status.conditions, type_) is None
@@ -103,7 +103,7 @@ def with_unknown(node: core.Node) -> core.Node | None:
 
 @dataclass(frozen=True)
 class Evictions:
-    """Pods to delete now, and when the next one is due (seconds from now)."""
+    """The pods to evict now, and the number of seconds until the next eviction is due."""
 
     now: tuple[core.Pod, ...] = ()
     requeue_after_s: float | None = None

@@ -1,1 +1,1 @@
-"""The controllers of persistent volumes, their claims and their attachments."""
+"""The controllers for PersistentVolumes, PersistentVolumeClaims and VolumeAttachments."""

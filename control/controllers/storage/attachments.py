@@ -195,7 +195,9 @@ class AttachmentController(Controller):
         return users
 
     def _attachments_to_force_detach(self, key: str, node: core.Node | None, in_use: Iterable[str]) -> list[str]:
-        """The attachments to delete although they are still mounted, because the node has been not ready too long."""
+        """Return the attachments to delete even though they are mounted, because the node has been unready for too
+        long.
+        """
         late = []
         now = self.env.now()
         for name in in_use:

@@ -19,7 +19,7 @@ from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 log = logging.getLogger(__name__)
 
 NORMAL_REASONS = ("WaitForFirstConsumer", "ExternalProvisioning", "FailedBinding")
-"""Reasons of events that report waiting, not an error."""
+"""The event reasons that mean that a claim is waiting, rather than that an error occurred."""
 
 
 @dataclass(frozen=True)
@@ -211,6 +211,6 @@ class ClaimController(Controller):
 
 
 def _claim_key(volume: core.PersistentVolume) -> list[str]:
-    """The key of the claim that a volume is bound to or reserved for; "" for a free volume."""
+    """Return the key of the claim that a volume is bound to or reserved for. The key is "" for a free volume."""
     reference = volume.spec.claimRef
     return [f"{reference.namespace}/{reference.name}" if volume.spec.HasField("claimRef") else ""]

@@ -221,7 +221,7 @@ def _pods_to_keep(running: Sequence[core.Pod], checker: PodChecker) -> list[core
 
 
 def _surge(owner: apps.DaemonSet, places: Iterable[DaemonNode]) -> int:
-    """How many nodes may have a new pod beside the old one."""
+    """Return the number of nodes that may run an updated pod alongside an old pod."""
     desired = sum(place.should_run for place in places)
     return scaled_value(owner.spec.updateStrategy.rollingUpdate.maxSurge, desired)
 

@@ -45,7 +45,7 @@ class DeploymentController(Controller):
                 self.queue.add(f"{rs.metadata.namespace}/{controller.name}")
 
     async def sync(self, key: str) -> None:
-        """Take the next step of deployment ``key``."""
+        """Reconcile Deployment ``key`` by carrying out its next planned step."""
         deployment = self.deployments.get(key)
         if deployment is None:
             return

@@ -105,7 +105,7 @@ def short_hash(data: bytes) -> str:
 
 
 def newest(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> apps.ReplicaSet | None:
-    """The ReplicaSet of the deployment's current template; the oldest if there are several."""
+    """Return the ReplicaSet that matches the Deployment's current template. If several match, return the oldest."""
     return next((rs for rs in sets if meta.equal(_without_hash(rs.spec.template), deployment.spec.template)), None)
 
 
@@ -116,7 +116,7 @@ def _without_hash(template: core.PodTemplateSpec) -> core.PodTemplateSpec:
 
 
 def revision_of(rs: apps.ReplicaSet) -> int:
-    """The revision number that the ReplicaSet has in the deployment's history, counted from 1; 0 if it has none."""
+    """Return the ReplicaSet's revision number, which starts at 1, or 0 if it has no revision."""
     return number(rs.metadata.annotations.get(REVISION, "")) or 0
 
 
@@ -255,7 +255,7 @@ def _roll_out(
 
 
 def _was_resized(rs: apps.ReplicaSet, desired: int) -> bool:
-    """Whether the deployment had another size when ``rs`` was last scaled."""
+    """Return whether the Deployment's replica count has changed since ``rs`` was last scaled."""
     return rs.metadata.annotations.get(DESIRED, str(desired)) != str(desired)
 
 
@@ -341,7 +341,7 @@ def _remove_condition(status: apps.DeploymentStatus, type_: str) -> None:
 
 
 def is_complete(status: apps.DeploymentStatus, desired: int) -> bool:
-    """Whether every pod is of the current template and available."""
+    """Return whether all of the Deployment's pods are up to date and available."""
     return status.updatedReplicas == status.replicas == status.availableReplicas == desired
 
 

@@ -65,7 +65,7 @@ def available_in(pod: core.Pod, min_ready_s: int, now: float) -> float | None:
 
 
 def ready_since(pod: core.Pod) -> float | None:
-    """When the pod became ready, or None if it is not."""
+    """Return the time at which the pod became ready, or None if the pod is not ready."""
     condition = meta.find_condition(pod.status.conditions, "Ready")
     if condition is None or condition.status != "True":
         return None
@@ -85,7 +85,10 @@ def pod_from(owner: Owner, template: core.PodTemplateSpec) -> core.Pod:
 
 
 def slow_start_batches(number: int, first: int = 1) -> Iterable[int]:
-    """Split ``number`` into batches of 1, 2, 4... (slow start): if a quota rejects pods, only one request fails."""
+    """Split ``number`` into slow-start batch sizes of 1, 2, 4 and so on.
+
+    This way, only one request fails if a quota rejects the pods.
+    """
     size = first
     while number > 0:
         yield min(size, number)

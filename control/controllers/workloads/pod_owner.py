@@ -57,7 +57,7 @@ class PodOwner(Controller):
             await self.write_owners(pod, [o for o in pod.metadata.ownerReferences if o.uid != owner.metadata.uid])
 
     async def adopt(self, owner: Owner, obj: ApiObject) -> None:
-        """Make ``owner`` the controller of an object that has none. Raises ApiError."""
+        """Make ``owner`` the controller of an orphaned object. Raises ApiError."""
         await self.write_owners(obj, [*obj.metadata.ownerReferences, meta.owner_reference(owner)], self.finalizers)
 
     async def change(self, owner: Owner, create: Sequence[core.Pod], delete: Collection[core.Pod]) -> None:
@@ -135,6 +135,6 @@ class PodOwner(Controller):
         return [key] if owner is not None and owner.metadata.uid == controller.uid else []
 
     def _orphan_changed(self, pod: core.Pod) -> None:
-        """Queue every owner that selects a pod without a controller, because one may adopt it."""
+        """Queue every owner whose selector matches an orphaned pod, so that the pod can be adopted."""
         for key in sorted(self._selectors.keys(pod)):
             self.queue.add(key)

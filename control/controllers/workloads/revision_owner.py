@@ -54,7 +54,10 @@ class RevisionedOwner(PodOwner):
                 log.debug("revision already gone", extra={"revision": meta.key(revision)})
 
     async def report(self, owner: Revisioned, status: apps.DaemonSetStatus | apps.StatefulSetStatus) -> None:
-        """Write the status if it has changed. Conditions belong to other controllers, and stay. Raises ApiError."""
+        """Write the status if it has changed, preserving the conditions, which other controllers own.
+
+        Raises ApiError.
+        """
         changed: Revisioned = meta.copy_of(owner)
         changed.ClearField("status")
         changed.status.MergeFrom(status)  # type: ignore[arg-type]

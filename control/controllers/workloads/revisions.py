@@ -91,14 +91,14 @@ def orphans(owner: Revisioned, revisions: Iterable[apps.ControllerRevision]) -> 
 def revisions_to_delete(
     owner: Revisioned, history: History, in_use: Collection[str]
 ) -> Sequence[apps.ControllerRevision]:
-    """Past revisions beyond the history limit, oldest first. Those named in ``in_use`` are never among them."""
+    """Return the old revisions that exceed the history limit, oldest first, excluding the revisions in ``in_use``."""
     limit = owner.spec.revisionHistoryLimit if owner.spec.HasField("revisionHistoryLimit") else HISTORY_LIMIT
     idle = [revision for revision in history.past if revision.metadata.name not in in_use]
     return idle[: max(0, len(idle) - limit)]
 
 
 def template_of(revision: apps.ControllerRevision) -> core.PodTemplateSpec:
-    """The template in ``revision``. Raises ValueError when there is none."""
+    """Return the pod template stored in a ControllerRevision. Raises ValueError if the template is missing."""
     template = json.loads(revision.data.raw).get("spec", {}).get("template", {})
     template.pop("$patch", None)
     restored: core.PodTemplateSpec = from_json(template, core.PodTemplateSpec)

@@ -114,7 +114,7 @@ def _conflicts(members: "Members", stored: dict[str, core.PersistentVolumeClaim]
 def _claim_owner_updates(
     members: "Members", stored: dict[str, core.PersistentVolumeClaim]
 ) -> Iterable[tuple[core.PersistentVolumeClaim, list[OwnerReference]]]:
-    """Claims whose owner references have to change, by the retention policy."""
+    """Return the claims whose owner references must change to match the retention policy."""
     for ordinal, pod, existing in _existing_claims(members, stored):
         owners = owners_of(members.owner, existing, pod, leaving=ordinal not in members.desired)
         if sorted(existing.metadata.ownerReferences, key=_uid) != sorted(owners, key=_uid):
@@ -141,7 +141,7 @@ class Members:
         self.update_from = start + rolling.partition if self.rolls else 0
 
     def next_step(self) -> tuple[list[int], list[core.Pod]]:
-        """Ordinals to create pods for, and pods to delete now."""
+        """Return the ordinals that need a new pod, and the pods to delete now."""
         ordered = self.owner.spec.podManagementPolicy != "Parallel"
         create: list[int] = []
         delete: list[core.Pod] = []
@@ -204,7 +204,10 @@ class Members:
         return all(self.checker.is_available(pod) for pod in staying if self.checker.is_current(pod))
 
     def _renew(self, condemned: Sequence[core.Pod]) -> Iterable[core.Pod]:
-        """Outdated pods to replace, within maxUnavailable: unavailable ones first, then the highest ordinals."""
+        """Return the outdated pods to replace without exceeding maxUnavailable.
+
+        Unavailable pods come first, followed by the pods with the highest ordinals.
+        """
         rolling = self.owner.spec.updateStrategy.rollingUpdate
         missing_max = rolling.maxUnavailable if rolling.HasField("maxUnavailable") else IntOrString(intVal=1)
         max_unavailable = max(1, scaled_value(missing_max, len(self.desired), math.floor))
