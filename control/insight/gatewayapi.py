@@ -17,7 +17,7 @@ from knarr.control.api.kinds import type_name
 from knarr.control.api.meta import ApiObject
 
 RESOURCES = {"GatewayClass": names.CLASSES, "Gateway": names.GATEWAYS, **names.ROUTES}
-"""The resources that are explained, by kind."""
+"""Maps each Gateway API kind that ``ctl why`` can explain to its resource name."""
 SPECS = {"GatewayClass": fields.GATEWAY_CLASS, "Gateway": fields.GATEWAY, **fields.ROUTE}
 UNHEALTHY_IF_TRUE = ("Conflicted", "PartiallyInvalid")
 

@@ -30,7 +30,10 @@ FORBIDDEN = re.compile(
     r'resource "(?P<resource>[-a-z0-9/]+)" in API group "(?P<group>[-a-z0-9.]*)"'
     r'(?: in the namespace "(?P<namespace>[-a-z0-9]+)")?'
 )
-"""The API server's message for status 403. Logs are untrusted, so only safe characters are copied into a command."""
+"""Matches the API server's 403 error message in a log.
+
+Logs are untrusted, so the pattern captures only characters that are safe in a suggested command.
+"""
 
 
 def last_lines(pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> list[str]:

@@ -19,7 +19,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
 WAITING = "knarr.dev/waiting"
-"""The annotation with which ``ctl dev`` says why it holds an object back: "waiting for db to be healthy"."""
+"""The annotation that says why ``ctl dev`` is holding an object back, such as "waiting for db to be healthy"."""
 APPLY_S = 3
 """How long a client may take to create objects that belong together."""
 REACTION_S = 10

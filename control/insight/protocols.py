@@ -31,7 +31,7 @@ EXPECTED_STATUSES = (
     HTTPStatus.UPGRADE_REQUIRED,
     HTTPStatus.NOT_IMPLEMENTED,
 )
-"""The error statuses with which a working application responds to an anonymous GET request."""
+"""The HTTP error statuses that a healthy application may return for an anonymous GET request."""
 
 
 class Request(NamedTuple):

@@ -19,7 +19,7 @@ OWNERS = {
 }
 """The kinds that have a pod template, and their plurals."""
 KEEPS_PODS = ("ReplicaSet", "ReplicationController", "StatefulSet")
-"""These kinds do not replace a broken pod when their template changes."""
+"""The workload kinds that do not replace a broken pod when their template changes."""
 
 
 def top_owner(obj: ApiObject, cluster: ClusterView) -> Any:

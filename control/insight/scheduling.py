@@ -333,7 +333,7 @@ class Placement:
         return reasons
 
     def _compare_scores(self, fitting: Sequence[Verdict]) -> pb.Reason:
-        """Why the first of several feasible nodes was chosen."""
+        """Explain why the top-ranked node was chosen over the other feasible nodes."""
         chosen = fitting[0]
         totals = [verdict.total for verdict in fitting]
         nodes = count(len(fitting), "node")

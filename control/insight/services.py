@@ -167,7 +167,7 @@ def examined_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]
 def _check_target_port(
     checks: Checklist, service: core.Service, port: core.ServicePort, pods: Sequence[core.Pod], cluster: ClusterView
 ) -> core.Pod | None:
-    """Check that the pods listen on the target of a port. Returns a pod that has accepted a connection."""
+    """Check that the pods listen on a Service port's target port. Return a pod that accepted a connection, if any."""
     protocol = port.protocol or "TCP"
     reachable = None
     failures = list[tuple[core.Pod, str]]()

@@ -29,8 +29,9 @@ Match = Mapping[str, Any]
 
 
 def covers(first: Match, second: Match) -> bool | None:
-    """Return whether ``first`` matches every request that ``second`` matches, or None if a regular expression leaves
-    that open.
+    """Return whether ``first`` matches every request that ``second`` matches.
+
+    Return None if this cannot be determined because of a regular expression.
     """
     if first.get("method") not in (None, second.get("method")):
         return False

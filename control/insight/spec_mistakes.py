@@ -22,7 +22,7 @@ TOKEN_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount"
 NOT_FOUND = re.compile(
     r'\b(jobs|secrets|configmaps|services|deployments|statefulsets|pods)(?:\.\w+)? \\?"([-a-z0-9.]+)\\?" not found'
 )
-"""The API server's message for status 404."""
+"""Matches the API server's 404 error message in a log."""
 
 
 def find(pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView) -> Iterator[Finding]:

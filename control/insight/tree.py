@@ -28,7 +28,7 @@ REFERENCED = {
     "Secret": "secrets",
     **{f"{kind}.{names.GROUP}": resource for kind, resource in gatewayapi.RESOURCES.items()},
 }
-"""The resources in which the references of Gateway API objects are looked up, by ``Kind.group``."""
+"""Maps each ``Kind.group`` that a Gateway API object can refer to, to the resource name used for the lookup."""
 
 Owned = dict[str, list[ApiObject]]
 """A mapping from an owner's UID to the objects that it owns."""

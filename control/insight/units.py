@@ -41,7 +41,7 @@ def mistyped(pod: core.Pod, cluster: ClusterView, part: str) -> Iterator[Finding
 
 
 def _corrections(amounts: Mapping[str, Quantity]) -> dict[str, str]:
-    """The probable meaning of each mistyped amount."""
+    """Return the value that was probably intended for each quantity with a mistyped unit."""
     texts = {name: amounts[name].string for name in SIZES if name in amounts}
     corrections = {name: _correct(name, text) for name, text in texts.items()}
     return {name: correct for name, correct in corrections.items() if correct}

@@ -1,4 +1,4 @@
-"""Explains failures with the AppArmor profiles of the host that confine a container's programs.
+"""Explains container failures that are caused by the host's AppArmor profiles.
 
 This module is pure (it does no I/O).
 """

@@ -33,7 +33,7 @@ OLD_LAYOUT = "there appears to be PostgreSQL data in"
 """The message that PostgreSQL 18+ images log when they find data in the old directory layout."""
 KEEP_DATA = "go back to the image that wrote the data, which you can then dump for an upgrade"
 CREDENTIAL = re.compile(r"://[^/@\s:]*:([^@\s]+)@|(?:password|pwd)=([^;&\s]+)", re.IGNORECASE)
-"""A password in a URL or in a connection string."""
+"""Matches a password in a URL or a connection string."""
 
 
 class Account(NamedTuple):

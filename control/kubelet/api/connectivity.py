@@ -25,10 +25,10 @@ The service proxy accepts every connection first, and resets the connection if n
 """
 PROTOCOLS = ("https", "http", "h2", "h2c")
 DRAIN_S = 1.0
-"""How long to read the rest of a response. A server logs an error if the client leaves before that is sent."""
+"""How long to keep reading the rest of a response. Servers log an error if the client disconnects too early."""
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000040000000000")
 SETTINGS = b"\x04\x00\x00\x00\x00\x00"
-"""The type, flags and stream of the frame with which an HTTP/2 server begins."""
+"""The type, flags and stream ID of the SETTINGS frame that an HTTP/2 server sends first."""
 STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})")
 BAD_REQUEST = 400
 WANTS_TLS = re.compile(rb"HTTPS (server|port)|SSL-enabled|requires TLS")

@@ -55,7 +55,7 @@ def http_server(kubelet: Kubelet, access: Access | None, configuration: Mapping[
 
 
 class NodeApi:
-    """The request handlers."""
+    """The request handlers of the kubelet's HTTP API."""
 
     def __init__(self, kubelet: Kubelet, access: Access | None, configuration: Mapping[str, Any]) -> None:
         self._kubelet = kubelet
