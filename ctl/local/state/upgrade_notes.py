@@ -213,7 +213,7 @@ NOTES = (
     Note(
         "The history of an image now includes build arguments",
         _has_cluster,
-        "as with Docker, anyone who can pull the image can read their values, so pass secrets with --secret",
+        "anyone who can pull the image can read their values, so pass secrets with --secret",
     ),
 )
 
