@@ -52,7 +52,7 @@ from knarr.protos.k8s.node_v1_pb2 import RuntimeClass
 log = logging.getLogger(__name__)
 
 STOP_MARGIN_S = 30.0
-"""How much longer than the grace period a StopContainer call may take, seconds."""
+"""The extra seconds that a StopContainer call may take beyond the grace period."""
 
 
 class Executor:
@@ -311,7 +311,7 @@ class Executor:
     # -- hooks ---------------------------------------------------------------------------------------------------
 
     async def _run_post_start(self, spec: core.Container, container_id: str) -> None:
-        """Run the postStart hook. If it fails, stop the container; its restart policy decides whether it restarts."""
+        """Run the postStart hook, and stop the container if the hook fails. The restart policy then applies."""
         try:
             await self._hook(spec.lifecycle.postStart, spec, container_id)
         except HookFailed as err:

@@ -12,7 +12,7 @@ from knarr.control.api.storage import claims
 from knarr.control.kubelet.worker import PodWorker
 
 WAIT_S = 2.0
-"""How long a file system may take to respond, seconds. NFS does not respond at all while its server is down."""
+"""The timeout, in seconds, for querying a file system. NFS does not respond at all while its server is down."""
 
 
 @dataclass(frozen=True)

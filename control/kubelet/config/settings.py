@@ -57,7 +57,7 @@ class ImagePolicy:
     age_max_s: float = 0.0
     """How long an image may stay unused before it is removed. 0 disables this limit."""
     spare_bytes: int = 0
-    """The amount of free disk space that is enough, whatever the percentage in use. 0 disables this rule."""
+    """The amount of free disk space that counts as sufficient regardless of percentage used. 0 disables this rule."""
 
 
 @dataclass(frozen=True)
@@ -253,7 +253,7 @@ TABLE = (
         "", "minimum-container-ttl-duration", _seconds, "0s", "minimum age of an exited container before it is removed"
     ),
 )
-"""Every setting: its name in the file, its flag, its parser, its default and its help."""
+"""All kubelet settings, each as (config file field, flag, parser, default, help text)."""
 
 
 def add_housekeeping_flags(parser: argparse.ArgumentParser) -> None:

@@ -23,7 +23,7 @@ class SettingError(ValueError):
 
 @dataclass(frozen=True)
 class Signal:
-    """A signal's node condition, the resource that it measures, and the notation of its values."""
+    """Describes an eviction signal by its node condition, the resource that it measures, and its value notation."""
 
     condition: str
     resource: str

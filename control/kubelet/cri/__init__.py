@@ -1,1 +1,1 @@
-"""Calls to the runtime: its state, its events and its images."""
+"""The kubelet's interface to the container runtime's state, events and images."""

@@ -37,12 +37,12 @@ class Listener:
         self._is_responding = True
 
     def report_all(self) -> None:
-        """Report every pod again."""
+        """Report every pod as possibly changed."""
         self._known = {}
         self._relist_now.set()
 
     async def run(self) -> None:
-        """Listen until canceled."""
+        """Watch the container runtime for pod changes until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._relist_forever(), name="relist")
             tasks.create_task(self._listen(), name="container-events")

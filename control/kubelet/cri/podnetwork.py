@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 NAME = "knarr"
 LOAD_S, POLL_S = 5.0, 0.05
-"""How long a runtime may take to notice the file, and the polling interval, seconds."""
+"""The seconds to wait for the runtime to load the CNI configuration, and the polling interval."""
 
 
 def configuration(pod_cidr: str, records: str, has_iptables: bool, mtu: int = 0) -> dict[str, Any]:

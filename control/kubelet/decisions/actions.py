@@ -14,7 +14,7 @@ class RunSandbox:
 
     @property
     def key(self) -> tuple[str, ...]:
-        """Actions with equal keys never run at the same time."""
+        """The key that identifies this action. Actions with equal keys never run at the same time."""
         return ("sandbox",)
 
 

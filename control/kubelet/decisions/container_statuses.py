@@ -16,7 +16,7 @@ from knarr.control.kubelet.decisions.status_inputs import Observed, time_of
 from knarr.protos.k8s import core_v1_pb2 as core
 
 IMAGE_BACKOFF_SHOWS_AFTER_S = 1.0
-"""How long a failed pull is reported as ErrImagePull before ImagePullBackOff, seconds."""
+"""The number of seconds for which a failed pull is reported as ErrImagePull before it becomes ImagePullBackOff."""
 
 
 def set_container_statuses(observed: Observed, status: core.PodStatus) -> None:

@@ -66,7 +66,7 @@ def environment(pod: core.Pod, spec: core.Container, sources: Sources) -> dict[s
 
 
 def expand(text: str, variables: Mapping[str, str | bytes]) -> str:
-    """Replace each ``$(NAME)`` by its value; a reference to an unknown name stays as it is."""
+    """Replace each ``$(NAME)`` with the variable's value. References to unknown variables are left unchanged."""
 
     def replace(match: re.Match[str]) -> str:
         if match[0] == "$$":

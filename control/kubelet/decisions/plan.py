@@ -120,7 +120,7 @@ class View:
     retention_s: float = 0.0
 
     def probe_state(self, container: Container) -> ProbeState:
-        """The probe results of ``container``; a container without probes is started and ready."""
+        """Return a container's probe results. A container without probes counts as started and ready."""
         return self.probes.get(container.id, ProbeState())
 
 
@@ -175,7 +175,7 @@ def deadline_passed(pod: core.Pod, now: float) -> bool:
 
 
 def grace_of(pod: core.Pod) -> int:
-    """The pod's termination grace period, seconds."""
+    """Return the pod's termination grace period in seconds."""
     return (
         pod.spec.terminationGracePeriodSeconds
         if pod.spec.HasField("terminationGracePeriodSeconds")

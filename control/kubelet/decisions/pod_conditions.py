@@ -14,7 +14,7 @@ OWNED_CONDITIONS = (
     "PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled", "PodResizePending",
     "PodResizeInProgress", "AllContainersRestarting",
 )  # fmt: skip
-"""Conditions that the kubelet writes; it keeps all others as they are."""
+"""The pod conditions that the kubelet writes. All other conditions are left unchanged."""
 
 
 def set_conditions(observed: Observed, status: core.PodStatus) -> None:

@@ -94,7 +94,7 @@ class Restarts:
         return any(c is not None and not c.succeeded and self.is_final(spec, c) for spec, c in last)
 
     def pod_finished(self) -> bool:
-        """Whether all regular containers have exited and will not restart, or an init container has finally failed."""
+        """Return whether all regular containers have exited for good, or an init container has failed permanently."""
         regular = self._pod.spec.containers
         return self.init_failed() or all(self.final_exit_code(spec) is not None for spec in regular)
 

@@ -49,7 +49,7 @@ class Limits(NamedTuple):
 
 
 class User(NamedTuple):
-    """The identity with which a container's first process started."""
+    """The user identity that a container's main process started with."""
 
     uid: int
     gid: int

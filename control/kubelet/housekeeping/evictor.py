@@ -33,9 +33,9 @@ log = logging.getLogger(__name__)
 INTERVAL_S = 10.0
 """The interval between eviction checks, in seconds."""
 CLEANUP_S = 30.0
-"""How long to wait for an evicted pod to terminate before the next check, seconds."""
+"""The number of seconds to wait for an evicted pod to terminate before the next eviction check."""
 LIMITS_SHARE = 20
-"""Checking pods' storage limits takes at most 1/20 of the time."""
+"""The factor that throttles checks of pods' storage limits, so that they run at most 1/20 of the time."""
 
 
 class Evictor:

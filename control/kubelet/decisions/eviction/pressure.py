@@ -28,7 +28,7 @@ Levels = Mapping[str, Level]
 
 @dataclass(frozen=True)
 class State:
-    """The state to keep from one check to the next."""
+    """The state that is carried from one node pressure check to the next."""
 
     acting: tuple[Threshold, ...] = ()
     """The thresholds whose grace period has expired and that are still met."""
