@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 Input = pb.ExecRequest | pb.AttachRequest
 Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[pb.StreamResponse, None]]
-"""Takes a client's messages after the first, and yields the container's responses."""
+"""A function that takes the client's messages after the opening message, and yields the container's responses."""
 INPUT_BYTES_MAX = 512 << 10
 """The maximum size of a relayed stdin message. Larger input is split, because each hop limits the message size."""
 
@@ -43,7 +43,7 @@ class StreamFailed(Exception):
 
 
 def exit_of(status: bytes) -> pb.Exit:
-    """How the process exited, from the Status on the error channel."""
+    """Parse a process's exit result from the Status message on the stream's error channel."""
     try:
         return pb.Exit(code=exit_code_of(status))
     except ValueError as err:
@@ -112,7 +112,7 @@ async def _split_input(first: Input, requests: AsyncIterator[Input]) -> AsyncIte
 
 
 class _AiohttpSocket:
-    """aiohttp's WebSocket as a ``ClientSocket``."""
+    """Adapts an aiohttp WebSocket to the ``ClientSocket`` interface."""
 
     def __init__(self, socket: "aiohttp.ClientWebSocketResponse") -> None:
         self._socket = socket

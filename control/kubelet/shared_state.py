@@ -42,7 +42,7 @@ class Services:
     now: Callable[[], float] = time.time
     dead: ContainerGCPolicy = DEFAULTS.dead
     mounter: Mounter | None = None
-    """Mounts volumes of storage drivers."""
+    """The mounter for CSI volumes."""
     devices: Devices | None = None
     """Prepares devices through DRA drivers."""
     device_plugins: DevicePlugins | None = None
@@ -74,7 +74,7 @@ class PodState:
         """Where the pod's volumes are on the node, by name."""
 
     def accept(self, pod: core.Pod) -> bool:
-        """Store a version of the pod, unless a newer one is known. True if it was stored."""
+        """Store a version of the pod unless a newer version is known. Return whether the pod was stored."""
         if self.pod is not None and _version(pod) < _version(self.pod):
             return False
         self.pod = self.last_pod = pod
@@ -87,7 +87,7 @@ class PodState:
 
     @property
     def key(self) -> str:
-        """``namespace/name``, for logs."""
+        """The pod's ``namespace/name``, for log messages."""
         if self.last_pod is not None:
             return meta.key(self.last_pod)
         return f"{self.runtime.namespace}/{self.runtime.name}" if self.runtime is not None else self.uid

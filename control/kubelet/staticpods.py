@@ -21,7 +21,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 POLL_S = 1.0
-"""The interval between two scans of the directory, seconds."""
+"""The interval between scans of the static pod manifests, in seconds."""
 RETRY_S = 2.0
 
 Start = Callable[[core.Pod, Client], PodWorker]

@@ -9,7 +9,7 @@ from knarr.control.kubelet.storage.tokenrequests import request_token
 from knarr.protos.k8s import core_v1_pb2 as core
 
 RENEW_AFTER = 0.8
-"""The part of a token's lifetime after which it is renewed."""
+"""The fraction of a token's lifetime after which the token is renewed."""
 AGE_S_MAX = 86400.0
 SKEW_S = 300.0
 """The clock difference between the kubelet and the API server above which a new token is not cached, in seconds."""

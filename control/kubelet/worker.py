@@ -64,7 +64,7 @@ log = logging.getLogger(__name__)
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
 """The initial and maximum retry delays after a failed action, in seconds."""
 RESIZE_RETRY_S = 30.0
-"""Interval at which a pending resize is retried, seconds."""
+"""The interval between retries of a pending resize, in seconds."""
 REPLACEMENT_S = 1.0
 """How long status updates are held back while a container is replaced after a spec change, in seconds."""
 RESIZE_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
@@ -104,7 +104,7 @@ class PodWorker:
         self.admit_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
         """A callback that returns the reason why the node cannot grant a pod's resize, or None."""
         self.disk_released = asyncio.Event()
-        """Set once the pod uses no disk space on the node any more."""
+        """An event that is set once the pod no longer uses any disk space on the node."""
 
     # -- notifications -------------------------------------------------------------------------------------------
 
@@ -393,7 +393,7 @@ class PodWorker:
     # -- reporting -----------------------------------------------------------------------------------------------
 
     async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
-        """Write the pod's status if it differs from the API's. After a conflict read the newer pod and start again."""
+        """Write the pod's status if it has changed. After a conflict, fetch the latest pod and start again."""
         services = self.services
         status = pod_status(pod, runtime, view, now, services.node.ip, services.runtime_name)
         self._record_backoff(pod, status)

@@ -35,7 +35,10 @@ WEIGHTS = tuple(weight for _, weight in SCORES.values())
 
 @dataclass(slots=True)
 class Verdict:
-    """The result for one node. ``reasons`` and ``refused_by`` are set if it does not fit, ``scores`` if it does."""
+    """The scheduling result for one node.
+
+    If the pod fits, ``scores`` is set. Otherwise ``reasons`` and ``refused_by`` are set.
+    """
 
     node: str
     refused_by: str = ""

@@ -103,7 +103,7 @@ class ImageCollector:
         return candidates(self._records, stored, used, self._policy, now)
 
     async def _free(self, removable: list[StoredImage], target: int) -> int:
-        """Remove images one by one until ``target`` bytes are free; returns how many bytes were freed."""
+        """Remove images one by one until ``target`` bytes are free, and return the number of bytes freed."""
         before = level.available if (level := self._gauge.images) is not None else 0
         for image in removable:
             if (level := self._gauge.images) is None or level.available >= target:

@@ -62,7 +62,7 @@ class SignalReader:
 
     @property
     def has_image_disk(self) -> bool:
-        """True if images are on another disk than the kubelet's files."""
+        """Whether images are stored on a different disk from the kubelet's files."""
         return self._images is not None and self._images.stat().st_dev != self._root.stat().st_dev
 
     @property

@@ -14,7 +14,7 @@ from knarr.containers.logreader import LogReader
 from knarr.control.kubelet.logs.rotation_plan import rotated_files
 
 FOLLOW_S = 0.1
-"""Polling interval of a followed file, seconds."""
+"""The polling interval, in seconds, for following a log file."""
 
 
 @dataclass(frozen=True)

@@ -1,1 +1,1 @@
-"""The node itself: its object, its lease and its certificates."""
+"""Manages the kubelet's Node object, Lease and certificates."""

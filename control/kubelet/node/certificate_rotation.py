@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 RENEW_AFTER = 0.8
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
 SIGNING_S = 300.0
-"""How long a request may wait for its signature, seconds."""
+"""The number of seconds to wait for a certificate request to be signed."""
 
 
 @dataclass(frozen=True)

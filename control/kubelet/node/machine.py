@@ -33,7 +33,7 @@ class Machine:
 
 
 def read_machine(storage: Path) -> Machine:
-    """Read the host's properties; ``storage`` is a directory on the file system that holds the pods' files."""
+    """Read the host's properties. ``storage`` is a directory on the file system that holds the pods' files."""
     disk = os.statvfs(storage)
     return Machine(
         cpus=len(os.sched_getaffinity(0)),
@@ -94,7 +94,7 @@ def read_cpu() -> CpuTimes:
 
 
 def memory_used_bytes() -> int:
-    """Memory that is not available to new processes, bytes."""
+    """Return the number of bytes of memory that are unavailable to new processes."""
     info = procfs.meminfo()
     return info["MemTotal"] - info.get("MemAvailable", 0)
 

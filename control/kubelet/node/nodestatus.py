@@ -77,7 +77,7 @@ class Identity:
     labels: tuple[tuple[str, str], ...] = ()
     pods_max: int = PODS_MAX
     pod_cidr: str = ""
-    """The pod CIDR, if the runtime already has one. Otherwise the control plane allocates one."""
+    """The runtime's existing pod CIDR, if any. If this is empty, the control plane allocates a CIDR."""
     machine_ip: str = ""
     """The address of the node's host, if other hosts cannot reach ``ip``."""
     taints: tuple[core.Taint, ...] = ()

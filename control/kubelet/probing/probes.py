@@ -67,7 +67,7 @@ class ProbeResult:
     message: str = ""
     """The reason for a failure, or a warning if the probe succeeded."""
     is_unknown: bool = False
-    """The probe could not be run."""
+    """Whether the result is unknown because the probe could not be run."""
 
 
 class UnknownPort(OSError):

@@ -18,7 +18,7 @@ from knarr.storage.files import make_directory, sync_directory
 
 
 def clone_directory(source: Path, target: Path) -> None:
-    """Create ``target`` as a durable copy of ``source``, completely or not at all. Blocks. Raises OSError."""
+    """Copy ``source`` to ``target`` atomically and durably. This call blocks, and may raise OSError."""
     if target.exists():
         return
     partial = target.with_name(f"{target.name}.partial")

@@ -37,7 +37,7 @@ def nfs_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, list
 
 
 async def mount(pod: core.Pod, claimed: Claimed, volumes: Path) -> dict[str, str]:
-    """Mount the pod's NFS volumes in the directory ``volumes``; returns their paths by name. Raises ConfigError."""
+    """Mount the pod's NFS volumes under ``volumes``, and return their paths by name. Raises ConfigError."""
     paths = {}
     for name, share, options in nfs_mounts(pod, claimed):
         if volumes / name not in mount_points_in(volumes):

@@ -41,7 +41,7 @@ class Provisioner:
         self.volumes.add_handler(self._volume_changed)
 
     async def run(self) -> None:
-        """Serve until canceled."""
+        """Provision and remove volumes until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.claims.run(), name="informer-claims")
             tasks.create_task(self.volumes.run(), name="informer-volumes")

@@ -163,7 +163,7 @@ class Volumes:
         return target
 
     def unmount(self, uid: str) -> None:
-        """Unmount the sub-paths, NFS volumes and volumes in memory of a pod that has terminated. Raises OSError."""
+        """Unmount a terminated pod's subPaths, NFS volumes and memory-backed volumes. Raises OSError."""
         exclusive.release(self.pod_dir(uid))
         release_subpaths(self.pod_dir(uid) / SUBPATHS)  # they would keep the memory in use
         for path in mount_points_in(self.pod_dir(uid) / "volumes"):
@@ -183,9 +183,9 @@ class Volumes:
 
 
 def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources) -> int:
-    """The size in bytes of a volume in memory.
+    """Return the size of a memory-backed volume in bytes.
 
-    It is the smallest of ``sizeLimit``, the pod's memory limit and the node's memory; 0 if none of them is known.
+    The size is the smallest of ``sizeLimit``, the pod's memory limit and the node's memory, or 0 if all are unknown.
     """
     limits = (
         quantity.ceil_value(source.sizeLimit.string or "0"),

@@ -51,7 +51,7 @@ class VolumesInUseReporter:
                 self._reported = names
 
     async def run(self) -> None:
-        """Write every change until canceled."""
+        """Update the node's ``volumesInUse`` after every change, until canceled."""
         while True:
             await self._changed.wait()
             self._changed.clear()

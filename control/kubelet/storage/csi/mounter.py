@@ -48,7 +48,7 @@ CSI_DIR, RECORD, MOUNT = "kubernetes.io~csi", "vol_data.json", "mount"
 """The names of a pod's CSI directory, and of each volume's metadata file and mount point."""
 CALL_S = 120.0
 ATTACH_S, POLL_S = 10.0, 0.25
-"""How long to wait for an attachment before the pod's back-off begins, and the polling interval, seconds."""
+"""The seconds to wait for a volume attachment before the pod backs off, and the polling interval."""
 
 
 class DriverError(Exception):

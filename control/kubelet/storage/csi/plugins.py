@@ -33,10 +33,10 @@ DEVICE_PLUGIN = "DRAPlugin"
 DEVICE_API = "v1.DRAPlugin"
 """The version of the DRA plugin API that this kubelet supports."""
 POLL_S = 1.0
-"""The interval between two scans of the directory, seconds."""
+"""The interval between scans of the plugin registration directory, in seconds."""
 TIMEOUT_S = 10.0
 WIPE_DELAY_S = 30.0
-"""How long a device driver may be absent, such as for an update, before its devices are deleted, seconds."""
+"""The seconds for which a DRA driver may be absent, for example during an update, before its devices are deleted."""
 
 
 @dataclass(frozen=True)
