@@ -22,7 +22,7 @@ COMMAND = "v4.channel.k8s.io"
 FORWARD = "portforward.k8s.io"
 FRAME_BYTES = 32 << 10
 KEEPALIVE_S = 60.0
-"""Interval of the empty frames that keep the server from closing a forwarded connection as idle, seconds."""
+"""The seconds between the empty frames that keep the server from closing an idle forwarded connection."""
 ERROR, STDIN, STDOUT, STDERR, RESIZE = 1, 3, 5, 7, 9
 """The SPDY stream IDs. Streams that a client opens must have odd IDs."""
 
@@ -30,7 +30,10 @@ ERROR, STDIN, STDOUT, STDERR, RESIZE = 1, 3, 5, 7, 9
 async def command(
     link: SpdyLink, start: pb.ExecStart | pb.AttachStart, requests: AsyncIterator[Any]
 ) -> AsyncGenerator[pb.StreamResponse, None]:
-    """Relay ``requests`` to a process; yield its output, then its exit. Raises StreamFailed, ConnectionError."""
+    """Send ``requests`` to a process, and yield its output and then its exit status.
+
+    Raises StreamFailed or ConnectionError.
+    """
     channels = {"stdin": STDIN, "stdout": STDOUT, "stderr": STDERR}
     streams = {"error": ERROR, **{name: number for name, number in channels.items() if getattr(start, name)}}
     streams |= {"resize": RESIZE} if start.tty else {}
@@ -55,7 +58,10 @@ async def command(
 
 
 def _is_complete_json(text: bytes) -> bool:
-    """Whether this is a complete JSON object: some runtimes close the connection without ending the stream."""
+    """Return whether ``text`` is a complete JSON object.
+
+    This check is needed because some runtimes close the connection without ending the stream.
+    """
     try:
         json.loads(text)
     except ValueError:

@@ -25,11 +25,11 @@ READ_AHEAD_BYTES = 4 << 20
 LINGER_S = 30.0
 """How long the upstream server may take to close its side after the client has disconnected."""
 NOT_SENT = frozenset({"connection", "upgrade", "host", "content-length", "transfer-encoding", "authorization"})
-"""Headers of the request that are not copied."""
+"""The request headers that are not forwarded to the upstream server."""
 
 
 class Unreachable(Exception):
-    """The upstream server is unreachable; no response has been sent to the client yet."""
+    """Raised when the upstream server cannot be reached, before any response has been sent to the client."""
 
 
 def wants_upgrade(request: web.BaseRequest) -> bool:
@@ -89,7 +89,7 @@ def _without_token(header: tuple[str, str]) -> tuple[str, str]:
 
 
 class HijackedResponse(web.Response):
-    """The response to a request whose connection was hijacked: there is nothing left to send."""
+    """A placeholder response that sends nothing, for a request whose connection was hijacked."""
 
     def __init__(self, status: int = 200) -> None:
         super().__init__(status=status)

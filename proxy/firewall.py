@@ -39,7 +39,7 @@ def table_of(services: Sequence[str], kind: str) -> str:
 
 
 def replace_table(name: str) -> list[Request]:
-    """Return the transaction that creates or replaces the table."""
+    """Return the netlink requests that create or replace the proxy's nftables firewall table."""
     fresh = [nft.add_table(name), nft.delete_table(name), nft.add_table(name)]
     rules = [
         [*nft.match_established(), nft.verdict(nft.ACCEPT)],

@@ -29,9 +29,10 @@ class Plan(NamedTuple):
 def plan_preemption(
     pod: core.Pod, record: PodRecord, nodes: Iterable[NodeInfo], budgets_of: BudgetsOf = lambda key: ()
 ) -> Plan | None:
-    """The least disruptive plan, or None if preemption helps on no node.
+    """Return the least disruptive preemption plan, or None if preemption would not help on any node.
 
-    Plans are compared by disruption budget violations, then by the victims' priorities, then by their number.
+    Plans are compared by disruption budget violations, then by the victims' priorities, and then by the number of
+    victims.
     """
     plans = (_plan(pod, record, info, budgets_of) for info in nodes)
     return min((plan for plan in plans if plan.victims), key=_cost, default=None)

@@ -44,7 +44,7 @@ BINDINGS_MAX = 64
 VOLUME_CAUSES = ("VolumeRestrictions", "VolumeBinding")
 INTER_POD_CAUSES = ("InterPodAffinity", "PodTopologySpread")
 POD_REMOVED_CAUSES = ("NodeResourcesFit", "NodePorts", *VOLUME_CAUSES, *INTER_POD_CAUSES)
-"""The filters that may accept a node after a pod has left it."""
+"""The scheduler filters whose result can change when a pod is removed from a node."""
 
 NODE_CAUSES = tuple(FILTERS.values())
 

@@ -12,7 +12,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 MAX = 100
 Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
-"""Scores all candidates at once, because some scores are relative to the best candidate."""
+"""A function that scores all candidate nodes at once, because some scores are relative to the best node."""
 
 
 def node_resources_fit(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
@@ -40,8 +40,11 @@ def node_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -
 
 
 def inter_pod_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Preferred pod affinity and anti-affinity. Unlike in kube-scheduler, this also covers topology spread with
-    ScheduleAnyway, because both give points to the values of a node label."""
+    """Score nodes by preferred pod affinity and anti-affinity.
+
+    Unlike in kube-scheduler, this also covers ScheduleAnyway topology spread, because both features assign points to
+    node label values.
+    """
     if not record.neighbors.points:
         return [0] * len(nodes)
     points = [record.neighbors.score(info.labels) for info in nodes]

@@ -17,7 +17,7 @@ class Storage:
     """Why the pod cannot run on any node yet."""
     bound: tuple[core.PersistentVolume, ...] = ()
     choices: tuple[tuple[core.PersistentVolume, ...], ...] = ()
-    """For each unbound claim without a provisioner: the existing volumes that fit."""
+    """The matching existing volumes for each unbound claim that has no provisioner."""
     nodes: frozenset[str] = frozenset()
     """The nodes that the claims are tied to, because provisioning has started there or a clone's source is there."""
     waiting: tuple[str, ...] = ()

@@ -22,7 +22,7 @@ from knarr.dns.upstream import Upstream
 
 TTL_S = 5
 CACHE_S = 1.0
-"""How long a list of the network's members is reused, so that a burst of queries makes one request to Docker."""
+"""How long to cache the Docker network's member list, so that a burst of DNS queries needs only one request."""
 TIMEOUT_S = 2.0
 """How long a query may wait for Docker. Clients usually give up after five seconds."""
 

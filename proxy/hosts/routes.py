@@ -51,7 +51,7 @@ class Route(NamedTuple):
 
 
 class RouteError(OSError):
-    """A route could not be created; the message names it and gives a remedy."""
+    """Raised when a route cannot be created. The message identifies the route and suggests a fix."""
 
 
 class AnyIPRoutes:
@@ -73,7 +73,7 @@ class AnyIPRoutes:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Remove the routes. It is not an error if one was already removed."""
+        """Remove the routes, ignoring any that are already gone."""
         for network in list(self._created):
             self._remove(network)
 

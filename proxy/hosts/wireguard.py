@@ -31,7 +31,7 @@ class Key:
 
 @dataclass(frozen=True)
 class Peer:
-    """Another host: its public key, its endpoint, and its pod CIDRs."""
+    """A WireGuard peer's public key, endpoint and pod CIDRs."""
 
     key: str
     address: str

@@ -211,7 +211,7 @@ class ClientConnection(asyncio.Protocol):
             self._exchanges[-1].end()
 
     def on_message_begin(self) -> None:
-        """Called by the parser: a new request begins."""
+        """Handle the parser's notification that a new request has begun."""
         self._reading = None
         self._target = b""
         self._is_between = False
@@ -288,7 +288,7 @@ class ClientConnection(asyncio.Protocol):
             self._update_reading()
 
     def _advance(self) -> None:
-        """Start forwarding the next queued request, unless one is already in progress."""
+        """Start forwarding the next queued request, unless a request is already in progress."""
         if self.transport.is_closing():
             return
         if self._held is not None and not self._exchanges:  # the backend did not upgrade, so the data is HTTP

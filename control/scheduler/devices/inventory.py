@@ -16,7 +16,7 @@ from knarr.protos.k8s import resource_v1_pb2 as resource
 Key = tuple[str, str, str]
 """A device's identity, as (driver, pool, device name)."""
 Counters = dict[tuple[str, str, str, str], float]
-"""Amounts by (driver, pool, counter set, counter)."""
+"""Shared device counter amounts, keyed by (driver, pool, counter set, counter name)."""
 
 
 @dataclass(frozen=True, eq=False)
