@@ -212,9 +212,7 @@ class Member:
         self.peer_tracker.delete_old_snapshots()
 
     def _is_idle(self) -> bool:
-        """Return whether Raft ticks can be paused, because this member is the leader, is alone, and has no pending
-        writes.
-        """
+        """Whether Raft ticks can pause, because this member leads a one-member cluster and has no pending writes."""
         return self.leads and self.node.conf_state.members == {self.id} and not self._proposals
 
     def _sync_lease_clock(self) -> None:

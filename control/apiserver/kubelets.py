@@ -249,7 +249,7 @@ class HttpKubelet:
             raise _unavailable(str(err) or "timeout") from err
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
-        """See Kubelet."""
+        """Raise NotImplementedYet, because only knarr's kubelet records its runtime calls."""
         raise errors.NotImplementedYet("the kubelet of this node does not record its calls: only knarr's kubelet does")
 
     async def exec(

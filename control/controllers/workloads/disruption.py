@@ -36,7 +36,7 @@ ScaleOf = Callable[[core.Pod], Scale | None]
 
 
 class NoScaleError(Exception):
-    """Raised when a disruption budget needs a replica count for a percentage, but a pod's controller has no such count."""
+    """Raised when a pod's controller has no replica count, which is needed to evaluate a percentage budget."""
 
 
 def assess(
@@ -135,7 +135,7 @@ class DisruptionController(Controller):
                 log.debug("disruption budget was deleted meanwhile", extra={"budget": key})
 
     def _scale_of(self, pod: core.Pod) -> Scale | None:
-        """Return the replica count of the pod's top-level controller, such as a Deployment rather than its ReplicaSet."""
+        """Return the scale of the pod's top-level controller, such as a Deployment rather than its ReplicaSet."""
         scale: Scale | None = None
         controlled: Any = pod
         seen: set[str] = set()  # owner references may form a cycle
