@@ -25,7 +25,7 @@ SHOWN_LINES = 30
 
 
 class StepFailed(Exception):
-    """A step failed; the message says what was observed."""
+    """A demo step failed. The message describes what was observed."""
 
 
 def expect(condition: object, message: str) -> None:

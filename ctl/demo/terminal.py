@@ -77,7 +77,7 @@ class TerminalSession:
             raise StepFailed(f"the terminal was closed; it showed: {self.transcript[-500:]!r}") from err
 
     def exit_code(self) -> int:
-        """Wait for the program to exit; the transcript is then complete."""
+        """Wait for the program to exit, and return its exit code. The transcript is complete afterwards."""
         try:
             code = self._program.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:

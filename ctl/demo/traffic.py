@@ -12,7 +12,7 @@ PAUSE_S = 0.02
 
 
 def http_get(host: str, port: int) -> str:
-    """Send one request on a new connection; returns the body. Raises OSError, HTTPException."""
+    """Send one GET request on a new connection, and return the body. Raises OSError, HTTPException."""
     connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
     try:
         connection.request("GET", "/")

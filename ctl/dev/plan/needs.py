@@ -76,7 +76,7 @@ class Need:
 
 @dataclass(frozen=True)
 class DataNeed(Need):
-    """A Secret or ConfigMap that is missing, or that ``exists`` without some keys."""
+    """A Secret or ConfigMap that is missing, or that exists but lacks some required keys."""
 
     data_keys: tuple[str, ...] = ()
     is_mounted: bool = False
@@ -205,7 +205,7 @@ def format_remedy(need: Need) -> str:
 
 
 def new_class(key: Key) -> ApiObject:
-    """An IngressClass or StorageClass that works like the built-in one."""
+    """Return a new IngressClass or StorageClass that behaves like knarr's built-in class."""
     obj = default_objects.ingress_class() if key.kind == "IngressClass" else default_objects.storage_class()
     obj.metadata.name = key.name
     obj.metadata.annotations.clear()  # it must not become a second default class

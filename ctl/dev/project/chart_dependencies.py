@@ -20,7 +20,7 @@ _OPTIONAL_FIELDS = ("condition", "tags", "enabled", "import-values", "alias")
 
 
 class Dependency(NamedTuple):
-    """An item of ``dependencies``. In a lock file, ``version`` is exact."""
+    """One entry in a Helm chart's ``dependencies`` list. In a lock file, ``version`` is an exact version."""
 
     name: str
     version: str

@@ -129,7 +129,7 @@ class ComposeFiles:
         return replace(trial.project, variables=real)
 
     def find_offers(self) -> list[Question]:
-        """Offer to create a missing .env, if the files load without it, but lack variables."""
+        """Offer to create a missing .env file if the Compose files load but some variables are unset."""
         trial = self._try({}, uses_examples=False)
         if not trial.lacks_variables or not self.selection.may_copy_examples:
             return []

@@ -359,7 +359,10 @@ def _manifest_directories(files: Sequence[Path], root: Path) -> Iterator[Candida
 
 
 def _group_of(directory: Path) -> Path:
-    """The outermost parent with a name like k8s. A variant such as k8s/prod is its own group."""
+    """Return the outermost parent directory with a name like k8s, which groups related manifests.
+
+    A variant such as k8s/prod forms its own group.
+    """
     if _has_word(directory, _OTHER_PURPOSE):
         return directory
     for parent in reversed(directory.parents):

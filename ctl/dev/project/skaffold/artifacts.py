@@ -24,7 +24,7 @@ from knarr.ctl.projects.progress import warn
 
 
 class Artifact(NamedTuple):
-    """An item of ``build.artifacts``."""
+    """One entry in the ``build.artifacts`` list of skaffold.yaml."""
 
     module: Module
     data: Document
