@@ -104,7 +104,7 @@ def develop(
 
 
 def _describe_project(origin: Origin, placement: Placement) -> dict[str, str]:
-    """What the web UI shows about the project."""
+    """Return the project details to show in the web UI."""
     return {
         "name": origin.directory.name,
         "directory": str(origin.directory),

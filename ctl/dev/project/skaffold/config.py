@@ -212,7 +212,7 @@ def _module_name(document: Document, where: str) -> str | None:
 
 
 def _required_file(item: Document, file: Path) -> Path:
-    """The file that an item of ``requires`` in ``file`` refers to."""
+    """Return the Skaffold file that a ``requires`` entry in ``file`` refers to."""
     name = item.get("path", "")
     if "://" in name:
         raise UnsupportedError(f"{relpath(file)} requires {name}: copy it into the project")
@@ -320,7 +320,7 @@ class _Reader:
         return False
 
     def _apply_profiles(self, document: Document, requested: Sequence[str], where: str) -> tuple[Document, set[str]]:
-        """The document with its active profiles applied, and their names."""
+        """Apply the active profiles to a Skaffold document, and return the result and the profile names."""
         written = document.pop("profiles", None) or []
         profiles = check(written, [PROFILE], f"{where} profiles", Findings())
         active = active_profiles(profiles, requested, self.config.environment)

@@ -41,7 +41,7 @@ class Hook(NamedTuple):
 
 
 class Forward(NamedTuple):
-    """An item of ``portForward``. ``local_port`` is 0 for any port."""
+    """A ``portForward`` entry in skaffold.yaml. A ``local_port`` of 0 means any free port."""
 
     resource: str
     namespace: str

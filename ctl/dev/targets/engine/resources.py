@@ -298,7 +298,7 @@ class LabeledUp(Up):
         return pinned.name if pinned else image
 
     def create_container(self, name: str, service: Service, body: Data) -> str:
-        """Create a container, and label it as owned by the project unless another replica is not."""
+        """Create a container with the project's ownership label. The label is omitted if another replica lacks it."""
         replicas = self._containers(body["Labels"][labels.SERVICE])
         if all(self._resources.owns(replica.labels) for replica in replicas):
             body["Labels"] |= self.resource_labels

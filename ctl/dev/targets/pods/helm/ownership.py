@@ -162,7 +162,7 @@ async def adopt_objects(
 
 
 def _is_free(document: Document, live: Any) -> bool:
-    """Whether a release may adopt an object even if that lacks the project's label."""
+    """Return whether a Helm release may adopt an object that lacks the project's label."""
     was_in_chart = CHART in live.metadata.annotations
     has_shared_kind = document["kind"] in SHARED_KINDS
     has_release = any(release_of(live))
