@@ -210,7 +210,7 @@ def _merge_variables(
 def _enter_container(
     replica: InterceptResponse.Replica, own_paths: Sequence[str], user: User, shadows: Shadows
 ) -> list[Path]:
-    """Take the container's network, hostname and volumes. Returns the paths of the volumes."""
+    """Join the container's network, and use its hostname and volumes. Return the volume paths."""
     container = compat.pidfd_open(replica.stand_in_pid)
     setns(container, linux.CLONE_NEWNET | linux.CLONE_NEWUTS)
     hide_host_account()

@@ -294,7 +294,7 @@ class Reporter:
         return waited_s > STARTUP_S + probe_delay_s(pods)
 
     def _has_other_unready_pod(self) -> bool:
-        """Whether a current pod is unready for another reason than a running init container."""
+        """Return whether any current pod is unready for a reason other than a running init container."""
         for revision in self._services:
             for pod in self._pods.of_revision(revision):
                 if not is_ready(pod) and not is_initializing(pod):

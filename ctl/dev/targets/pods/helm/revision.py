@@ -184,7 +184,7 @@ def _was_generated(live: Any) -> bool:
 
 
 def _find_spared(documents: Sequence[Document], request: Request, observed: _Observed) -> set[Key]:
-    """The deployed objects that the upgrade to ``documents`` would delete, but must not."""
+    """Return the deployed objects that must be kept, although upgrading to ``documents`` would delete them."""
     removed = observed.deployed.keys() - {key_of(document) for document in documents}
     spared = removed & set(request.others)
     for key in removed:

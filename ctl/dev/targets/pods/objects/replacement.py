@@ -81,7 +81,7 @@ async def _make_way_for(objects: Objects, document: Document, last: Document | N
 
 
 async def require_updatable(objects: Objects, document: Document, live: Any) -> None:
-    """Raise CtlError if an object with data would have to be replaced. It changes nothing."""
+    """Raise CtlError if an update would require recreating an object that holds data. Nothing is modified."""
     if not objects.owns(live) or not has_data(live) or live.metadata.HasField("deletionTimestamp"):
         return
     with suppress(errors.ApiError):  # the deployment reports any other error, unless it also fixes the cause
@@ -159,9 +159,9 @@ def _is_service(document: Document) -> bool:
 
 
 async def needs_replacement(objects: Objects, document: Document, live: Any, update_error: errors.Invalid) -> bool:
-    """Whether a document that is invalid as an update of ``live`` is valid for a new object.
+    """Return whether a manifest that was rejected as an update would be accepted as a new object.
 
-    Raises CtlError if a Service requests an address or a port that it cannot get.
+    Raises CtlError if a Service requests an unavailable address or port.
     """
     desired = objects.to_manifest(document, None).obj
     # In Kubernetes' API server, a Service conflicts with its own node ports in this dry run.

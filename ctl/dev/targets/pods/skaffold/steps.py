@@ -227,7 +227,7 @@ class SkaffoldSteps(Extension):
             self._workdirs[name] = config.get("WorkingDir") or "/"
 
     def _run_hooks(self, phase: str, service: str = "", variables: Mapping[str, str] | None = None) -> None:
-        """Run the hooks of a phase, up to the first that fails. Raises CtlError."""
+        """Run the hooks of a phase in order, stopping at the first failure. Raises CtlError."""
         pipeline = self._pipeline
         for hook in pipeline.hooks_of(phase, service):
             self._run_hook(pipeline, hook, variables or {})
