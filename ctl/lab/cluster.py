@@ -177,9 +177,9 @@ class Cluster:
         return json.loads(self.ctl("get", *words, "-o", "json"))
 
     def client(self) -> "Client":
-        """An asyncio client of the API, with admin permissions; use it with ``async with``.
+        """Return an asyncio API client with admin permissions, for use with ``async with``.
 
-        Raises CtlError if knarr is installed in another environment than the program.
+        Raises CtlError if knarr is installed in a different Python environment from the calling program.
         """
         new_client = client_class()
         if self._lab:
@@ -190,9 +190,10 @@ class Cluster:
 
     @property
     def kubeconfig(self) -> Path:
-        """The kubeconfig file for kubectl and client libraries; needs ``rest``.
+        """The kubeconfig file for kubectl and client libraries. It requires the cluster's ``rest`` option.
 
-        With several machines, it points to the first running one: read this again after that machine is killed.
+        With several machines, the file points to the first running machine, so get the path again after that machine is
+        killed.
         """
         if not self._lab:
             return self.layout.kubeconfig

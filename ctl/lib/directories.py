@@ -1,4 +1,4 @@
-"""Finds the user's cache, removes directories that containers have written to, and renames others to keep a backup."""
+"""Helpers that locate the user's cache, remove directory trees, and rename directories as backups."""
 
 import os
 import subprocess

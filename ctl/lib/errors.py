@@ -27,7 +27,7 @@ _UNKNOWN_SERVICE = "unknown service knarr."
 
 
 class CtlError(Exception):
-    """Base class of the errors that ctl itself detects; ``str()`` is the text after ``error: ``."""
+    """The base class for errors that ctl itself detects. The message is printed after ``error:``."""
 
     code: int | None = None
     """The exit code, if it is not 1."""

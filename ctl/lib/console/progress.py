@@ -117,8 +117,7 @@ class Steps:
         """Do nothing, because plain output needs no cleanup."""
 
     def _print_for_step(self, progress: Progress, line: str) -> None:
-        """Print a line of a step. If stages run concurrently and another step has started since, add the step's
-        number."""
+        """Print a line of a build step's output, prefixed with the step number if another step has started since."""
         mark = f"[{progress.id}] " if progress.id and progress.id != self._latest else ""
         self._print(mark + line)
 

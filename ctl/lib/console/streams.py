@@ -23,9 +23,9 @@ CHUNK_BYTES = 256 << 10
 
 
 async def exec_in(client: Client, pod: core.Pod, container: str, command: list[str], stdin: bool, tty: bool) -> int:
-    """Run ``command`` in a container, connected to ctl's standard streams; returns its exit code.
+    """Run ``command`` in a container, connected to ctl's standard streams, and return its exit code.
 
-    Raises ApiError, and CtlError when the command could not be run.
+    Raises ApiError, or CtlError if the command could not be run.
     """
     start = stream.ExecStart(
         target=_target(pod, container), command=command, stdin=stdin, stdout=True, stderr=not tty, tty=tty

@@ -81,7 +81,7 @@ def _lines(number: str, step: _Step) -> list[str]:
 
 
 def _plain(text: str) -> str:
-    """A line of output without control codes. If it overwrites itself with carriage returns, keep its last state."""
+    """Strip control codes from a line of output. If carriage returns overwrite the line, keep only the final text."""
     return _CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2].expandtabs())
 
 

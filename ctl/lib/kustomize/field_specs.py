@@ -35,8 +35,7 @@ Location = tuple[dict[str, Any], str]
 
 
 def change(resource: Resource, specs: Iterable[FieldSpec], update: Callable[[Any], Any], empty: object = None) -> None:
-    """Replace each value in these fields with ``update(value)``. ``empty`` is the initial value of a field that is
-    created."""
+    """Replace the value of each field in ``specs`` with ``update(value)``. New fields start as ``empty``."""
     for spec, (parent, key) in locate(resource, specs, empty):
         try:
             parent[key] = update(parent[key])

@@ -86,7 +86,7 @@ def _label_specs(entry: Settings, configured: Mapping[str, Sequence[FieldSpec]])
 
 
 def _merge_patches(resources: Resources, patches: Sequence[str], directory: Directory) -> None:
-    """Apply strategic merge patches. Each is the name of a file, or a patch itself."""
+    """Apply strategic merge patches, each given as a file name or as inline YAML."""
     has_content = False
     for patch in patches:
         source, text = directory.file_or_inline(patch, "patchesStrategicMerge")

@@ -15,8 +15,10 @@ from knarr.formats.yaml_reader.nodes import FLOW
 
 
 def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
-    """The objects in a file, with lists split into their items. Raises KustomizeError for an object without kind or
-    name."""
+    """Parse the objects in a file, expanding lists into their items.
+
+    Raises KustomizeError if an object has no kind or name.
+    """
     if re.search(r"\n--- +[^\s#]", text):
         Difference.SEPARATOR.warn(name)
     nodes = _compose(name, text, yaml_reader.GO_YAML_3, warn_about(name))

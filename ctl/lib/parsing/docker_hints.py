@@ -86,7 +86,7 @@ COMPOSE_COMMANDS: dict[str, str] = {
     "images": "ctl compose config --images",
     "volumes": "ctl container volume ls",
 }
-"""The closest command of ctl for each command of ``docker compose`` that ``ctl compose`` lacks."""
+"""Maps each unsupported ``docker compose`` command to the closest ctl command."""
 _PROJECT_FLAGS = (
     "-f",
     "--file",

@@ -56,7 +56,7 @@ class MissingParameter(UsageError):
 
 
 class HelpRequested(Exception):
-    """The command line asks for the help of the command that ``path`` leads to."""
+    """Raised when the user asks for help on the command at ``path``."""
 
     def __init__(self, *path: str) -> None:
         super().__init__(*path)

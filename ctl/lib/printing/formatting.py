@@ -112,8 +112,7 @@ def print_statuses(statuses: Sequence[dict[str, Any]], form: str) -> None:
 
 
 def print_fields(pairs: Iterable[tuple[str, object]]) -> None:
-    """Print ``Key: value`` lines. A mapping becomes a block of sorted ``key -> value`` lines; an empty one is
-    skipped."""
+    """Print ``Key: value`` lines. Mappings are printed as sorted ``key -> value`` lines, or skipped if empty."""
     for key, value in pairs:
         if isinstance(value, Mapping) and not value:
             continue
