@@ -26,7 +26,7 @@ class Level(IntEnum):
 
     OK = 0
     NOTE = 1
-    """For information; no action is needed."""
+    """An informational finding that needs no action."""
     WARNING = 2
     """A cluster starts, but a part of it will not work."""
     ERROR = 3

@@ -161,7 +161,7 @@ class RunningPod:
 
 
 def _stop_signal(response: cri.ContainerStatusResponse) -> signal.Signals | None:
-    """The container's stop signal; None if the runtime does not report it, or if it is a real-time signal."""
+    """Return the container's stop signal, or None if it is unreported or is a real-time signal."""
     return signal.Signals.__members__.get(cri.Signal.Name(response.status.stop_signal).removeprefix("SIGNAL_"))
 
 

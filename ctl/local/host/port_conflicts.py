@@ -27,7 +27,7 @@ class Conflict(NamedTuple):
 
 
 def service_conflicts(settings: Settings) -> list[Conflict] | None:
-    """Return the ports that this host's proxy cannot open; None if it does not respond."""
+    """Return the ports that this host's proxy cannot open, or None if the proxy does not respond."""
 
     async def list_listeners() -> proxy_pb2.ListListenersResponse:
         async with open_channel(settings.address("proxy")) as channel:

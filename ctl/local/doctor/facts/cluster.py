@@ -138,7 +138,7 @@ class ClusterFacts(Program):
 
     @cached_property
     def store_written_s(self) -> float:
-        """The time of the last change to the store's files; 0 without a store."""
+        """The time of the last change to the store's files, or 0 if there is no store."""
         with suppress(FileNotFoundError):
             return max((file.stat().st_mtime for file in (self.layout.state_dir / "store").iterdir()), default=0.0)
         return 0.0

@@ -72,7 +72,7 @@ class Limits(Program):
 
     @cached_property
     def conntrack_max(self) -> int:
-        """The limit of tracked connections; 0 if connection tracking is not active."""
+        """The maximum number of tracked connections, or 0 if connection tracking is not active."""
         with suppress(FileNotFoundError):
             return read_sysctl("net/netfilter/nf_conntrack_max")
         return 0
