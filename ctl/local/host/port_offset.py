@@ -16,10 +16,10 @@ _claimed: dict[int, socket.socket] = {}
 
 
 def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
-    """The first of ``offsets`` with which every port is free.
+    """Return the first port offset in ``offsets`` at which all of the cluster's ports are free.
 
-    The offset is reserved until ``release_offset`` or until this process exits. Otherwise a cluster that starts at the
-    same time would find the same ports free, because no component is listening yet. Raises AddressTaken or
+    The offset is reserved until ``release_offset`` is called or this process exits. Otherwise a cluster that starts at
+    the same time would find the same ports free, because no component is listening yet. Raises AddressTaken or
     LocalClusterError if there is no free offset.
     """
     failure: LocalClusterError | None = None
@@ -38,6 +38,6 @@ def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
 
 
 def release_offset(offset: int) -> None:
-    """Release an offset. Offsets that were not reserved here are ignored."""
+    """Release a port offset. Offsets that this process did not reserve are ignored."""
     if offset in _claimed:
         _claimed.pop(offset).close()

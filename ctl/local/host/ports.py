@@ -157,7 +157,7 @@ def free_shift() -> int:
 
 
 def find_listener(port: int) -> str:
-    """The process that listens on TCP ``port``, as ``program (pid N)``; empty if there is none."""
+    """Describe the process that listens on a TCP port as ``program (pid N)``, or return "" if there is none."""
     holder = find_holder(TCP, ANY, port)
     return holder.name if holder else ""
 

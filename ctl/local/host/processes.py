@@ -64,7 +64,7 @@ def _stat(pid: int) -> procfs.Stat | None:
 
 
 def parent_of(pid: int) -> int:
-    """The pid of a process's parent; 0 if the process has exited."""
+    """Return the pid of a process's parent, or 0 if the process has exited."""
     return stat.parent if (stat := _stat(pid)) else 0
 
 
@@ -155,7 +155,7 @@ def _write_pid(path: Path, process: Process) -> None:
 
 
 def find(component: Component, layout: Layout) -> Process | None:
-    """The process of ``component``; None if it is not running."""
+    """Return the component's process, or None if it is not running."""
     return find_all([component], layout).get(component.name)
 
 
@@ -183,7 +183,7 @@ def read_pid_file(path: Path) -> Process | None:
 
 
 def command_line(pid: int) -> Sequence[str]:
-    """The command line of a process; empty if it cannot be read."""
+    """Return a process's command line, or an empty sequence if it cannot be read."""
     try:
         return procfs.command_line(pid)
     except OSError:

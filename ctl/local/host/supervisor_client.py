@@ -357,7 +357,7 @@ class _Connection:
 
 
 def _connect(layout: Layout, timeout_s: float = 0.0) -> _Connection | None:
-    """A connection to the supervisor; None when there is none within ``timeout_s``."""
+    """Connect to the supervisor, or return None if it cannot be reached within ``timeout_s``."""
     deadline = time.monotonic() + timeout_s
     while True:
         connection = socket.socket(socket.AF_UNIX)

@@ -217,7 +217,7 @@ def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
 
 
 def read_environment(layout: Layout) -> dict[str, str]:
-    """The variables that ``write_environment`` saved; empty if the file is missing or damaged."""
+    """Read the environment variables saved for boot, or return an empty dict if the file is missing or damaged."""
     try:
         return {str(name): str(value) for name, value in json.loads(layout.environment.read_text()).items()}
     except (OSError, ValueError, AttributeError):

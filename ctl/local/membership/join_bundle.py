@@ -63,7 +63,7 @@ def seal(bundle: JoinBundle, key: str) -> bytes:
 
 
 def unseal(sealed: bytes, key: str) -> JoinBundle:
-    """Decrypt a bundle. Raises ValueError if ``key`` is not its key."""
+    """Decrypt a join bundle. Raises ValueError if the key is wrong."""
     try:
         text = AESGCM(bytes.fromhex(key)).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
     except InvalidTag:

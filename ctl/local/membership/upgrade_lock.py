@@ -49,7 +49,7 @@ def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
 
 
 def holder(lease: "Lease", now: float) -> str:
-    """The node that is being upgraded; empty if the Lease has expired."""
+    """Return the name of the node that is being upgraded, or an empty string if the Lease has expired."""
     is_expired = abs(times.seconds_since(lease.spec.renewTime, now)) > lease.spec.leaseDurationSeconds
     return "" if is_expired else lease.spec.holderIdentity
 

@@ -42,7 +42,7 @@ def interfaces() -> dict[IPv4Interface, str]:
 
 
 def interface_of(address: str) -> str:
-    """The name of the network interface with ``address``; empty if there is none."""
+    """Return the name of the network interface that has ``address``, or an empty string if there is none."""
     return next((name for candidate, name in interfaces().items() if str(candidate.ip) == address), "")
 
 
@@ -69,7 +69,7 @@ def routes() -> list[Route]:
 
 
 def source_for(host: str) -> str:
-    """The source address that this host's routing table selects for ``host``; 127.0.0.1 without a route."""
+    """Return the local source address for reaching ``host``, or 127.0.0.1 if there is no route."""
     return source_address(host) or "127.0.0.1"
 
 

@@ -189,7 +189,7 @@ class Layout:
         return self.logs / f"{component}.log"
 
     def kubeconfig_of(self, identity: str) -> Path:
-        """The config with which a component reaches kube-apiserver."""
+        """Return the path of the kubeconfig that a component uses to connect to kube-apiserver."""
         return self.run / f"{identity}.conf"
 
     def pid_file(self, component: str) -> Path:

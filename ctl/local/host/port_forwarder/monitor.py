@@ -75,7 +75,7 @@ class Monitor:
         return pid
 
     def _lock_network(self) -> int | None:
-        """Return a locked descriptor of the network namespace; None if a forwarder has the lock."""
+        """Lock the network namespace and return its descriptor, or return None if a forwarder holds the lock."""
         namespace = os.open(f"/proc/{self._keeper_pid}/ns/net", os.O_RDONLY)
         try:
             fcntl.flock(namespace, fcntl.LOCK_EX | fcntl.LOCK_NB)

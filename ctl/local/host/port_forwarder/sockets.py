@@ -42,7 +42,7 @@ class NetworkNamespace(Side):
     """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
 
     def __init__(self, enter: Callable[[], None] | None = None) -> None:
-        """``enter`` moves the calling thread into the namespace; without it, this process's own is used."""
+        """``enter`` moves the calling thread into the namespace. By default, this process's namespace is used."""
         self._thread = ThreadPoolExecutor(1) if enter else None
         if enter:
             self.call(enter)

@@ -91,7 +91,7 @@ def granted_ranges(kind: str, name: str) -> Ranges:
 
 
 def remedy() -> str:
-    """How this user can get subordinate IDs."""
+    """Return instructions that tell the user how to get subordinate IDs."""
     if not (service := directory_service()):
         return REMEDY
     return (
