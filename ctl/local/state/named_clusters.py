@@ -32,7 +32,7 @@ def directory_name(name: str) -> str:
 
 
 def layout_of(name: str) -> Layout:
-    """Where the cluster with this name is, or would be."""
+    """Return the file layout of the named cluster, which need not exist yet."""
     return Layout(parent_directory() / directory_name(name))
 
 

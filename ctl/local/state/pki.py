@@ -175,7 +175,7 @@ def ensure_docker_pki(directory: Path, settings: Settings) -> None:
 
 
 def find_exposed_keys(directory: Path) -> list[Path]:
-    """The keys in ``directory`` whose mode lets others than their owner read or write them. Raises OSError."""
+    """Return the key files in ``directory`` that other users can read or write. Raises OSError."""
     files = sorted(directory.iterdir()) if directory.is_dir() else []
     return [path for path in files if path.suffix != ".crt" and path.is_file() and path.stat().st_mode & 0o077]
 

@@ -338,5 +338,5 @@ def free_network(
 
 
 def node_address() -> str:
-    """The address from which this host reaches others, by its routing table; 127.0.0.1 without a route."""
+    """Return this host's source address for outgoing traffic, or 127.0.0.1 if there is no route."""
     return source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to

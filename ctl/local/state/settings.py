@@ -297,7 +297,7 @@ class Settings:
     restored: bool = False
     """Whether the cluster was restored from a backup, in which case its nodes already have pod CIDRs."""
     runtime: str = ""
-    """The CRI socket of an external runtime, as a URL; empty for the built-in runtime."""
+    """The URL of an external runtime's CRI socket, or an empty string for the built-in runtime."""
     has_node: bool = True
     """Whether pods can run on this host. In a container that is not privileged, only the control plane runs."""
 
@@ -310,7 +310,7 @@ class Settings:
 
     @property
     def grpc_server(self) -> str:
-        """The address of the cluster's gRPC API; empty if it has none."""
+        """The address of the cluster's gRPC API, or an empty string if the cluster has none."""
         return "" if self.control_plane.is_upstream else self.address("apiserver")
 
     @property

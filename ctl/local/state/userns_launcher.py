@@ -7,5 +7,8 @@ LAUNCHER = Path(__file__).resolve().parents[1] / "host/rootless/userns.sh"
 
 
 def launcher() -> list[str]:
-    """The command prefix for a program that creates a user namespace; empty if the script is not executable."""
+    """Return the command prefix for a program that creates a user namespace.
+
+    The prefix is empty if the launcher script is not executable.
+    """
     return [str(LAUNCHER)] if os.access(LAUNCHER, os.X_OK) else []

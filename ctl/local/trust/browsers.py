@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 NSS_FILE = "cert9.db"
 CHROMIUM_DATABASE = ".pki/nssdb"
-"""Where every version of Chromium looks, if it exists."""
+"""The NSS database directory that every version of Chromium uses if it exists."""
 CHROMIUM_PROGRAMS = ("chromium", "chromium-browser", "google-chrome", "brave-browser", "microsoft-edge", "vivaldi")
 SANDBOXED_CHROMIUM = (
     "snap/chromium/current/.pki/nssdb",

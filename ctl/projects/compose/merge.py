@@ -19,7 +19,7 @@ KeyPath = tuple[str, ...]
 
 _REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.test")
 _MAY_REPEAT = ("services.post_start", "services.pre_start", "services.pre_stop", "services.develop.watch")
-"""In these lists, one file may have the same item twice."""
+"""The Compose lists in which a single file may contain duplicate items."""
 _IDENTITIES: dict[str, Callable[[Data], object]] = {
     "services.volumes": lambda mount: clean_path(mount["target"]),
     "services.devices": lambda device: device["target"],

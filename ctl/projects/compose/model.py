@@ -138,7 +138,7 @@ class Hook(TypedDict, total=False):
 
 
 class WatchRule(TypedDict, total=False):
-    """An item of ``develop.watch``. Only the commands that watch files validate it."""
+    """A rule in ``develop.watch``. It is validated only by commands that watch files."""
 
     path: str
     action: str
