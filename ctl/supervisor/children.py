@@ -56,8 +56,7 @@ def started_ticks(pid: int) -> int:
 
 
 def activity(pid: int) -> tuple[float, bool]:
-    """The CPU time that a process has used, in seconds, and whether any of its threads is running, or waiting for the
-    CPU or the disk."""
+    """Return a process's CPU time in seconds, and whether any thread is running or waiting for CPU or disk."""
     ticks = 0
     states = ""
     with suppress(OSError):  # it has just exited
@@ -77,7 +76,7 @@ def is_traced(pid: int) -> bool:
 
 
 def environment(pid: int) -> dict[str, str]:
-    """The environment that a process was started with; empty when it cannot be seen."""
+    """Return a process's initial environment, or an empty dict if it cannot be read."""
     try:
         return procfs.environment(pid)
     except OSError:
@@ -85,7 +84,7 @@ def environment(pid: int) -> dict[str, str]:
 
 
 def size_of(log: str) -> int:
-    """The size of a log; 0 when there is none."""
+    """Return the size of a log file, or 0 if it does not exist."""
     try:
         return os.stat(log).st_size  # noqa: PTH116
     except OSError:
@@ -93,7 +92,7 @@ def size_of(log: str) -> int:
 
 
 def newest_mtime(directory: str, suffix: str) -> float:
-    """When the newest file with this suffix was written, in seconds since 1970; 0 when there is none."""
+    """Return the Unix modification time of the newest file with this suffix, or 0 if there is none."""
     try:
         with os.scandir(directory) as files:
             return max((file.stat().st_mtime for file in files if file.name.endswith(suffix)), default=0.0)

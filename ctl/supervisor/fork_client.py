@@ -62,7 +62,7 @@ class ForkServer:
         return int(response["pid"]) if response else 0
 
     def reap(self, pid: int) -> int | None:
-        """The wait status of a component that has exited; None when it is unknown."""
+        """Return the wait status of a component that has exited, or None if the status is unknown."""
         response = self._request({"reap": pid}) if self.is_ready else None
         return int(response["status"]) if response else None
 

@@ -68,7 +68,7 @@ class TemporaryCluster:
         options = resolve_options(nodes, containers, node_specs, snapshot, kubernetes)
         self._programs = {"kubernetes_dir": options.kubernetes_dir, "kubernetes_version": options.kubernetes_version}
         self.kubernetes_version = options.kubernetes_version
-        """The version of Kubernetes' control plane, such as ``"1.33.2"``; empty for knarr's."""
+        """The upstream Kubernetes version, such as ``"1.33.2"``, or an empty string for knarr's control plane."""
         self.nodes = options.nodes
         self.containers = options.containers
         self._node_specs = options.node_specs

@@ -207,7 +207,7 @@ def container_name(value: object) -> str | Warned:
 
 
 def exposed_port(value: object) -> str | Warned:
-    """Check an item of ``expose``."""
+    """Validate one port in a service's ``expose`` list."""
     if not re.fullmatch(r"[0-9]{1,5}(-[0-9]{1,5})?(/(tcp|udp|sctp))?", text(value), re.IGNORECASE):
         raise ValueError(f"invalid port {value!r}: write PORT[-PORT][/PROTOCOL]; 'ports' publishes one")
     return text(value)
