@@ -66,7 +66,7 @@ def _ids_by_name(directory: Path) -> dict[str, Digest]:
 
 
 def _created_at(directory: Path, image_id: Digest) -> float:
-    """When an image was built; 0 if its config has no such time."""
+    """Return the time at which an image was built, or 0 if its config has no creation time."""
     with suppress(OSError, ValueError, KeyError, TypeError):
         return datetime.fromisoformat(json.loads((directory / blob_path(image_id)).read_bytes())["created"]).timestamp()
     return 0

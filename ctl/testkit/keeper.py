@@ -40,7 +40,7 @@ from knarr.linux.compat import spawn_session
 
 PREFIX = "knarr-test-"
 TEMP_PATH_MAX = 24
-"""The length of the longest temporary directory that leaves room for the paths of sockets."""
+"""The maximum length of the temporary directory's path, which leaves room for Unix socket paths inside it."""
 READY = "ready"
 STOP = "stop"
 KEEP = "keep"

@@ -354,7 +354,7 @@ class Namespace:
     # -- other clients ---------------------------------------------------------------------------------------------
 
     def run(self, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
-        """Run ``ctl words...`` in this namespace and return the finished process, also if it failed."""
+        """Run ``ctl words...`` in this namespace and return the finished process, even if it failed."""
         if words and words[0] in RUNTIME_COMMANDS:
             self._require_containers(f"'ctl {words[0]}'")
         result = subprocess.run(

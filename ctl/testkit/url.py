@@ -90,7 +90,7 @@ async def _serve(context: Context, target: str, requested: int | str, timeout_s:
 
 
 async def _service_url(context: Context, service: core.Service, port: int, timeout_s: float) -> str:
-    """The URL of a port at which the proxy serves the Service; "" if it is headless."""
+    """Return the URL at which the proxy serves a Service port, or an empty string for a headless Service."""
     if service.spec.clusterIP == "None":
         return ""
     words = [f"service/{service.metadata.name}"]

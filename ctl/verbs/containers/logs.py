@@ -155,8 +155,10 @@ async def _copy(client: Client, request: stream.LogRequest, prefix: bool, ignore
 
 
 async def print_all(client: Client, request: stream.LogRequest, prefix: bool) -> None:
-    """Print a log when all of it has arrived. A slow reader, such as a pager, could otherwise exceed the server's
-    timeout."""
+    """Download a complete log, and then print it.
+
+    If the log were streamed, a slow reader such as a pager could exceed the server's timeout.
+    """
     data = b"".join([chunk.data async for chunk in client.log(request)])
     write_all(STDOUT, _add_prefix(data, request, True) if prefix and data else data)
 
