@@ -34,7 +34,7 @@ class JumpDetector:
         self._offset = time.time() - time.monotonic()
 
     def has_jumped(self) -> bool:
-        """Whether the clock has jumped, in either direction, since this last returned True."""
+        """Return whether the wall clock has jumped in either direction since the last jump that was reported."""
         offset = time.time() - time.monotonic()
         if abs(offset - self._offset) < JUMP_S:
             return False

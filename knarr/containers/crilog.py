@@ -66,7 +66,7 @@ class Formatter:
     prefix_parts: bool = False
     """Repeat timestamp and prefix before each part of a long line, as Docker does. Kubernetes prints them once."""
     bytes_left: int | None = None
-    """How much more output is allowed; None means no limit."""
+    """The number of bytes that may still be output, or None for no limit."""
     last_stamp: str = field(default="", init=False)
     """The time of the last entry that passed the filters."""
     _is_in_line: dict[str, bool] = field(default_factory=dict, init=False)

@@ -13,7 +13,7 @@ from pathlib import Path
 from knarr.storage.stored_records import from_stored
 
 ANNOTATION = "dev.knarr/id-sharing"
-"""Container annotation: a :class:`Sharing` as JSON."""
+"""The container annotation that describes shared volumes, as a JSON-encoded :class:`Sharing`."""
 WARNINGS = "id_warnings"
 """The key under which a verbose ContainerStatus reports warnings about the ID mapping, as a JSON list."""
 

@@ -138,8 +138,10 @@ class LogReader:
 
 
 def _complete_lines(file: BinaryIO) -> Iterator[bytes]:
-    """Yield the complete lines up to the current end of the file. Without this limit, a fast writer could keep the
-    reader here forever."""
+    """Yield the complete lines up to the current end of the file.
+
+    Later lines are left out, because a fast writer could otherwise keep the reader busy forever.
+    """
     remaining = float("inf") if _is_compressed(file) else os.fstat(file.fileno()).st_size - file.tell()
     while remaining > 0 and (line := file.readline()):
         if not line.endswith(b"\n"):  # the runtime is still writing it

@@ -22,7 +22,7 @@ TCP_BYTES = 65535
 RECORD_BYTES_MIN = 12
 IDLE_S = 10.0
 PENDING_MAX = 1000
-"""The maximum number of queries that wait for upstream servers; further queries are refused."""
+"""The maximum number of queries that may wait for upstream servers. Further queries are refused."""
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from knarr.installation.release import HOME
 
 
 def stale_code_error(home: Path = HOME) -> str:
-    """Return an error message if a checkout's generated code is out of date; otherwise an empty string."""
+    """Return an error message if a checkout's generated code is out of date, or else an empty string."""
     if not (home / "pyproject.toml").exists():
         return ""
     directory = home / "protos"

@@ -59,7 +59,10 @@ async def _list_metrics(call: "Awaitable[Page[Any]]") -> list[Any]:
 async def _get_metrics(
     client: Client, metrics: "type[ObjectT]", subject: type[Any], name: str, namespace: str = ""
 ) -> "ObjectT":
-    """Fetch the metrics of a pod or node. Raises NotFound if the object is missing, and CtlError if its metrics are."""
+    """Fetch the metrics of a pod or node.
+
+    Raises NotFound if the object does not exist, and CtlError if it has no metrics.
+    """
     try:
         return await client.get(metrics, name, namespace=namespace)
     except NotFound:
@@ -187,7 +190,7 @@ def _percent(used: int, available: int) -> str:
 
 
 def _show(columns: Sequence[str], cells: Sequence[Sequence[str]], no_headers: bool) -> None:
-    """Print a table whose last column is padded, too, like kubectl."""
+    """Print a table, padding the last column as kubectl does."""
     cli.echo(render(() if no_headers else (*columns, ""), [(*row, "") for row in cells]), nl=False)
 
 
