@@ -22,7 +22,7 @@ the same file.
 
 
 def open_lock(path: str) -> BinaryIO:
-    """Open FORWARDING or ALLOCATION for locking; closing the file releases the lock. Raises OSError."""
+    """Open one of the sysctl files that serve as locks. Closing the file releases the lock. Raises OSError."""
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CLOEXEC), "wb", buffering=0)
 
 

@@ -49,7 +49,7 @@ class DirectoryWatcher:
             self._is_complete = True
 
     async def changed(self) -> None:
-        """Wait until something may have changed since this last returned."""
+        """Wait until a watched directory may have changed since the previous call returned."""
         if self._is_complete:
             await wait_readable(self._fd)
             os.read(self._fd, 1 << 16)

@@ -114,7 +114,7 @@ class Firewall:
         apply(self._kernel, steps)
 
     def _request_trust(self, needed: set[Trust]) -> None:
-        """Start the requests to firewalld that are new in ``needed``, and cancel those that are no longer in it."""
+        """Start any new firewalld requests in ``needed``, and cancel the requests that are no longer needed."""
         for step in self._trust_requests.keys() - needed:
             self._trust_requests.pop(step).cancel()
         for step in needed - self._trust_requests.keys():

@@ -114,7 +114,7 @@ def _bits(known: dict[str, int], names: str) -> int:
 
 
 def restore(steps: Sequence[Insert | Delete]) -> str:
-    """Return the input with which ``iptables-legacy-restore --noflush`` applies ``steps`` atomically."""
+    """Return the input for ``iptables-legacy-restore --noflush`` that applies ``steps`` atomically."""
     deletions = [step for step in steps if isinstance(step, Delete)]
     lines = [f"-D {step.chain} {step.handle}" for step in deletions]  # last rule first: deleting renumbers
     for step in steps:

@@ -132,7 +132,7 @@ def _explain(table: Table, packet: Packet) -> str:
 
 
 def remedy(table: Table, chain: Chain, packet: Packet) -> str:
-    """Return the command with which an administrator lets the packet pass."""
+    """Return the command that an administrator can run to let the packet through the firewall."""
     if table.name == FIREWALLD and table.is_owned:
         to_trust = f"--zone=trusted --add-interface={packet.bridge}"
         what = to_trust if packet.bridge else "--add-port=30000-32767/tcp --add-port=30000-32767/udp"
