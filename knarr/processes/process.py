@@ -25,7 +25,7 @@ DRAIN_S = 5.0
 """How long a stopping server waits for running calls to finish."""
 
 OPEN_FILES = 1 << 20
-"""The limit on open files that Docker's packages give to the daemon and so to its containers."""
+"""The open-file limit that Docker's packages set for the daemon, and that its containers inherit."""
 
 PACKAGE_LOGGERS = ("knarr", "__main__")
 
@@ -46,7 +46,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
 
 
 class _Version(argparse.Action):
-    """Looks up the version only when the flag is used: the import takes as long as starting several processes."""
+    """The ``--version`` action. It looks up the version lazily, because the necessary import is slow."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         """The ``--version`` action. It looks up the version lazily, because the necessary import is slow."""

@@ -46,9 +46,10 @@ async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **o
 
 
 async def wait_for_exit(process: Process) -> int:
-    """Wait for a process to exit; return its exit code, or the negated number of the signal that terminated it.
+    """Wait for a process to exit, and return its exit code, or the negated signal number if it was killed.
 
-    Canceling leaves the process running."""
+    Canceling the wait leaves the process running.
+    """
     while (code := process.poll()) is None:
         pidfd = compat.pidfd_open(process.pid)
         try:

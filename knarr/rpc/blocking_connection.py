@@ -166,8 +166,10 @@ class Connection(Events):
         return stream
 
     def _send(self, stream: Stream, data: bytes) -> None:
-        """Send a message as fast as flow control allows. A short one is batched with the next frames, because every
-        write wakes up the server."""
+        """Send a message as fast as flow control allows.
+
+        Short messages are batched with the following frames, because every write wakes up the server.
+        """
         core = self._core
         if core.fits(stream, len(data)):
             core.send(frames.frame(frames.DATA, 0, stream.id, data))

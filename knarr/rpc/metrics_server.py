@@ -77,9 +77,9 @@ def _labels(method: "MethodDescriptor") -> str:
 
 
 def add_call_metrics(text: Text, server: "http2.Server", methods: Mapping[str, str]) -> None:
-    """Add the numbers of gRPC calls, also for methods that were never called.
+    """Add the gRPC call counters, including zero counts for methods that were never called.
 
-    A series must begin at 0, since Prometheus cannot see the first increase of one that begins at 1.
+    A series must begin at 0, because Prometheus would otherwise miss its first increase.
     """
     in_flight = server.in_flight()
     handled = server.handled

@@ -21,7 +21,7 @@ class Listener(NamedTuple):
         return 1 if self.path else int(self.socket.getsockname()[1])
 
     def unlink(self) -> None:
-        """Remove the file of a unix socket, unless another server has put its own there."""
+        """Remove the Unix socket's file, unless another server has replaced it."""
         with contextlib.suppress(FileNotFoundError):
             if self.path and self.path.stat().st_ino == self.inode:
                 self.path.unlink()
