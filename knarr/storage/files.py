@@ -45,7 +45,7 @@ def replace_file(
 
 
 def write_all(fd: int, data: bytes | memoryview) -> None:
-    """Write all of ``data``. On a full disk write(2) writes a part, and only the next call raises OSError."""
+    """Write all of ``data``, retrying after partial writes so that a full disk raises OSError."""
     while data:
         data = data[os.write(fd, data) :]
 

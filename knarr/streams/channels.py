@@ -88,7 +88,7 @@ def split_data(data: bytes) -> list[bytes]:
 
 
 def choose(offered: Sequence[str], known: Sequence[str]) -> str | None:
-    """The first protocol offered by the client that we support."""
+    """Return the first supported channel protocol that the client offers."""
     return next((name for name in offered if name in known), None)
 
 

@@ -1,1 +1,4 @@
-"""SPDY/3.1, which Kubernetes clients use for port-forward, and older ones for exec and attach."""
+"""The SPDY/3.1 protocol, which Kubernetes clients use for port-forward.
+
+Older clients also use it for exec and attach.
+"""

@@ -7,7 +7,7 @@ FIN, MASKED, RESERVED = 0x80, 0x80, 0x70
 
 
 def mask(data: bytes, key: bytes) -> bytes:
-    """XOR with the repeated key. Uses two big integers, which is fast without a C extension."""
+    """XOR the data with the repeated masking key. Big integers make this fast without a C extension."""
     size = len(data)
     pad = (key * (size // 4 + 1))[:size]
     return (int.from_bytes(data) ^ int.from_bytes(pad)).to_bytes(size)
