@@ -11,6 +11,7 @@ from ipaddress import IPv4Network
 from knarr.control.api.admission.normalization import FEATURE_GATES
 from knarr.control.apiserver import main as apiserver
 from knarr.control.apiserver.auth.issuer import ISSUER
+from knarr.control.apiserver.options import CONTROLLERS, Options, auditor_of, tls_of
 from knarr.control.envtest.certificate import ensure_certificate
 from knarr.control.envtest.flags import ETCD_PREFIX, changed_flags, select_controllers, select_gates
 from knarr.control.envtest.report import report
@@ -37,7 +38,7 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
     from knarr.control.controllers.main import SELECTABLE  # most suites need none of these modules
 
     try:
-        selected = select_controllers(controllers, (*apiserver.CONTROLLERS, *SELECTABLE))
+        selected = select_controllers(controllers, (*CONTROLLERS, *SELECTABLE))
     except ValueError as err:
         raise SystemExit(f"error: {err}") from err
     with tempfile.TemporaryDirectory(prefix="knarr-envtest-") as private:  # the socket has no authentication
@@ -49,7 +50,7 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
             tasks.create_task(apiserver.serve_options(options, ready), name="apiserver")
 
 
-def _options_of(args: argparse.Namespace) -> apiserver.Options:
+def _options_of(args: argparse.Namespace) -> Options:
     try:
         services = IPv4Network(args.service_cluster_ip_range, strict=False)
     except ValueError as err:
@@ -57,9 +58,9 @@ def _options_of(args: argparse.Namespace) -> apiserver.Options:
     for file in (args.tls_cert_file, args.tls_private_key_file, args.client_ca_file):
         file.open("rb").close()  # ssl's error would not name the file
     host = f"[{args.bind_address}]" if ":" in args.bind_address else args.bind_address
-    return apiserver.Options(
+    return Options(
         store_endpoints=tuple(args.etcd_servers),
-        store_tls=apiserver.tls_of("--etcd", args.etcd_certfile, args.etcd_keyfile, args.etcd_cafile),
+        store_tls=tls_of("--etcd", args.etcd_certfile, args.etcd_keyfile, args.etcd_cafile),
         listen="",
         rest_listen=f"{host}:{args.secure_port}",
         tls=TLS(args.tls_cert_file, args.tls_private_key_file, args.client_ca_file, go_rules=True),
@@ -70,7 +71,7 @@ def _options_of(args: argparse.Namespace) -> apiserver.Options:
         issuer=next(iter(args.service_account_issuer), ISSUER),
         audiences=tuple(args.api_audiences or args.service_account_issuer),
         encryption=args.encryption_provider_config,
-        auditor=apiserver.auditor_of(args),
+        auditor=auditor_of(args),
         seats=args.max_requests_inflight,
         admission_plugins=args.admission_plugins,
         controllers=(),

@@ -18,7 +18,7 @@ from support.certificate_chains import CONSTRAINTS, HOST, NAMES, Chain, names, s
 
 from knarr.control.api.errors import Unavailable
 from knarr.control.apiserver.kubelets import HttpKubelet
-from knarr.control.apiserver.main import tls_of
+from knarr.control.apiserver.options import tls_of
 from knarr.control.apiserver.store.backends import load_ca_bundle
 from knarr.control.client.http.login import Credentials, Login
 from knarr.cri_runtime.images.client.trust import Trust

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from knarr.control.api.codec import from_json
-from knarr.control.apiserver.main import add_arguments, options_of
+from knarr.control.apiserver.options import add_arguments, options_of
 from knarr.control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
 from knarr.control.client import Client, errors
 from knarr.control.client.http.login import Login

@@ -4,7 +4,7 @@ import argparse
 
 import pytest
 
-from knarr.control.apiserver.main import add_arguments, options_of
+from knarr.control.apiserver.options import add_arguments, options_of
 
 
 @pytest.mark.parametrize("address", ["unix:///run/x.sock", "unix:/x:1", "localhost", "7443", "a:b", "a:70000"])
