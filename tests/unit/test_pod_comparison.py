@@ -1,7 +1,7 @@
 """The comparison of the two kubelets excuses a race in Kubernetes, but not one in knarr."""
 
 import pytest
-from support.pod_twin.outcome import is_excused
+from support.pod_twin.outcome import is_excused, of_log
 
 UP = {"phase": "Running"}
 DOWN = {"phase": "Failed"}
@@ -20,3 +20,7 @@ DOWN = {"phase": "Failed"}
 )
 def test_only_a_variation_of_kubernetes_is_an_excuse(attempts, expected):
     assert is_excused(attempts) is expected
+
+
+def test_the_namespace_of_an_attempt_is_no_variation():
+    assert not is_excused([[({"log": []}, {"log": of_log(f"search twin{number}.svc")})] for number in (1, 2)])

@@ -9,6 +9,7 @@ VARYING = (
     (r"\.\.\d{4}(_\d\d){5}\.\d+", "..TIME"),
     (r"kube-api-access-\w+", "kube-api-access"),
     (r"\b(ours|real)(?![a-z])", "SIDE"),
+    (r"twin\d+", "NAMESPACE"),  # each attempt has its own, which must not count as a variation
     (r"\b(test|reference)-node\b", "NODE"),
 )
 SHOWN_OF_MESSAGE = {
