@@ -159,10 +159,14 @@ def kubernetes_fields() -> Iterator[str]:
 def _pods() -> Iterator[str]:
     yield "## Pods"
     yield paragraph("""
-        Of 100 generated pods, from a seed that was not used for tuning, 96 have the same outcome on knarr's kubelet as
-        on Kubernetes' kubelet 1.34.3. In the other four, the timing of a probe, of an optional ConfigMap or of a
-        restart differs. All 34 pods of 29 public charts, from Bitnami and the Prometheus community, have the same
-        outcome, with a reporting script in place of their programs.
+        In a fresh sample of 100 generated pods, 96 had the same outcome on knarr's kubelet as on Kubernetes' kubelet
+        1.34.3. For two more, Kubernetes' own result varied between runs. The last two had an extra warning event on
+        knarr. One event reported a deleted ConfigMap of a pod that had not started. The other, which appeared in only
+        one of four runs, reported a failed readiness probe during the pod's deletion.
+    """)
+    yield paragraph("""
+        All 34 pods of 29 public charts, from Bitnami and the Prometheus community, had the same outcome in at least one
+        of several runs. A script that reports its environment replaced their programs.
         `make test-long K=test_many_pods` runs the comparison.
     """)
     yield paragraph("""
