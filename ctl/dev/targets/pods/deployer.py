@@ -184,14 +184,16 @@ async def admit(objects: Objects, plan: Plan, request: Request) -> None:
     write, even if their images are not built yet, so that no part of a rejected project runs.
     """
     application = plan.application
+    kinds = {document["kind"] for document in application.documents}
     for document in application.documents:
         if not chart_of(document):
             live = await objects.find(document)
             objects.check_owner(document, live, application.is_converted)
             await objects.check_claims(document, live)
-            await require_updatable(objects, document, live)
+            await require_updatable(objects, document, live, kinds)
     for number, release in enumerate(application.releases, 1):
-        await check_release(objects, release, [item for item in application.documents if chart_of(item) == str(number)])
+        previews = [item for item in application.documents if chart_of(item) == str(number)]
+        await check_release(objects, release, previews, kinds)
     await objects.ensure_namespace(request.release.namespace)
     await supply(objects, plan, request.selection.object_values)
 

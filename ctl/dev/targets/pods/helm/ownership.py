@@ -78,7 +78,7 @@ async def require_own(history: History, objects: Objects) -> None:
     fail(objects.format_conflict("it", history.namespace, mark, remedy))
 
 
-async def check_release(objects: Objects, release: Release, previews: Sequence[Document]) -> None:
+async def check_release(objects: Objects, release: Release, previews: Sequence[Document], kinds: set[str]) -> None:
     """Raise CtlError if deploying a release would change the objects of another owner, or replace data."""
     history = await History.read(objects.client, release.namespace, release.name)
     is_own = owner_check(history, objects)
@@ -89,7 +89,7 @@ async def check_release(objects: Objects, release: Release, previews: Sequence[D
             live = await objects.find(document)
             await objects.check_claims(document, live)
             if not hook_events(document):
-                await require_updatable(objects, document, live)
+                await require_updatable(objects, document, live, kinds)
             if is_own(live) or document["kind"] in SHARED_KINDS:
                 continue
             is_unlabeled = PROJECT not in live.metadata.labels

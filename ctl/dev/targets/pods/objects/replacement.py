@@ -16,6 +16,7 @@ from knarr.ctl.dev.targets.pods.objects import allocations
 from knarr.ctl.dev.targets.pods.objects.large_objects import last_applied, patch_between
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import (
+    CLAIM,
     has_data,
     is_recreated,
     key_of_object,
@@ -80,8 +81,11 @@ async def _make_way_for(objects: Objects, document: Document, last: Document | N
     await objects.wait_until_gone(live, key)
 
 
-async def require_updatable(objects: Objects, document: Document, live: Any) -> None:
-    """Raise CtlError if an update would require recreating an object that holds data. Nothing is modified."""
+async def require_updatable(objects: Objects, document: Document, live: Any, kinds: set[str]) -> None:
+    """Raise CtlError if an update would require recreating an object that holds data. Nothing is modified.
+
+    ``kinds`` are the kinds of all objects in the project.
+    """
     if not objects.owns(live) or not has_data(live) or live.metadata.HasField("deletionTimestamp"):
         return
     with suppress(errors.ApiError):  # the deployment reports any other error, unless it also fixes the cause
@@ -89,6 +93,10 @@ async def require_updatable(objects: Objects, document: Document, live: Any) -> 
             await _try_patch(objects, objects.with_label(document, live), None, live, is_overlooked=False)
         except errors.Invalid as err:
             if await needs_replacement(objects, document, live, err):
+                require_no_data(live, err, objects.purge_command)
+        except errors.Forbidden as err:  # for example, a claim has grown, but its class cannot expand volumes
+            may_become_allowed = kinds & {"StorageClass", "ResourceQuota", "LimitRange"}
+            if document["kind"] == CLAIM and not may_become_allowed:
                 require_no_data(live, err, objects.purge_command)
 
 

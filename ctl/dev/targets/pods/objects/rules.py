@@ -67,7 +67,7 @@ def has_data(live: ApiObject) -> bool:
     return key_of_object(live).kind == CLAIM or bool(by_message(live).custom)
 
 
-def require_no_data(live: ApiObject, err: errors.Invalid, purge_command: str) -> None:
+def require_no_data(live: ApiObject, err: errors.ApiError, purge_command: str) -> None:
     """Raise CtlError, quoting the update error ``err``, if recreating the object could delete data."""
     if has_data(live):
         fail(
