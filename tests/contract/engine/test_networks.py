@@ -316,7 +316,7 @@ def test_a_network_is_reachable_only_through_published_ports(client: Any, machin
     assert plain.get(plain.ip("bridge", "Gateway"), 8001) == machine.get("127.0.0.1", 8001) == "one"
     assert (machine.get("127.0.0.1", 8002), machine.get(closed.ip("closed"))) == ("two", "closed")
     assert one.seen_by(world, WORLD) == left.seen_by(world, WORLD) == MACHINE
-    assert closed.settings["Ports"] == {"80/tcp": None}
+    assert closed.settings["Ports"] == {}  # as in dockerd 28, for a container with only internal networks
 
 
 def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any, machine: Place, world: Place) -> None:
