@@ -12,7 +12,6 @@ if __name__ == "__main__":  # the imports below need Linux
     exit_unless_linux("the container runtime")
 
 from knarr.cri_runtime.daemon import Config, check_platform, serve
-from knarr.cri_runtime.images.client.borrowed_port import parse_borrowed_port
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
 from knarr.cri_runtime.pod.cdi import DIRECTORIES
 from knarr.cri_runtime.teardown import teardown
@@ -51,10 +50,10 @@ def parser() -> argparse.ArgumentParser:
         help="socket of a Docker daemon whose container names can be used as registry hosts",
     )
     flags.add_argument(
-        "--root-registry-port",
-        type=parse_borrowed_port,
-        metavar="PORT=TARGET",
-        help="accept only root's servers as the registry localhost:PORT, and use port TARGET if PORT is not in use",
+        "--borrowed-port-file",
+        type=Path,
+        metavar="FILE",
+        help="a file with PORT=TARGET: only root may serve images on localhost:PORT, which leads to TARGET while free",
     )
     flags.add_argument(
         "--cni-conf-dir",

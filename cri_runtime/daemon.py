@@ -25,7 +25,6 @@ from knarr.cri_runtime.build.pod_runner import PodRunner
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
 from knarr.cri_runtime.engine import sockets
-from knarr.cri_runtime.images.client.borrowed_port import BorrowedPort
 from knarr.cri_runtime.network import BridgeNetwork, CNINetwork
 from knarr.cri_runtime.network.assigned_cidr import AssignedNetwork
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
@@ -76,7 +75,7 @@ class Config:
     registries: Path | None = None
     certs_dir: Path | None = None
     registry_containers: Path | None = None
-    root_registry_port: BorrowedPort | None = None
+    borrowed_port_file: Path | None = None
     cni_conf_dir: Path | None = None
     cni_bin_dir: Path = Path("/opt/cni/bin")
     pod_cidr: str = "10.244.0.0/24"
@@ -137,7 +136,7 @@ async def serve(config: Config) -> None:
             config.registries,
             config.certs_dir,
             config.registry_containers,
-            config.root_registry_port,
+            config.borrowed_port_file,
         )
         images = await stack.enter_async_context(opened)
         images.builder.cache_limit.bytes_max = config.build_cache_max_size

@@ -9,7 +9,6 @@ import grpc
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.execute import Builder
-from knarr.cri_runtime.images.client.borrowed_port import BorrowedPort
 from knarr.cri_runtime.images.client.hosts import load_registries
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.storage.store import ImageStore
@@ -43,7 +42,7 @@ async def open_images(
     registries: Path | None = None,
     certs_dir: Path | None = None,
     docker_socket: Path | None = None,
-    borrowed: BorrowedPort | None = None,
+    borrowed_port_file: Path | None = None,
 ) -> AsyncIterator[ImageSubsystem]:
     """Open the image store below ``root`` and the objects that use it, for the duration of the block.
 
@@ -53,7 +52,7 @@ async def open_images(
     if certs_dir is not None:
         hosts = replace(hosts, directories=(certs_dir, *hosts.directories))
     store = await in_thread(ImageStore, root)
-    async with Session(docker_socket, borrowed) as session:
+    async with Session(docker_socket, borrowed_port_file) as session:
         puller = Puller(store, hosts, session)
         builder = Builder(store, puller.pull_base, session)
         yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))

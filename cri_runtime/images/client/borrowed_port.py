@@ -9,6 +9,7 @@ therefore connects to the exact address of the server that it has checked, which
 
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from socket import IPPROTO_TCP
 from typing import NamedTuple
 
@@ -61,7 +62,12 @@ class BorrowedPort(NamedTuple):
         return f"127.0.0.1:{self.port}"
 
 
-def parse_borrowed_port(text: str) -> BorrowedPort | None:
-    """Parse ``PORT=REGISTRY_PORT``, or return None for an empty string. Raises ValueError."""
-    port, _, registry_port = text.partition("=")
-    return BorrowedPort(int(port), int(registry_port)) if text else None
+def read_borrowed_port(file: Path) -> BorrowedPort | None:
+    """Read ``PORT=REGISTRY_PORT`` from a file, or return None if the file is empty or missing. Raises OSError."""
+    try:
+        port, _, registry_port = file.read_text().strip().partition("=")
+        return BorrowedPort(int(port), int(registry_port)) if port else None
+    except FileNotFoundError:
+        return None
+    except ValueError as err:
+        raise OSError(f"{file} must contain two ports, as in 5000=10262") from err

@@ -19,7 +19,7 @@ from urllib.parse import SplitResult, quote, urljoin, urlsplit
 from weakref import WeakKeyDictionary
 
 from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
-from knarr.cri_runtime.images.client.borrowed_port import BorrowedPort
+from knarr.cri_runtime.images.client.borrowed_port import read_borrowed_port
 from knarr.cri_runtime.images.client.challenges import Challenge
 from knarr.cri_runtime.images.client.container_names import find_container
 from knarr.cri_runtime.images.client.trust import system_context
@@ -57,8 +57,8 @@ class Session:
     If ``docker_socket`` is set, the names of that Docker daemon's containers can be used as host names.
     """
 
-    def __init__(self, docker_socket: Path | None = None, borrowed: BorrowedPort | None = None) -> None:
-        self._borrowed = borrowed
+    def __init__(self, docker_socket: Path | None = None, borrowed_port_file: Path | None = None) -> None:
+        self._borrowed_port_file = borrowed_port_file
         self._requested_urls: WeakKeyDictionary[aiohttp.ClientResponse, str] = WeakKeyDictionary()
         self._docker_socket = docker_socket
         self._tokens: dict[tuple[str, str, str], tuple[Token, float]] = {}
@@ -199,12 +199,14 @@ class Session:
 
         For any other URL, return an empty string.
         """
-        if self._borrowed is None or url.port != self._borrowed.port:
+        if self._borrowed_port_file is None or not (is_confined or is_loopback(url.netloc)):
+            return ""
+        borrowed = read_borrowed_port(self._borrowed_port_file)
+        if borrowed is None or url.port != borrowed.port:
             return ""
         if re.fullmatch(r"127(\.\d+){3}", url.hostname or "") and url.hostname != "127.0.0.1":
             return ""  # the local registry never responds on the other loopback addresses
-        is_localhost = is_confined or is_loopback(url.netloc)
-        return await asyncio.to_thread(self._borrowed.find_server) if is_localhost else ""
+        return await asyncio.to_thread(borrowed.find_server)
 
     async def _find_container(self, url: SplitResult) -> str:
         name = url.hostname or ""

@@ -6,12 +6,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from knarr.concurrency.tasks import shielded
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
 from knarr.ctl.local.host.ports import check_available
 from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.component_pods import write_component_records
-from knarr.ctl.local.state.components import Component, audit_policy_file, components
+from knarr.ctl.local.state.components import BORROWED_PORT_FILE, Component, audit_policy_file, components
 from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
 from knarr.ctl.local.state.kind_network import publish_nodes
 from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
@@ -50,6 +51,7 @@ def prepare(cluster: LocalCluster) -> None:
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)
         docker_socket.prepare(cluster)
+        _write_borrowed_port(cluster)
         if settings.control_plane.is_upstream and not settings.is_guest:
             write_kubeconfigs(cluster)
         if settings.cluster_name:
@@ -73,6 +75,21 @@ def check_socket_paths(cluster: LocalCluster) -> None:
     longest = nodes(cluster.settings)[-1].files(cluster.layout).runtime_socket
     if len(os.fsencode(longest)) > SOCKET_PATH_MAX:
         raise LocalClusterError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
+
+
+def _write_borrowed_port(cluster: LocalCluster) -> None:
+    """Tell the runtimes on which port of localhost only root may serve images.
+
+    A flag would not do, because ``ctl image`` may have started a runtime before ``ctl up`` chose the ports.
+    """
+    settings = cluster.settings
+    # Inside a user namespace, the listeners of root and of other users cannot be told apart.
+    is_restricted = settings.borrowed_port and settings.pushes != "everybody" and not rootless_user()
+    if is_restricted:
+        ports = f"{settings.borrowed_port}={settings.port('registry')}\n"
+        replace_file(cluster.layout.run / BORROWED_PORT_FILE, ports, 0o644, durable=False, shared=True)
+    else:
+        (cluster.layout.run / BORROWED_PORT_FILE).unlink(missing_ok=True)
 
 
 def _prepare_node(layout: Layout) -> None:

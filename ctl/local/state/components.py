@@ -22,6 +22,7 @@ from knarr.linux.host_access import is_localhost_exported
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
 
+BORROWED_PORT_FILE = "borrowed-port"
 SERVING = "kubelet-server"
 """The serving certificate of a joined host's kubelet. Kubernetes signs it separately from the client certificate."""
 
@@ -326,6 +327,7 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
         f"--state={files.run / 'cri'}",
         f"--listen={files.runtime_endpoint}",
         f"--registries={cluster.layout.registries}",
+        f"--borrowed-port-file={cluster.layout.run / BORROWED_PORT_FILE}",
         f"--pod-cidr={pod_cidr}",
         f"--cluster-cidr={','.join(settings.ranges)}",
         f"--cluster-dns={settings.cluster_dns}",
@@ -336,11 +338,6 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
         f"--engine-log-max-files={settings.docker_log_files or ''}",
         f"--build-cache-max-size={settings.build_cache_bytes_max}",
     ]
-    # Inside a user namespace, the listeners of root and of other users cannot be told apart.
-    if settings.borrowed_port and settings.pushes != "everybody" and not rootless_user():
-        argv.append(f"--root-registry-port={settings.borrowed_port}={settings.port('registry')}")
-    else:
-        argv.append("--root-registry-port=")  # 'ctl up' would not notice an omitted flag
     if not settings.id_emulation:
         argv.append("--no-id-emulation")
     elif rootless_user():
