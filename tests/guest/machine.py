@@ -26,8 +26,9 @@ ROOT = HERE.parents[1]
 SCRIPTS = ("boot.sh", "agent.sh", "agent.service", "world.sh", "world.service")
 DISK_BYTES = 12 << 30
 SWAP_BYTES = 256 << 20
+CONSOLES = {"x86_64": "ttyS0", "aarch64": "ttyAMA0"}
 KERNEL_ARGUMENTS = (
-    "console=ttyS0 quiet panic=-1 rdinit=/init cgroup_no_v1=all mitigations=off audit=0 no_timer_check hugepages=8"
+    "quiet panic=-1 rdinit=/init cgroup_no_v1=all mitigations=off audit=0 no_timer_check hugepages=8"
     " rcupdate.rcu_expedited=1 systemd.condition-needs-update=0 systemd.getty_auto=0 systemd.show_status=no"
 )
 
@@ -103,7 +104,7 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
     def _start(self) -> Session:
         directory = Path(self._boot.enter_context(tempfile.TemporaryDirectory(prefix="boot-", dir=self._folder)))
         shares = {
-            "host": _share(self._boot, directory, "host", Path("/"), self._shared),
+            "host": _share(self._boot, directory, "host", self._parts.root, self._shared),
             "tree": _share(self._boot, directory, "tree", self._parts.tree, ()),
         }
         listener = self._boot.enter_context(socket.socket(socket.AF_UNIX))
@@ -136,7 +137,10 @@ def _accept(listener: socket.socket, qemu: "subprocess.Popen[bytes]", deadline: 
     raise GuestDied("qemu did not start in time")
 
 
-def _qemu(parts: Parts, disks: Path, directory: Path, shares: Mapping[str, Path], is_connected: bool) -> list[str]:
+def _hardware(parts: Parts, is_connected: bool) -> list[str]:
+    """QEMU's flags for the board and its CPUs."""
+    if parts.architecture == "aarch64":  # this model also runs 32-bit programs
+        return ["-machine", "virt", "-cpu", "cortex-a72", "-smp", "1", "-accel", "tcg", "-icount", "shift=0"]
     # Emulated CPUs spend much time waiting for each other: a full boot or cluster is faster on one.
     accelerator = (
         ["-accel", "kvm", "-cpu", "host"] if _kvm() else ["-accel", "tcg,thread=multi", "-cpu", "max,la57=off"]
@@ -144,11 +148,16 @@ def _qemu(parts: Parts, disks: Path, directory: Path, shares: Mapping[str, Path]
     if parts.counts_instructions and not _kvm():
         accelerator = ["-accel", "tcg", "-icount", "shift=0", "-cpu", "max,la57=off"]
     cpus = "1" if (parts.boots_systemd or is_connected) and not _kvm() else "2"
+    return ["-machine", "q35", *accelerator, "-smp", cpus]
+
+
+def _qemu(parts: Parts, disks: Path, directory: Path, shares: Mapping[str, Path], is_connected: bool) -> list[str]:
+    arguments = f"console={CONSOLES[parts.architecture]} {KERNEL_ARGUMENTS}"
     command = [
-        *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-machine", "q35"),
-        *(*accelerator, "-smp", cpus, "-m", "2048"),
+        *(f"qemu-system-{parts.architecture}", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"),
+        *(*_hardware(parts, is_connected), "-m", "2048"),
         *("-object", "memory-backend-memfd,id=memory,size=2048M,share=on", "-numa", "node,memdev=memory"),
-        *("-kernel", str(parts.kernel), "-initrd", str(disks / "initramfs"), "-append", KERNEL_ARGUMENTS),
+        *("-kernel", str(parts.kernel), "-initrd", str(disks / "initramfs"), "-append", arguments),
         *("-chardev", f"file,id=console,path={disks}/console", "-serial", "chardev:console"),
         *("-device", "virtio-rng-pci", "-device", "virtio-serial-pci"),
         *("-chardev", f"socket,id=agent,path={directory}/agent", "-device", "virtserialport,chardev=agent,name=agent"),

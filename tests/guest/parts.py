@@ -9,6 +9,7 @@ import platform
 import re
 import shutil
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -42,7 +43,12 @@ class Parts:
     """Whether the guest's process 1 is systemd; else it is a shell that runs our commands."""
     counts_instructions: bool = False
     """Whether an emulated guest's clock advances by a nanosecond per instruction, however busy the host is. Its
-    timeouts are then those of a slow computer, and its timers do not use up its CPU. Needs ``boots_systemd``."""
+    timeouts are then those of a slow computer, and its timers do not use up its CPU. On x86-64,
+    this needs ``boots_systemd``."""
+    architecture: str = "x86_64"
+    """The kernel's architecture, which can also be "aarch64"."""
+    root: Path = Path("/")
+    """The directory on which ``tree`` is overlaid. A guest of another architecture cannot use the host's root."""
 
     @property
     def busybox(self) -> Path:
@@ -56,7 +62,7 @@ class Parts:
         for line in (modules / "modules.dep").read_text().splitlines():
             file, _, others = line.partition(":")
             needs[file] = others.split()
-        by_name = {Path(file).stem.replace("-", "_"): file for file in needs}
+        by_name = {Path(file).name.partition(".")[0].replace("-", "_"): file for file in needs}
         files: list[str] = []
 
         def visit(file: str) -> None:
@@ -81,7 +87,7 @@ def virtiofsd() -> Path:
 
 def prepare() -> Parts:
     """Return the parts, building them if necessary. Raises NoGuest."""
-    _check_machine()
+    check_machine()
     complete = CACHE / f"complete-{LAYOUT}"
     if not complete.exists():
         _build()
@@ -89,25 +95,28 @@ def prepare() -> Parts:
     return Parts(CACHE / "vmlinuz", CACHE / "tree")
 
 
-def _check_machine() -> None:
+def check_machine(programs: Sequence[str] = ("qemu-system-x86_64",)) -> None:
+    """Raise NoGuest unless this host can run a guest, and has these additional programs."""
     if platform.machine() != "x86_64":
         raise NoGuest(f"guests are x86-64, this machine is {platform.machine()}")
     if os.geteuid() != 0:
         raise NoGuest("a guest shares this machine's files: needs root")
-    for program in ("qemu-system-x86_64", "apt-get", "dpkg-deb", "mkfs.ext4", "setpriv", "unshare"):
+    for program in (*programs, "apt-get", "dpkg-deb", "mkfs.ext4", "setpriv", "unshare"):
         if shutil.which(program) is None:
             raise NoGuest(f"there is no {program}")
     virtiofsd()
 
 
 def _build() -> None:
-    shutil.rmtree(CACHE, ignore_errors=True)
+    # The rest of the cache stays, because the aarch64 guest may be running from it.
+    for name in ("packages", "unpacked", "tree"):
+        shutil.rmtree(CACHE / name, ignore_errors=True)
     packages = CACHE / "packages"
     packages.mkdir(parents=True)
     try:
         kernel = _download(packages)
         for package in packages.glob("*.deb"):
-            _run("dpkg-deb", "-x", str(package), str(CACHE / "unpacked"))
+            run("dpkg-deb", "-x", str(package), str(CACHE / "unpacked"))
         _arrange(CACHE / "unpacked", CACHE / "tree", kernel.removeprefix("linux-image-"))
     finally:
         shutil.rmtree(packages, ignore_errors=True)
@@ -118,16 +127,16 @@ def _download(directory: Path) -> str:
     """Download the packages, and return the name of the newest kernel package."""
     try:
         kernel = _newest_kernel()
-        _run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=directory)
+        run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=directory)
     except NoGuest:  # apt's lists are old, or there are none
-        _run("apt-get", "update", "-qq")
+        run("apt-get", "update", "-qq")
         kernel = _newest_kernel()
-        _run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=directory)
+        run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=directory)
     return kernel
 
 
 def _newest_kernel() -> str:
-    description = _run("apt-cache", "show", "--no-all-versions", KERNEL)
+    description = run("apt-cache", "show", "--no-all-versions", KERNEL)
     match = re.search(r"^Depends: (linux-image-[\w.+-]+)", description, re.MULTILINE)
     if match is None:
         raise NoGuest(f"apt's {KERNEL} names no kernel")
@@ -159,12 +168,13 @@ def _depmod(tree: Path, version: str) -> None:
     """Generate the module dependencies. busybox's depmod requires a root with ``lib``."""
     (tree / "lib").symlink_to("usr/lib")
     try:
-        _run(str(tree / "usr/bin/busybox"), "depmod", "-b", str(tree), version)
+        run(str(tree / "usr/bin/busybox"), "depmod", "-b", str(tree), version)
     finally:
         (tree / "lib").unlink()
 
 
-def _run(*command: str, cwd: Path | None = None) -> str:
+def run(*command: str, cwd: Path | None = None) -> str:
+    """Run a step that builds a guest, and return its output. Raises NoGuest."""
     environment = {**with_proxies(), "LC_ALL": "C"}
     result = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
     if result.returncode != 0:
