@@ -16,6 +16,7 @@ from knarr.ctl.projects.engine.containers import Container, containers_of, run_i
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.watch.shared import note_bind_mounts
 
 INTERRUPTED = 130
 """The conventional exit code after Ctrl-C (128 + SIGINT)."""
@@ -87,6 +88,7 @@ def up(
     steps.wait_timeout = wait_timeout
     if no_start:
         return 0
+    note_bind_mounts(project)
     if detach or wait:
         steps.start()
         if wait:

@@ -25,6 +25,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import draft_name
 from knarr.ctl.projects.watch.loop import Loop
+from knarr.ctl.projects.watch.shared import note_local_program
 from knarr.storage.files import replace_file
 
 
@@ -113,6 +114,7 @@ class LocalService:
 
     def _start(self, arguments: Sequence[str]) -> None:
         report_progress(f"{self._name} is local: {' '.join(self._command)}")
+        note_local_program(Path.cwd())
         argv = [sys.executable, "-P", "-m", "knarr.ctl"]
         if self._context.state_dir:
             argv.append(f"--state-dir={self._context.state_dir}")

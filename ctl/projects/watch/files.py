@@ -2,7 +2,7 @@
 
 File system events are used only as hints about where to look. Changes are found by comparing the current files with an
 index of their previous state. This works however an editor saves a file, and also when a directory is renamed. Only a
-file that once existed on the host can be reported as deleted.
+file that once existed on the host can be reported as deleted. In a shared directory, polling supplies further hints.
 """
 
 import os
@@ -17,7 +17,10 @@ import watchfiles
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.progress import warn
+from knarr.ctl.projects.watch.polling import Poller
 from knarr.ctl.projects.watch.rules import Rule
+from knarr.ctl.projects.watch.shared import note_polling
+from knarr.linux.shared_directories import find_shared, shared_mount_of
 
 QUIET_MS = 20
 """The period without file events after which a batch of events is delivered."""
@@ -35,6 +38,7 @@ class Stamp(NamedTuple):
     size: int = 0
     inode: int = 0
     changed_ns: int = 0
+    modified_ns: int = 0
 
     @property
     def is_directory(self) -> bool:
@@ -58,6 +62,8 @@ class Index:
         self.stamps: dict[Path, Stamp] = {}
         self.directories: set[Path] = set()
         """The directories that may contain files that match the rule."""
+        # Some shared file systems, such as sshfs, renumber a file whenever the kernel drops it from its cache.
+        self._has_stable_inodes = not shared_mount_of(rule.path)
         self.update(rule.path)
 
     def update(self, path: Path) -> list[Change]:
@@ -83,16 +89,19 @@ class Index:
                 is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
                 if is_supported and self.rule.matches(path) and not _is_own_output(status):
                     # Unlike the modification time, ctime also changes when a tool such as 'cp -p' preserves times.
-                    yield path, Stamp(status.st_mode, status.st_size, status.st_ino, status.st_ctime_ns)
+                    # But a directory that Windows shares may report the creation time as ctime.
+                    inode = status.st_ino if self._has_stable_inodes else 0
+                    yield path, Stamp(status.st_mode, status.st_size, inode, status.st_ctime_ns, status.st_mtime_ns)
                 return
             if self.rule.skips(path):
                 return
             children = list(path.iterdir())
         except (FileNotFoundError, NotADirectoryError):
             return
-        except PermissionError:  # its files still exist, so a sync must not delete them
+        except OSError as err:  # its files still exist, so a sync must not delete them
             if kept := {other: stamp for other, stamp in old.items() if other.is_relative_to(path)}:
-                warn(f"cannot read {path}, so its changes are not noticed: check its permissions")
+                advice = "check its permissions" if isinstance(err, PermissionError) else err.strerror
+                warn(f"cannot read {path}, so its changes are not noticed: {advice}")
             if kept.keys() - {path}:
                 self.directories.add(path)
             yield from kept.items()
@@ -116,6 +125,8 @@ class Watcher:
 
     Each directory is watched separately, so ignored directories such as node_modules cost nothing. When the set of
     directories changes, a new thread takes over and requests a full rescan to cover the gap.
+
+    Shared directories are polled in addition, because their events cover only the changes made on this machine.
     """
 
     def __init__(self, notify: Callable[[set[Path] | CtlError], object]) -> None:
@@ -126,6 +137,8 @@ class Watcher:
 
     def set_rules(self, rules: Sequence[Rule]) -> None:
         """Replace the watch rules. No file changes are lost for rules that stay the same."""
+        if self._indexes.keys() != set(rules):
+            self._directories = set()  # restart the thread, which polls only the files that its rules match
         self._indexes = {rule: self._indexes.get(rule) or Index(rule) for rule in rules}
         for rule, index in self._indexes.items():
             index.rule = rule  # with its new hook
@@ -154,9 +167,20 @@ class Watcher:
         # A directory with an event of its own may have been replaced, which ends its watch.
         if directories != self._directories or self._stop.is_set() or directories & {*reported} - {EVERYTHING}:
             previous, self._stop, self._directories = self._stop, threading.Event(), directories
-            threading.Thread(target=self._watch, args=(directories, self._stop, previous), daemon=True).start()
+            arguments = (directories, [*self._indexes], self._stop, previous)
+            threading.Thread(target=self._watch, args=arguments, daemon=True).start()
 
-    def _watch(self, directories: set[Path], stop: threading.Event, previous: threading.Event) -> None:
+    def _start_polling(self, directories: set[Path], rules: Sequence[Rule]) -> Poller:
+        shared = find_shared(directories)
+        poller = Poller(shared, lambda path: any(rule.concerns(path) for rule in rules))
+        if shared:
+            note_polling(shared[min(shared)], poller.sweep_s)
+        return poller
+
+    def _watch(
+        self, directories: set[Path], rules: Sequence[Rule], stop: threading.Event, previous: threading.Event
+    ) -> None:
+        poller = self._start_polling(directories, rules)
         batches = watchfiles.watch(
             *(path for path in directories if os.access(path, os.R_OK) and _is_utf8(path)),
             watch_filter=None,
@@ -166,6 +190,8 @@ class Watcher:
             rust_timeout=200,
             yield_on_timeout=True,
             stop_event=stop,
+            # Left to itself, watchfiles would poll every file under WSL, even on the virtual machine's own disk.
+            force_polling=None if os.environ.get("WATCHFILES_FORCE_POLLING") else False,
         )
         try:
             for number, batch in enumerate(batches):
@@ -173,6 +199,8 @@ class Watcher:
                 if number == 0:
                     previous.set()
                     paths.add(EVERYTHING)
+                if poller.is_due:
+                    paths |= poller.poll()
                 if paths:
                     self._notify(paths)
         except (FileNotFoundError, PermissionError, RuntimeError):  # a directory is gone, or a name is not UTF-8

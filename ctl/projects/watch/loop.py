@@ -37,6 +37,7 @@ from knarr.ctl.projects.watch.images import Images
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.reach import find_unreached
 from knarr.ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
+from knarr.ctl.projects.watch.shared import note_bind_mounts
 
 POLL_S = 0.5
 PRUNE_S = 60.0
@@ -233,6 +234,7 @@ class Loop:
             self._unbuilt = users_of(self._project, self.builder.queued)
             self._undeployed = set() if is_running else {*self._project.services}
             self._update_rules()
+            note_bind_mounts(self._project)
         finally:
             # The files of a failed load are watched too, because the fix will be in one of them.
             self._watcher.set_rules([*reload_rules(self._sources), *self._rules])

@@ -1,5 +1,6 @@
 """Builds a project's file watch rules from ``develop.watch``, with validation and defaults."""
 
+import os
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -61,7 +62,16 @@ class Rule:
 
     def matches(self, path: Path) -> bool:
         """Return whether the rule matches a path, which must be inside the watched path."""
-        if self._excludes(path, Ignore.excludes) or (self.needs_objects and not has_objects(path)):
+        return self._matches_name(path) and (not self.needs_objects or has_objects(path))
+
+    def concerns(self, path: Path) -> bool:
+        """Return whether a change to a file of this name could matter to the rule. The path may be anywhere."""
+        if path.is_relative_to(self.path):
+            return self._matches_name(path) or (not self.skips(path) and os.path.isdir(path))  # noqa: PTH112 - never raises
+        return self.path.is_relative_to(path)
+
+    def _matches_name(self, path: Path) -> bool:
+        if self._excludes(path, Ignore.excludes):
             return False
         name = path.name if path == self.path else path.relative_to(self.path).as_posix()
         return not self.include or _patterns(self.include).excludes(name)

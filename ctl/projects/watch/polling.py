@@ -1,0 +1,142 @@
+"""Polls directories for the changes that the kernel does not report, such as saves on a virtual machine's host.
+
+Each check is a round trip to the other machine, so a large project cannot be checked completely several times a second.
+Each round therefore makes a limited number of checks, in three groups:
+
+1. The files and directories that changed most recently, because they are the most likely to change again.
+2. The next few directories. A directory's times reveal new and deleted files, and files that were saved by renaming.
+3. The next few of all paths. Only this finds a file that is overwritten in place after a long time without changes.
+"""
+
+import heapq
+import math
+import os
+import stat
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Collection
+from itertools import islice
+from pathlib import Path
+
+from knarr.linux.shared_directories import Status, read_status
+
+INTERVAL_S = 0.6
+"""The pause between two rounds."""
+RECENT_PER_ROUND = 32
+DIRECTORIES_PER_ROUND = 100
+PATHS_PER_ROUND = 400
+"""The sizes of the three groups. Together they keep polling below 5 % of a CPU on a local FUSE mount."""
+MISSING = Status(0)
+
+Queue = OrderedDict[str, None]
+"""An ordered set of paths. They are strings, because ``Path`` objects would add much to the cost of a check."""
+
+
+class Poller:
+    """Polls ``directories`` and those of their entries that ``is_watched`` accepts, without recursion."""
+
+    def __init__(self, directories: Collection[Path], is_watched: Callable[[Path], bool]) -> None:
+        self._is_watched = is_watched
+        self._directories = Queue.fromkeys(sorted(map(str, directories)))
+        self._paths = self._directories.copy()
+        self._recent = Queue()
+        self._changed: set[str] = set()
+        self._entries: dict[str, set[str]] = {directory: set() for directory in self._directories}
+        """The names in each directory, including those that are not watched."""
+        self._statuses = {directory: self._read(directory, bypasses_cache=True) for directory in self._directories}
+        for directory in self._directories:
+            self._list(directory)
+        newest = heapq.nlargest(RECENT_PER_ROUND, self._statuses, key=lambda path: self._statuses[path].modified_ns)
+        self._recent = Queue.fromkeys(reversed(newest))
+        self._changed.clear()
+        self._due_at = 0.0
+
+    @property
+    def sweep_s(self) -> float:
+        """The least time that it takes to check every path once."""
+        return math.ceil(len(self._paths) / PATHS_PER_ROUND) * INTERVAL_S
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time for the next round."""
+        return time.monotonic() >= self._due_at
+
+    def poll(self) -> set[Path]:
+        """Run one round, and return the paths that were created, changed or deleted."""
+        likely = {*self._recent, *_rotate(self._directories, DIRECTORIES_PER_ROUND)}
+        for path in likely:
+            self._check(path, bypasses_cache=True)
+        # In a large project, the cached metadata has expired by a path's next turn, and bypassing it costs more.
+        is_small = len(self._paths) <= PATHS_PER_ROUND
+        for path in _rotate(self._paths, PATHS_PER_ROUND):
+            if path not in likely:
+                self._check(path, bypasses_cache=is_small)
+            if path in self._directories:  # some file systems record its times only in whole seconds, or not at all
+                self._list(path)
+        changed = {Path(path) for path in self._changed}
+        self._changed.clear()
+        self._due_at = time.monotonic() + INTERVAL_S
+        return changed
+
+    def _check(self, path: str, bypasses_cache: bool) -> None:
+        old = self._statuses.get(path)
+        if old is None:  # it was found to be deleted earlier in this round
+            return
+        new = self._read(path, bypasses_cache)
+        if new == old:
+            return
+        self._statuses[path] = new
+        # A reported directory is scanned recursively, so its entries are reported instead where that is enough.
+        if path not in self._directories or new.mode != old.mode:
+            self._report(path)
+        if path in self._directories:
+            self._list(path)
+            for name in self._entries[path]:
+                self._check(f"{path.rstrip('/')}/{name}", bypasses_cache=True)
+
+    def _list(self, directory: str) -> None:
+        """Report the watched entries that have appeared in a directory or disappeared from it."""
+        try:
+            names = set(os.listdir(directory))  # noqa: PTH208 - for speed
+        except OSError:
+            names = set()
+        differing = names ^ self._entries[directory]
+        self._entries[directory] = names
+        for name in differing:
+            path = f"{directory.rstrip('/')}/{name}"
+            if path in self._directories:
+                self._report(path)
+            elif path in self._statuses:
+                del self._statuses[path]
+                del self._paths[path]
+                self._report(path)
+            elif name in names and self._is_watched(Path(path)):
+                self._statuses[path] = self._read(path, bypasses_cache=False)
+                self._paths[path] = None
+                self._report(path)
+
+    def _read(self, path: str, bypasses_cache: bool) -> Status:
+        try:
+            status = read_status(path, bypasses_cache)
+        except OSError:
+            return MISSING
+        if stat.S_ISDIR(status.mode) and path not in self._directories:
+            return Status(status.mode)  # its contents are not polled
+        return status
+
+    def _report(self, path: str) -> None:
+        """Record a change, and check the path and its directory in every round from now on."""
+        self._changed.add(path)
+        for recent in (path.rpartition("/")[0], path):
+            self._recent[recent] = None
+            self._recent.move_to_end(recent)
+        while len(self._recent) > RECENT_PER_ROUND:
+            self._recent.popitem(last=False)
+
+
+def _rotate(queue: Queue, count: int) -> list[str]:
+    """Return the first ``count`` paths of a queue, and move them to its end."""
+    paths = list(islice(queue, count))
+    for path in paths:
+        queue.move_to_end(path)
+    return paths
