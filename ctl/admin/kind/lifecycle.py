@@ -76,7 +76,7 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
     with reservation or nullcontext():
         if reservation is None or layout.settings.exists():
             raise CtlError(f'node(s) already exist for a cluster with the name "{name}"')
-        check_unused(layout)
+        check_unused(layout, named_clusters.VARIABLE)
         contexts.check_replaceable(name, kubeconfig, output.warn)
         docker_socket = docker_cli.daemon_socket()
         plan = translate(config, layout, _inspect_host(layout, docker_socket))

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER
 from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
+from knarr.linux.shared_directories import is_shared_type
 
 UNSUPPORTED_FILESYSTEMS = {
     *("overlay", "aufs", "squashfs", "iso9660", "ecryptfs"),
-    *("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "vboxsf", "virtiofs"),
     *("vfat", "exfat", "msdos", "ntfs", "ntfs3", "hfs", "hfsplus"),
 }
-"""File systems that cannot hold the upper layer of overlayfs. FUSE file systems cannot either. Source: the kernel's
-documentation of overlayfs."""
+"""File systems that cannot hold the upper layer of overlayfs. Shared and FUSE file systems cannot either. Source:
+the kernel's documentation of overlayfs."""
 EVICTION_BYTES = 1 << 30
 EVICTION_SHARE = 0.10
 INODES_SHARE = 0.05
@@ -48,7 +48,16 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
     disk = facts.disk
     if "ro" in disk.options:
         yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())
-    elif disk.filesystem in UNSUPPORTED_FILESYSTEMS or disk.filesystem.startswith("fuse"):
+    elif is_shared_type(disk.filesystem) and CONTAINER not in facts.places:
+        message = f"{disk.path} is in a shared directory ({disk.filesystem}), which overlayfs cannot write to"
+        yield error(
+            f"{message}: containers do not start", "keep the cluster on this machine's own disk: ctl --state-dir DIR up"
+        )
+    elif (
+        is_shared_type(disk.filesystem)
+        or disk.filesystem in UNSUPPORTED_FILESYSTEMS
+        or disk.filesystem.startswith("fuse")
+    ):
         message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: containers do not start"
         volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
         yield error(message, volume if CONTAINER in facts.places else _other_disk_remedy())

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.own_disk import check_own_disk
 from knarr.storage.files import SHARED_TEMP_PREFIX, TEMP_SUFFIX
 
 NAMES = frozenset(
@@ -42,16 +43,17 @@ def _may_be_prepared(layout: Layout, path: Path) -> bool:
     return path == layout.registries or path.name == "demo"
 
 
-def check_unused(layout: Layout) -> None:
-    """Refuse a new state directory that contains files that knarr would overwrite.
+def check_unused(layout: Layout, variable: str = "KNARR_STATE_DIR") -> None:
+    """Refuse a new state directory that is shared with another machine, or has files that knarr would overwrite.
 
-    Raises LocalClusterError, OSError.
+    ``variable`` is the environment variable that chooses another place. Raises LocalClusterError, OSError.
     """
-    if layout.settings.exists() or layout.rootless.exists() or not layout.state_dir.is_dir():
+    if layout.settings.exists() or layout.rootless.exists():
         return
-    entries = sorted(filter(is_owned, layout.state_dir.iterdir()))
+    entries = sorted(filter(is_owned, layout.state_dir.iterdir())) if layout.state_dir.is_dir() else []
     if any(path.name.endswith("lock") and path.is_file() and not path.stat().st_size for path in entries):
         return  # every command and every engine creates its lock first
+    check_own_disk(layout.state_dir, variable)
     if taken := [path.name for path in entries if not _may_be_prepared(layout, path)]:
         raise LocalClusterError(
             f"{layout.state_dir} is not a state directory of knarr, and it contains {', '.join(taken)}, which knarr "

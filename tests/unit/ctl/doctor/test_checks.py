@@ -238,6 +238,7 @@ def disk_with(**changes: Any) -> Any:
         (disk.upper_layer, disk_with(filesystem="nfs4"), ERROR, "nfs4", "ctl --state-dir DIR up"),
         (disk.upper_layer, disk_with(filesystem="overlay"), ERROR, "overlay", "ctl --state-dir DIR up"),
         (disk.upper_layer, disk_with(filesystem="fuse.sshfs"), ERROR, "sshfs", "ctl --state-dir DIR up"),
+        (disk.upper_layer, disk_with(filesystem="virtiofs"), ERROR, "shared directory (virtiofs)", "own disk"),
         (disk.upper_layer, disk_with(options=frozenset({"ro"})), ERROR, "read-only", "ctl --state-dir DIR up"),
         (disk.mount_options, disk_with(options=frozenset({"noexec"})), WARNING, "volumes", "remount,exec,dev /var"),
         (disk.mount_options, disk_with(options=frozenset({"nodev"})), NOTE, "device files", ""),

@@ -1,0 +1,27 @@
+"""Keeps new state directories off file systems that are shared with another machine."""
+
+import os
+from pathlib import Path
+
+from knarr.ctl.local.state.errors import LocalClusterError
+
+
+def check_own_disk(state_dir: Path, variable: str) -> None:
+    """Raise LocalClusterError if a state directory for containers would be on a shared file system.
+
+    ``variable`` is the environment variable with which the user can choose another place.
+    """
+    # Imported late, because only a new state directory is checked, and ctypes is slow to load.
+    from knarr.linux.privileges import may_isolate
+    from knarr.linux.shared_directories import shared_mount_of
+
+    mount = shared_mount_of(state_dir)
+    if mount is None:
+        return
+    if os.geteuid() == 0 and not may_isolate():  # the cluster will have no node, so it needs no overlayfs
+        return
+    raise LocalClusterError(
+        f"cannot keep a cluster in {state_dir}, because {mount.target} is a shared directory ({mount.filesystem}), "
+        f"which cannot hold the files of containers: set {variable} to a directory on this machine's own disk. "
+        "Your projects can stay in the shared directory"
+    )
