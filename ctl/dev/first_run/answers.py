@@ -13,7 +13,8 @@ from typing import Any
 
 from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.project.questions import Flag
-from knarr.ctl.dev.targets.origin import Origin
+from knarr.ctl.dev.targets.origin import Origin, directory_of, identity_of, read_identity
+from knarr.ctl.dev.targets.ownership import is_outdated, may_be_same
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.progress import warn
 from knarr.storage.files import replace_file
@@ -76,13 +77,18 @@ def read_answers(directory: Path) -> Answers:
         stored = json.loads(path.read_bytes())
         if stored["version"] > VERSION:
             fail(f"a newer version of knarr has written the answers in {path}: upgrade knarr, or delete that file")
-        if stored["directory"] != _identify(directory):
+        recorded = identity_of(stored["directory"])
+        current = read_identity(directory)
+        if directory_of(stored["directory"]) != directory or not may_be_same(recorded, current):
             warn("the earlier answers for this path are not used, because another directory was there then")
             return Answers()
         choices = {key: _parse_choices(item) for key, item in stored["choices"].items()}
         objects = stored.get("object_values", {})  # version 0.3 did not write them
         object_values = {name: _parse_strings(values) for name, values in objects.items()}
-        return Answers(choices, _parse_strings(stored["variables"]), object_values)
+        answers = Answers(choices, _parse_strings(stored["variables"]), object_values)
+        if is_outdated(recorded, current):
+            write_answers(directory, answers)
+        return answers
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         warn(f"the earlier answers in {path} cannot be read, and are not used: delete that file")
         return Answers()
@@ -91,16 +97,12 @@ def read_answers(directory: Path) -> Answers:
 def write_answers(directory: Path, answers: Answers) -> None:
     """Save the answers. A failure only causes a warning, because the current run does not need the file."""
     path = path_of(directory)
-    stored = {"version": VERSION, "directory": _identify(directory), **asdict(answers)}
+    stored = {"version": VERSION, "directory": Origin(directory, "").annotation(), **asdict(answers)}
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(path, json.dumps(stored, indent=2), 0o600, shared=True)
     except OSError as err:
         warn(f"cannot remember the answers in {path}: {err.strerror}. XDG_STATE_HOME chooses another directory")
-
-
-def _identify(directory: Path) -> str:
-    return Origin(directory, "").annotation()
 
 
 def _parse_choices(item: Any) -> Choices:

@@ -10,13 +10,16 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from knarr.ctl.projects.fingerprints import read_fingerprints
 from knarr.ctl.projects.names import object_name
 from knarr.linux.libc import syscall
+from knarr.linux.shared_directories import shared_mount_of
 
 ORIGIN = "knarr.dev/origin"
 """The annotation that identifies the directory from which ``ctl dev`` deployed an object.
 
-Its format is ``INODE.GENERATION.BIRTH:PATH``. Older versions of knarr omitted the birth time or the whole annotation.
+Its format is ``INODE.GENERATION.BIRTH:PATH``, or ``INODE..BIRTH.FINGERPRINTS:PATH`` for a shared directory. Older
+versions of knarr omitted the fingerprints, the birth time or the whole annotation.
 """
 FS_IOC_GETVERSION = 0x80087601
 AT_EMPTY_PATH = 0x1000
@@ -46,6 +49,8 @@ class Identity(NamedTuple):
     inode: str = ""
     generation: str = ""
     birth: str = ""
+    fingerprints: str = ""
+    """Identifies a shared directory, whose inode number may change. See ``ctl/projects/fingerprints.py``."""
 
 
 class Origin(NamedTuple):
@@ -66,7 +71,8 @@ class Origin(NamedTuple):
 
 def format_annotation(directory: Path, identity: Identity) -> str:
     """Encode a directory's path and identity as a ``knarr.dev/origin`` annotation value."""
-    return f"{'.'.join(identity)}:{quote(os.fsencode(directory))}"
+    fields = identity if identity.fingerprints else identity[:3]
+    return f"{'.'.join(fields)}:{quote(os.fsencode(directory))}"
 
 
 def directory_of(annotation: str) -> Path:
@@ -78,7 +84,7 @@ def directory_of(annotation: str) -> Path:
 def identity_of(annotation: str) -> Identity:
     """Extract the directory's inode metadata from a ``knarr.dev/origin`` annotation value."""
     fields = annotation.partition(":")[0].split(".")
-    return Identity(*fields[:3])
+    return Identity(*fields[:4])
 
 
 def read_identity(directory: Path) -> Identity:
@@ -89,6 +95,8 @@ def read_identity(directory: Path) -> Identity:
         return Identity()
     try:
         inode = os.fstat(descriptor).st_ino
+        if shared_mount_of(directory):
+            return Identity(str(inode), "", _read_birth(descriptor), read_fingerprints(directory))
         return Identity(str(inode), _read_generation(descriptor), _read_birth(descriptor))
     finally:
         os.close(descriptor)

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.ctl.dev.targets.origin import Identity, Origin, directory_of, identity_of, project_id
+from knarr.ctl.projects import fingerprints
 from knarr.ctl.projects.names import object_name
 
 Identities = Mapping[Path, Identity]
@@ -83,14 +84,16 @@ def decide(mark: Mark, origin: Origin, identities: Identities) -> Decision:
     recorded = identity_of(mark.origin)
     current = identities[origin.directory]
     if has_label:
-        if _may_be_same(recorded, current):
+        if may_be_same(recorded, current):
             return Decision(Verdict.OURS, "it is this directory")
+        if current.fingerprints:
+            return Decision(Verdict.REPLACED, "nothing proves that this shared directory is the one that was here then")
         return Decision(Verdict.REPLACED, "another directory was at this path then")
-    if _may_be_same(recorded, identities[mark.directory]):
+    if may_be_same(recorded, identities[mark.directory]):
         return Decision(Verdict.FOREIGN, "that directory still exists")
     if _is_same(recorded, current):
         return Decision(Verdict.MOVED, "that directory was renamed to this one")
-    if mark.directory.name == origin.directory.name or _may_be_same(recorded, current):
+    if mark.directory.name == origin.directory.name or may_be_same(recorded, current):
         reason = "that directory is gone, but nothing proves that it is this one"
         return Decision(Verdict.NAMESAKE, reason)
     return Decision(Verdict.FOREIGN, "that directory is gone")
@@ -117,6 +120,10 @@ def plan_takeover(marks: Collection[Mark], origin: Origin, identities: Identitie
         for mark, decision in decisions.items():
             if decision.verdict is doubt and mark not in adopted:
                 unproven[mark] = decision
+    for mark, decision in decisions.items():
+        is_ours = decision.verdict is Verdict.OURS and mark.has_identity(origin.namespace)
+        if is_ours and is_outdated(identity_of(mark.origin), identities[origin.directory]):
+            adopted.add(mark)
     return Plan(adopted, unproven)
 
 
@@ -149,12 +156,21 @@ def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
     return shlex.join(["ctl", "dev", "-n", namespace, *others])
 
 
-def _may_be_same(first: Identity, second: Identity) -> bool:
-    """Return whether two directory identities have the same inode number and no conflicting known field."""
-    if first.inode != second.inode:
+def may_be_same(recorded: Identity, current: Identity) -> bool:
+    """Return whether two identities have a fingerprint or the inode number in common, and no conflicting field."""
+    pairs = [(recorded.generation, current.generation), (recorded.birth, current.birth)]
+    if any(one and other and one != other for one, other in pairs):
         return False
-    pairs = zip(first, second, strict=True)
-    return all(one == other for one, other in pairs if one and other)
+    if fingerprints.overlap(recorded.fingerprints, current.fingerprints):
+        return True
+    if recorded.fingerprints and current.fingerprints and recorded.birth and current.birth:
+        return True
+    return recorded.inode == current.inode and not fingerprints.conflict(recorded.fingerprints, current.fingerprints)
+
+
+def is_outdated(recorded: Identity, current: Identity) -> bool:
+    """Return whether a shared directory must be recorded again, because no fingerprint would recognize it any more."""
+    return bool(current.fingerprints) and not fingerprints.overlap(recorded.fingerprints, current.fingerprints)
 
 
 def _is_same(first: Identity, second: Identity) -> bool:
@@ -162,4 +178,5 @@ def _is_same(first: Identity, second: Identity) -> bool:
     # The root directories of all ext4 disks have the same inode number, and the generation 0.
     have_generations = bool(first.generation.strip("0") and second.generation)
     have_births = bool(first.birth and second.birth)
-    return (have_generations or have_births) and _may_be_same(first, second)
+    # Fingerprints prove no move, because two directories from one archive or checkout may have one in common.
+    return (have_generations or have_births) and first.inode == second.inode and may_be_same(first, second)

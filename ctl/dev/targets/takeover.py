@@ -70,7 +70,7 @@ def _require_one_name(engine: Resources, plan: Plan, origin: Origin, requested: 
 
 def _report_adopted(plan: Plan, origin: Origin, requested: Path | None) -> None:
     directories = {mark.directory for mark in plan.adopted if mark.has_identity(origin.namespace)}
-    for directory in sorted(directories - {requested}):
+    for directory in sorted(directories - {requested, origin.directory}):
         report_progress(f"The project was moved from {directory}: its objects and data are kept.")
     if requested in directories:
         report_progress(f"Taking over the objects and data that were deployed from {requested}.")
