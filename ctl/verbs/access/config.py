@@ -73,7 +73,7 @@ def view(
     output_format: str,
     raw: bool = cli.option("--raw", help="Show tokens, passwords and keys."),
     minify: bool = cli.option("--minify", help="Show only the current context, its cluster and its user."),
-    flatten: bool = cli.option("--flatten", help="Embed the keys and certificates that the config refers to."),
+    flatten: bool = cli.option("--flatten", help="Embed the referenced keys and certificates. Implies --raw."),
     merge: bool = cli.option("--merge", default=True, hidden=True),
 ) -> None:
     """Print the config; keys and certificates stay in their files."""
@@ -83,7 +83,9 @@ def view(
     if flatten:
         config = flatten_config(config, source.files[0].parent)
     form = parse_output(output_format or "yaml")
-    cli.echo(format_document(form, config if raw else without_secrets(config)), nl=False, raw=bool(form.argument))
+    if not (raw or flatten):  # as with kubectl, a flattened config is meant for use elsewhere
+        config = without_secrets(config)
+    cli.echo(format_document(form, config), nl=False, raw=bool(form.argument))
 
 
 def minify_config(config: dict[str, Any], name: str) -> dict[str, Any]:

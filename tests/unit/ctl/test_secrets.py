@@ -11,6 +11,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.settings import Settings
+from knarr.ctl.main import run
 from knarr.ctl.verbs.access.config import without_secrets
 from knarr.ctl.verbs.manifests.diff import hide_values
 
@@ -70,3 +71,12 @@ def test_a_displayed_kubeconfig_has_no_credentials() -> None:
 def test_the_registries_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     write_registries(LocalCluster(Layout(tmp_path), Settings("n1", "10.0.0.1")))
     assert Layout(tmp_path).registries.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(("flags", "token"), [([], "REDACTED"), (["--raw"], "hunter2"), (["--flatten"], "hunter2")])
+def test_a_flattened_kubeconfig_is_usable_as_with_kubectl(
+    flags: list[str], token: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "config").write_text("users: [{name: me, user: {token: hunter2}}]")
+    run([f"--kubeconfig={tmp_path}/config", "config", "view", *flags])
+    assert f"token: {token}\n" in capsys.readouterr().out
