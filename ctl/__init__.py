@@ -8,6 +8,11 @@ if sys.version_info < (3, 11):  # noqa: UP036 - the package metadata does not st
         "error: knarr needs Python 3.11 or newer, this is %d.%d (%s)" % (*sys.version_info[:2], sys.executable)  # noqa: UP031
     )
 
+if sys.platform == "win32":
+    from knarr.installation.windows import NEEDS_LINUX
+
+    sys.exit(NEEDS_LINUX)
+
 if __name__ == "ctl":  # in a checkout, this directory is also the stand-in for its top-level name
     from knarr.installation.aliases import resolve
 

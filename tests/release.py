@@ -33,7 +33,7 @@ SAMPLES = {
     r"tests/e2e/test_dev_histories.py::.*": 6,
     r"tests/e2e/test_rootless.py::\w+\[(bookworm|trixie)": 1,
     r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,
-    r"tests/guest/\w+.py": 1,
+    r"tests/guest/(?!test_lima.py|test_aarch64.py)\w+.py": 1,  # those two always run
     r"tests/long/.*\[guest-.*": 1,
     r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
 }

@@ -14,6 +14,10 @@ sys.path.insert(0, str(ROOT))  # setuptools loads this file alone, before the pa
 
 import knarr  # noqa: E402
 from knarr.installation.aliases import PACKAGES  # noqa: E402
+from knarr.installation.windows import NEEDS_LINUX  # noqa: E402
+
+if sys.platform == "win32":  # otherwise pip would fail later, with an error about a dependency
+    sys.exit(NEEDS_LINUX)
 
 SUFFIXES = (".py", ".pyi", ".proto", ".tsv", ".sh")
 """The extensions of the files to install. Files in a ``static`` directory are installed regardless."""

@@ -35,8 +35,9 @@ _REMOVE_AT_EOF = 'exec 3<&0; (read -r line <&3; rm -f -- "$0") &'
 def needs_linux(subject: str) -> str:
     """The error message for a command or feature that cannot work on this system."""
     system = "macOS" if sys.platform == "darwin" else sys.platform
+    page = " (docs/start/macos.md has a template)" if sys.platform == "darwin" else ""
     return (
-        f"{subject} needs Linux, and this is {system}: install knarr in a Linux VM, and run it there.\n"
+        f"{subject} needs Linux, and this is {system}: run knarr in a Linux VM{page}.\n"
         "These work without a VM: kubectl's commands such as 'ctl get', 'ctl envtest', and test clusters without "
         "containers ('ctl test-cluster --no-containers', 'pytest --knarr-no-containers')."
     )

@@ -12,6 +12,7 @@ from guest.parts import CACHE, LAYOUT, NoGuest, Parts, prepare
 HERE = Path(__file__).parent
 PACKAGES = ("systemd-sysv", "udev", "dbus", "systemd-resolved", "docker.io", "ufw", "dnsmasq-base")
 DESKTOP_PACKAGES = ("systemd-sysv", "udev", "dbus", "dbus-user-session", "libpam-systemd", "polkitd", "uidmap")
+LIMA_PACKAGES = (*DESKTOP_PACKAGES, "openssh-server", "sudo", "python3-venv", "git")
 
 
 def prepare_machine() -> Parts:
@@ -22,6 +23,11 @@ def prepare_machine() -> Parts:
 def prepare_desktop() -> Parts:
     """Return the parts of a guest with logins and a systemd for each user. Raises NoGuest."""
     return replace(_prepare("desktop", DESKTOP_PACKAGES), counts_instructions=True)
+
+
+def prepare_lima() -> Parts:
+    """Return the parts of a desktop guest that also has the packages of Lima's image and template. Raises NoGuest."""
+    return replace(_prepare("lima", LIMA_PACKAGES), counts_instructions=True)
 
 
 def _prepare(name: str, packages: Sequence[str]) -> Parts:

@@ -27,6 +27,8 @@ SCRIPTS = ("boot.sh", "agent.sh", "agent.service", "world.sh", "world.service")
 DISK_BYTES = 12 << 30
 SWAP_BYTES = 256 << 20
 CONSOLES = {"x86_64": "ttyS0", "aarch64": "ttyAMA0"}
+NAT_ADDRESS = "192.168.5.15"
+NAT_GATEWAY = "192.168.5.2"
 KERNEL_ARGUMENTS = (
     "quiet panic=-1 rdinit=/init cgroup_no_v1=all mitigations=off audit=0 no_timer_check hugepages=8"
     " rcupdate.rcu_expedited=1 systemd.condition-needs-update=0 systemd.getty_auto=0 systemd.show_status=no"
@@ -46,6 +48,17 @@ class Cable:
     tap: str
 
 
+@dataclass(frozen=True)
+class Nat:
+    """Connects a guest's ``eth0`` with QEMU's user-mode network, in which the guest must take :data:`NAT_ADDRESS`.
+
+    The network namespace reaches only the guest's SSH server, at ``ssh_port`` of 127.0.0.1. The guest reaches nothing.
+    """
+
+    namespace: Path
+    ssh_port: int
+
+
 class Guest(contextlib.AbstractContextManager["Guest"]):
     """A running guest. Data on its disk survives a reboot, and is removed when the context exits.
 
@@ -54,16 +67,23 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
         shared: directories that may be on other file systems than the host's root.
         seconds: the time limit after which the guest is stopped, including boots.
         cable: an optional network link out of the guest.
+        writable: directories of the host that the guest can mount for writing, by their virtiofs tags.
     Raises:
         NoGuest, GuestDied: also from every method.
     """
 
     def __init__(
-        self, parts: Parts, shared: Sequence[Path] = (), seconds: float = 3600, cable: Cable | None = None
+        self,
+        parts: Parts,
+        shared: Sequence[Path] = (),
+        seconds: float = 3600,
+        cable: Cable | Nat | None = None,
+        writable: Mapping[str, Path] | None = None,
     ) -> None:
         self._parts = parts
         self._shared = shared
         self._cable = cable
+        self._writable = writable or {}
         self._deadline = time.monotonic() + seconds
         self._life = contextlib.ExitStack()
         self._boot = contextlib.ExitStack()
@@ -106,6 +126,7 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
         shares = {
             "host": _share(self._boot, directory, "host", self._parts.root, self._shared),
             "tree": _share(self._boot, directory, "tree", self._parts.tree, ()),
+            **{tag: _share_writable(self._boot, directory, tag, path) for tag, path in self._writable.items()},
         }
         listener = self._boot.enter_context(socket.socket(socket.AF_UNIX))
         listener.bind(str(directory / "agent"))
@@ -171,8 +192,12 @@ def _qemu(parts: Parts, disks: Path, directory: Path, shares: Mapping[str, Path]
     return command
 
 
-def _card(cable: Cable) -> list[str]:
-    line = f"tap,id=cable,ifname={cable.tap},script=no,downscript=no"
+def _card(cable: Cable | Nat) -> list[str]:
+    if isinstance(cable, Nat):
+        forward = f"tcp:127.0.0.1:{cable.ssh_port}-{NAT_ADDRESS}:22"
+        line = f"user,id=cable,restrict=on,ipv6=off,net={NAT_GATEWAY}/24,hostfwd={forward}"
+    else:
+        line = f"tap,id=cable,ifname={cable.tap},script=no,downscript=no"
     return ["-netdev", line, "-device", "virtio-net-pci,netdev=cable"]
 
 
@@ -213,13 +238,26 @@ def _make_disk(path: Path, size: int) -> None:
 def _share(stack: contextlib.ExitStack, directory: Path, tag: str, source: Path, more: Sequence[Path]) -> Path:
     """Start a virtiofsd that shares ``source`` read-only, enforced by the host, and return its socket."""
     root = directory / f"{tag}-root"
-    path = directory / f"{tag}-socket"
     root.mkdir()
     steps = []
     for place, target in [(source, root), *((place, Path(f"{root}{place}")) for place in more)]:
         steps += [["mount", "--bind", str(place), str(target)], ["mount", "-o", "remount,bind,ro", str(target)]]
     mounts = "".join(f"{shlex.join(step)} && " for step in steps)
-    options = f"source={root},cache=always,sandbox=chroot,no_xattr,log_level=err"
+    return _serve(stack, directory, tag, f"source={root},cache=always", mounts)
+
+
+def _share_writable(stack: contextlib.ExitStack, directory: Path, tag: str, source: Path) -> Path:
+    """Start a virtiofsd through which both sides can change ``source``, and return its socket.
+
+    Like the file server of an ordinary user, it cannot give a file to another owner.
+    """
+    return _serve(stack, directory, tag, f"source={source},cache=auto,modcaps=-chown")
+
+
+def _serve(stack: contextlib.ExitStack, directory: Path, tag: str, options: str, mounts: str = "") -> Path:
+    """Start a virtiofsd after the shell commands ``mounts``, in a private mount namespace. Returns its socket."""
+    path = directory / f"{tag}-socket"
+    options += ",sandbox=chroot,no_xattr,log_level=err"
     serve = shlex.join([str(virtiofsd()), "-f", f"--socket-path={path}", "--rlimit-nofile=0", "-o", options])
     command = [
         "unshare",

@@ -16,6 +16,13 @@ def test_the_seed_chooses_one_whole_guest_and_keeps_the_other_tests():
     assert samples == [tuple(release.sample(tests, seed)) for seed in range(20)]
 
 
+def test_the_lima_and_aarch64_guests_always_run():
+    always = [f"tests/guest/test_{file}.py::test_x" for file in ("lima", "aarch64")]
+    others = [f"tests/guest/test_{file}.py::test_x" for file in "ab"]
+    samples = {tuple(release.sample(always + others, seed)) for seed in range(20)}
+    assert samples == {(*always, other) for other in others}
+
+
 def test_each_test_of_ctl_dev_runs_in_one_variant_and_each_variant_can_be_chosen():
     variants = [f"tests/e2e/test_dev.py::test_{name}[{user}]" for name in ("a", "ab") for user in ("root", "rootless")]
     plain = "tests/e2e/test_dev.py::test_c"

@@ -80,6 +80,7 @@ def test_every_other_command_than_those_for_linux_loads() -> None:
 def test_the_rest_reports_that_it_needs_linux(command: str) -> None:
     message = python("-m", *command.split(), code=1)
     assert "Traceback" not in message and "needs Linux, and this is macOS" in message
+    assert "docs/start/macos.md" in message
 
 
 def test_a_copy_from_a_pod_stays_in_its_directory(tmp_path: Path) -> None:
