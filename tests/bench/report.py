@@ -11,7 +11,10 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Row:
-    """One metric. ``ours`` and ``peer`` have a figure for each round, or none if they could not be measured."""
+    """One metric. ``ours`` and ``peer`` have a figure for each round, or none if they could not be measured.
+
+    ``measure`` is the label of the row, and ``unit`` is printed after each figure. The unit of a rate is ``/s``.
+    """
 
     measure: str
     unit: str
@@ -43,7 +46,28 @@ class Skip(Exception):
     """A section cannot be measured on this host; the message gives the reason."""
 
 
-HEADINGS = ("measure", "knarr", "peer", "", "ratio", "note")
+MEASUREMENT, PEER, RATIO, NOTES = "Measurement", "Compared with", "Ratio (above 1, knarr is better)", "Notes"
+HEADINGS = (MEASUREMENT, "knarr", PEER, RATIO, NOTES)
+MEDIAN, P99 = "median", "99th percentile"
+COMPONENTS = {
+    "apiserver": "API server",
+    "cri_runtime": "container runtime",
+    "cri_runtime.engine": "Docker engine",
+    "cri_runtime.registry": "image registry",
+    "ctl.outside": "port forwarder",
+    "processes.forks": "process launcher",
+    "proxy": "Service proxy",
+    "proxy.worker": "Service proxy's worker",
+    "raftstore": "key-value store",
+    "shim": "container shim",
+    "supervisor": "process supervisor",
+}
+"""What the notes call knarr's processes, by the names that ``processes.short_name`` returns."""
+
+
+def component(program: str) -> str:
+    """Return the name of a process for readers who do not know knarr's modules."""
+    return COMPONENTS.get(program, program)
 
 
 def table(section: Section) -> str:
@@ -57,8 +81,9 @@ def table(section: Section) -> str:
 
 def cells(row: Row) -> tuple[str, ...]:
     """The text of a row in each column of HEADINGS."""
-    ours, peer = (number(median(figures)) if figures else "-" for figures in (row.ours, row.peer))
-    return (f"{row.measure}, {row.unit}", ours, peer, row.peer_name, verdict(row.ratios), row.note)
+    ours, peer = (quantity(median(figures), row.unit) if figures else "-" for figures in (row.ours, row.peer))
+    named_peer = f"{row.peer_name}: {peer}" if row.peer_name else peer
+    return (row.measure, ours, named_peer, verdict(row.ratios), row.note)
 
 
 def verdict(ratios: Sequence[float]) -> str:
@@ -68,6 +93,17 @@ def verdict(ratios: Sequence[float]) -> str:
     low, high = number(min(ratios)), number(max(ratios))
     is_tie = _rounded(min(ratios)) <= 1 <= _rounded(max(ratios))
     return f"{'tie' if is_tie else number(median(ratios))} ({low}\N{EN DASH}{high})"
+
+
+def quantity(value: float, unit: str) -> str:
+    """Format a figure with its unit, as in ``3.1 s`` or ``7,400/s``."""
+    space = "" if unit.startswith(("/", "%")) else " "
+    return f"{number(value)}{space}{unit}"
+
+
+def spread(values: Sequence[float], unit: str) -> str:
+    """Describe the lowest and the highest figure of the rounds in a sentence."""
+    return f"The rounds ranged from {number(min(values))} to {quantity(max(values), unit)}."
 
 
 def number(value: float) -> str:

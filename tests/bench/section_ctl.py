@@ -16,22 +16,26 @@ from knarr.ctl.client import warm
 NAME = "ctl"
 PODS = 100
 RUNS_PER_ROUND = 3
+SCALE = "scale deployment/web --replicas=1"
+WITHOUT_BACKGROUND = "run `scale` without ctl's background process"
 COMMANDS = {
-    "get pods": "get pods",
-    "get -o yaml": "get pod bench-0000 -o yaml",
-    "describe": "describe pod bench-0000",
-    "apply": "apply -f MANIFEST",
-    "scale": "scale deployment/web --replicas=1",
-    "rollout status": "rollout status deployment/web",
-    "label": "label --overwrite deployment/web tier=front",
-    "exec": "exec deployment/web -- busybox true",
-    "events": "events --for=deployment/web",
-    "wait": "wait deployment/web --for=condition=Available",
-    "create": "create configmap settings --from-literal=a=b --dry-run=server",
-    "explain": "explain pod.spec.containers",
-    "set": "set env deployment/idle A=b",
-    "api-resources": "api-resources",
+    "list the pods (`get pods`)": "get pods",
+    "print a pod as YAML (`get -o yaml`)": "get pod bench-0000 -o yaml",
+    "describe a pod (`describe`)": "describe pod bench-0000",
+    "apply a manifest with one pod (`apply`)": "apply -f MANIFEST",
+    "set a Deployment's replica count (`scale`)": SCALE,
+    "check a finished rollout (`rollout status`)": "rollout status deployment/web",
+    "label a Deployment (`label`)": "label --overwrite deployment/web tier=front",
+    "run `true` in a pod (`exec`)": "exec deployment/web -- busybox true",
+    "list a Deployment's events (`events`)": "events --for=deployment/web",
+    "wait for a condition that is already met (`wait`)": "wait deployment/web --for=condition=Available",
+    "create a ConfigMap as a dry run (`create`)": "create configmap settings --from-literal=a=b --dry-run=server",
+    "show a field's documentation (`explain`)": "explain pod.spec.containers",
+    "set a Deployment's environment variable (`set env`)": "set env deployment/idle A=b",
+    "list the resource types (`api-resources`)": "api-resources",
+    WITHOUT_BACKGROUND: SCALE,
 }
+"""The arguments of each command, by the words that follow "Time to" in its label."""
 
 
 def run(rounds: int, seconds: float) -> Section:
@@ -44,23 +48,24 @@ def run(rounds: int, seconds: float) -> Section:
         facts=(
             "Each figure is the median time from a command's start to its exit, on a knarr cluster with "
             f"{PODS} pods. ctl and kubectl take turns, in {rounds} rounds of {RUNS_PER_ROUND} runs. "
-            "kubectl's discovery cache is filled. ctl's background process is already running, except in "
-            "the row 'first command'. The manifest for `apply` is a List, which makes kubectl read the "
-            "whole OpenAPI document."
+            "kubectl's discovery cache is filled. ctl runs commands in a preloaded background process, except "
+            "in the last row, which shows the cost of a first command. The manifest for `apply` is a List, which "
+            "makes kubectl read the whole OpenAPI document."
         ),
     )
     peer = f"kubectl {version(kubectl, 'version', '--client')}"
     with cluster() as running:
         _prepare(running)
         theirs = [kubectl, f"--kubeconfig={running.state / 'kubeconfig'}", f"--cache-dir={running.state / 'cache'}"]
-        for label, line in (*COMMANDS.items(), ("scale, first command", COMMANDS["scale"])):
+        for label, line in COMMANDS.items():
             words = line.replace("MANIFEST", str(running.state / "bench.json")).split()
             ours = [CTL, f"--state-dir={running.state}", *words]  # with --config too, a write would compare the two
-            environment = os.environ | ({warm.VARIABLE: "no"} if "first" in label else {})
+            environment = os.environ | ({warm.VARIABLE: "no"} if label == WITHOUT_BACKGROUND else {})
             pairs = [
                 [_median_ms(command, environment) for command in (ours, [*theirs, *words])] for _ in range(rounds + 1)
             ]
-            section.rows.append(Row(label, "ms", *zip(*pairs[1:], strict=True), peer, False))  # round 0 fills caches
+            figures = zip(*pairs[1:], strict=True)  # round 0 fills caches
+            section.rows.append(Row(f"Time to {label}", "ms", *figures, peer, False))
     return section
 
 

@@ -66,14 +66,14 @@ def run(rounds: int, seconds: float) -> Section:
         ours, theirs = (_measure(instance, path / name, commands[name], environment, rounds) for name in commands)
     rows = [
         Row(
-            f"from save to served, {kind}",
+            f"Time until a saved file is served, using {method}",
             "ms",
             by_round(ours[kind], rounds),
             by_round(theirs[kind], rounds),
             peer,
             False,
         )
-        for kind in ours
+        for kind, method in (("sync", "file sync"), ("rebuild", "an image rebuild"))
     ]
     return Section(NAME, "Edit loop", rows, facts=facts)
 

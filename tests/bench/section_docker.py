@@ -119,10 +119,11 @@ def _memory(daemons: tuple[Daemon, Daemon]) -> list[Row]:
         sizes = {pid: (line, pss_mib(pid)) for pid, line in naming(daemon.base).items()}
         alone.append(sum(size for line, size in sizes.values() if daemon.word in line))
         together.append(sum(size for _, size in sizes.values()))
-    return [
-        Row("memory of the API process, PSS", "MiB", alone[:1], alone[1:], _peer(), False),
-        Row("all processes, including runtime and containers, PSS", "MiB", together[:1], together[1:], _peer(), False),
-    ]
+    figures = {
+        "Memory used by the process that serves Docker's API": alone,
+        "Memory used by all processes, including the runtime and the containers": together,
+    }
+    return [Row(label, "MiB", mib[:1], mib[1:], _peer(), False) for label, mib in figures.items()]
 
 
 def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[Row]:
@@ -135,18 +136,17 @@ def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[R
             time.sleep(REST_S)
 
     for _ in range(rounds * 5):
-        measure("docker version, which is the client's own time", "version")
-        measure("docker run --rm IMAGE true", "run", "--rm", "base", "true")
-        measure("docker exec CONTAINER true", "exec", "held0", "true")
+        measure("Time for a command that does almost no work (`docker version`)", "version")
+        measure("Time to run a container (`docker run --rm IMAGE true`)", "run", "--rm", "base", "true")
+        measure("Time to run a command in a container (`docker exec CONTAINER true`)", "exec", "held0", "true")
     for _ in range(rounds):
-        measure("docker compose up -d, five services", "compose", "up", "-d")
-        measure("docker compose down", "compose", "down", "-v")
-        for builder, is_buildkit in (("BuildKit", "1"), ("classic", "0")):
+        measure("Time to start five services (`docker compose up -d`)", "compose", "up", "-d")
+        measure("Time to remove those services (`docker compose down -v`)", "compose", "down", "-v")
+        for builder, is_buildkit in (("BuildKit", "1"), ("the legacy builder", "0")):
             (project / "changes").write_text(str(next(changes)))
-            for cache in ("without", "with"):
-                measure(
-                    f"docker build, {builder}, {cache} cache", "build", "-t", "built", ".", DOCKER_BUILDKIT=is_buildkit
-                )
+            for cache in ("COPY and RUN steps not cached", "all steps cached"):
+                label = f"Time for `docker build` with {builder}, {cache}"
+                measure(label, "build", "-t", "built", ".", DOCKER_BUILDKIT=is_buildkit)
     peer = _peer()
     return [
         Row(what, "ms", *(by_round(side, rounds) for side in sides), peer, False) for what, sides in samples.items()

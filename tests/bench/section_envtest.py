@@ -25,7 +25,13 @@ NAME = "envtest"
 SPECS = 200
 CRD_VARIABLE = "KNARR_BENCH_CRDS"
 """Names a directory of CRDs that the suite also installs."""
-PHASES = ("start", "CRDs", f"{SPECS * 7:,} sequential requests", "stop", "whole suite")
+PHASES = (
+    "Time to start the store and the API server",
+    "Time to install the CRDs and create the first custom object",
+    f"Time to run the tests ({SPECS * 7:,} API requests, one at a time)",
+    "Time to stop the store and the API server",
+    "Total time for the suite",
+)
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 SHIPS = "/apis/bench.invalid/v1/namespaces/default/ships"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"

@@ -36,7 +36,16 @@ def run(rounds: int, seconds: float) -> Section:
         "Killing the leader closes its connections, which lets knarr's followers start an election early. A "
         "frozen leader resembles a host that has lost power, so both stores must wait for the timeout."
     )
-    rows = [Row(f"leader {fault}", "s", *(side[fault] for side in gaps), peer, False) for fault in FAULTS]
+    rows = [
+        Row(
+            f"Time until writes succeed again after the leader is {fault}",
+            "s",
+            *(side[fault] for side in gaps),
+            peer,
+            False,
+        )
+        for fault in FAULTS
+    ]
     return Section(NAME, "Failover", facts=facts, rows=rows)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench.image import REFERENCE, write_image
 from bench.processes import PYTHON, need_root, short_name
-from bench.report import Row, Section
+from bench.report import Row, Section, component, spread
 from support.rootless_host import Computer
 
 NAME = "idle"
@@ -67,18 +67,18 @@ def run(rounds: int, seconds: float) -> Section:
     facts = (
         f"A rootless cluster without cgroups runs {PODS} idle pods behind a Service, and {CONTAINERS} idle "
         f"containers with published ports. Each round lasts {ROUND_S:g} s, and the rounds begin {SETTLE_S:g} "
-        "s after the last command. A wake-up is a voluntary context switch in any thread. For the rows "
-        "'after use', the cluster has run a rollout, a Job, some short-lived containers, and the commands "
+        "s after the last command. A wake-up is a voluntary context switch in any thread. The "
+        "used cluster has run a rollout, a Job, some short-lived containers, and the ctl commands "
         f"logs, exec, top and why. It also stores {IMAGES * IMAGE_MIB >> 10} GiB of images with "
         f"{IMAGES * IMAGE_FILES:,} files. The busy host has {LISTENERS} listening sockets, {CONNECTIONS} "
         f"connections and {PROCESSES} additional processes."
     )
     with rootless_cluster() as cluster:
-        rows = measure(cluster, "new", rounds)
+        rows = measure(cluster, "New cluster", rounds)
         add_images(cluster)
         use(cluster)
         with busy_host(cluster.computer):
-            rows += measure(cluster, "after use, on a busy host", rounds)
+            rows += measure(cluster, "Used cluster on a busy host", rounds)
     return Section(NAME, "Idle cluster without root", rows, facts=facts)
 
 
@@ -144,7 +144,10 @@ def measure(cluster: RootlessCluster, state: str, rounds: int) -> list[Row]:
         time.sleep(ROUND_S)
         samples.append(usage(processes))
     cpu_ns, wakeups = zip(*samples, strict=True)
-    return [_row(f"{state}: CPU time", "% of a core", cpu_ns, 1e-7), _row(f"{state}: wake-ups", "per s", wakeups, 1)]
+    return [
+        _row(f"{state}: CPU used while idle", "% of a core", cpu_ns, 1e-7),
+        _row(f"{state}: thread wake-ups per second while idle", "/s", wakeups, 1),
+    ]
 
 
 def usage(processes: dict[Path, str]) -> tuple[Counter[str], Counter[str]]:
@@ -164,5 +167,5 @@ def usage(processes: dict[Path, str]) -> tuple[Counter[str], Counter[str]]:
 def _row(name: str, unit: str, samples: tuple[Counter[str], ...], scale: float) -> Row:
     rates = [(after - before).total() * scale / ROUND_S for before, after in pairwise(samples)]
     used = samples[-1] - samples[0]
-    parts = ", ".join(f"{program} {amount / used.total():.0%}" for program, amount in used.most_common(4))
-    return Row(name, unit, rates, [], "", False, f"{min(rates):.2g}\N{EN DASH}{max(rates):.2g}; {parts}")
+    parts = ", ".join(f"{component(program)} {amount / used.total():.0%}" for program, amount in used.most_common(4))
+    return Row(name, unit, rates, [], "", False, f"{spread(rates, unit)} Largest shares: {parts}.")

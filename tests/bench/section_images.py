@@ -311,12 +311,12 @@ def _run(command: list[str]) -> None:
 def _rows(samples: Samples) -> list[Row]:
     rows = []
     for what, noun in (
-        ("pull", "pull and unpack"),
-        ("flat", "pull and unpack, one layer"),
-        ("push", "push with nothing new, whole command"),
-        ("cold", "build of ten steps, nothing cached, whole command"),
-        ("cached", "build of ten steps, all cached, whole command"),
-        ("memory", "growth of the daemon during the pull, PSS"),
+        ("pull", f"Time to pull and unpack an image with {LAYERS} layers"),
+        ("flat", "Time to pull and unpack an image with one layer"),
+        ("push", "Time to push an image that the registry already has"),
+        ("cold", "Time to build an image in ten steps, none of them cached"),
+        ("cached", "Time to build an image in ten steps, all of them cached"),
+        ("memory", f"Peak extra memory used by the daemon to pull {LAYERS} layers"),
     ):
         for peer in [name for kind, name in samples if kind == what and name != "knarr"]:
             program = "buildah" if what in ("cold", "cached") else peer.removesuffix("+umoci")

@@ -7,8 +7,8 @@ import subprocess
 from pathlib import Path
 
 from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, pss_mib, version, wait_until
-from bench.report import Row, Section, Skip, median, number
-from bench.section_proxy import wrk
+from bench.report import P99, Row, Section, Skip, median, quantity
+from bench.section_proxy import KEEP_ALIVE, NEW_CONNECTIONS, wrk
 
 NAME = "ingress"
 
@@ -66,11 +66,11 @@ uvloop.run(serve(theirs))
 PORTS = {"ours": 8081, "peer": 8082, "direct": 8080}
 BROWSERS = ["-H", "Host: web.test", "-s", str(Path(__file__).with_name("browsers.lua"))]
 
-# (measure, wrk's flags)
+# (HTTP method, the end of the label, wrk's flags)
 LOADS = [
-    ("keep-alive requests, 64 connections", ["-c64"]),
-    ("keep-alive POST requests, 64 connections", ["-c64", "-H", "X-Method: POST"]),
-    ("new connections, one request each, 64 at a time", ["-c64", "-H", "Connection: close"]),
+    ("GET", KEEP_ALIVE, ["-c64"]),
+    ("POST", KEEP_ALIVE, ["-c64", "-H", "X-Method: POST"]),
+    ("GET", NEW_CONNECTIONS, ["-c64", "-H", "Connection: close"]),
 ]
 
 HTTP2_HEADERS = (
@@ -118,7 +118,7 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
     ):
         for child, who in ((nginx, "direct"), (haproxy, "peer"), (server, "ours")):
             wait_until(lambda who=who: _load(inside, who, ["-c1"], 0.1), who, child, log)
-        for measure, flags in LOADS:
+        for method, load, flags in LOADS:
             samples: dict[str, list[dict[str, float]]] = {who: [] for who in PORTS}
             for turn in range(rounds):
                 for who in PORTS if turn % 2 == 0 else reversed(PORTS):
@@ -127,13 +127,13 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
                 {who: [sample[figure] for sample in runs] for who, runs in samples.items()}
                 for figure in ("requests", "p99")
             )
-            note = f"no proxy: {number(median(rate['direct']))}"
-            rows.append(Row(measure, "per s", rate["ours"], rate["peer"], peer, note=note))
-            note = f"no proxy: {number(median(p99['direct']))}"
-            rows.append(Row(f"{measure}, p99", "ms", p99["ours"], p99["peer"], peer, False, note=note))
+            note = f"Directly to nginx, without a proxy: {quantity(median(rate['direct']), '/s')}."
+            rows.append(Row(f"{method} requests per second {load}", "/s", rate["ours"], rate["peer"], peer, note=note))
+            note = f"Directly to nginx, without a proxy: {quantity(median(p99['direct']), 'ms')}."
+            rows.append(Row(f"{method} latency ({P99}) {load}", "ms", p99["ours"], p99["peer"], peer, False, note=note))
         rows.append(_http2_row(path, inside, peer, rounds, seconds))
         memory = [pss_mib(server.pid)], [pss_mib(haproxy.pid)]
-    return [*rows, Row("memory after the load, PSS", "MiB", *memory, peer, False)]
+    return [*rows, Row("Memory used by the proxy after these requests", "MiB", *memory, peer, False)]
 
 
 def _load(inside: list[str], who: str, flags: list[str], seconds: float) -> dict[str, float]:
@@ -147,7 +147,8 @@ def _http2_row(path: Path, inside: list[str], peer: str, rounds: int, seconds: f
     for turn in range(rounds):
         for who in rates if turn % 2 == 0 else reversed(rates):
             rates[who].append(_h2load(inside, who, urls, seconds))
-    return Row("HTTP/2 requests, 4 connections of 16 streams", "per s", rates["ours"], rates["peer"], peer)
+    label = "HTTP/2 requests per second over 4 connections with 16 streams each"
+    return Row(label, "/s", rates["ours"], rates["peer"], peer)
 
 
 def _h2load(inside: list[str], who: str, urls: Path, seconds: float) -> float:

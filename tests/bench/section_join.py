@@ -41,8 +41,8 @@ def run(rounds: int, seconds: float) -> Section:
         samples = [_join(first, second) for _ in range(rounds)]
     ready, running = zip(*samples, strict=True)
     section.rows = [
-        Row("from `ctl join` to a Ready node", "s", ready, [], "", False),
-        Row("from `ctl join` to a running pod", "s", running, [], "", False),
+        Row("Time from `ctl join` until the new node is Ready", "s", ready, [], "", False),
+        Row("Time from `ctl join` until a pod runs on the new node", "s", running, [], "", False),
     ]
     return section
 

@@ -20,11 +20,11 @@ NODE_IMAGE = "KNARR_BENCH_NODE_IMAGE"
 APP = "bench.invalid/app:1"
 SETTLE_S, IDLE_S = 15, 10
 MEASURES = {
-    "from create cluster to a ready node": "s",
-    "from load docker-image to a running pod": "s",
-    "delete cluster": "s",
-    "idle memory (PSS)": "MiB",
-    "idle CPU time": "ms per s",
+    "time to create a cluster with a ready node": "s",
+    "time to load an image and run a pod from it": "s",
+    "time to delete the cluster": "s",
+    "memory used by the idle cluster": "MiB",
+    "CPU time that the idle cluster uses each second": "ms",
 }
 
 
@@ -63,19 +63,19 @@ def run(rounds: int, seconds: float) -> Section:
                 samples[name].append(_one_cluster(contender))
     peer = f"kind {version('kind', 'version')} on dockerd {version(str(dockerd.PROGRAMS / 'dockerd'), '--version')}"
     rows = []
-    for name in ("ctl kind", "kind on knarr's engine"):
+    for name in ("`ctl kind`", "kind on knarr's Docker engine"):
         for index, (measure, unit) in enumerate(MEASURES.items()):
             ours = [figures[index] for figures in samples[name]]
             theirs = [figures[index] for figures in samples["dockerd"]]
             rows.append(Row(f"{name}: {measure}", unit, ours, theirs, peer, False))
     facts = (
-        "Each cluster has one node and uses kind's default configuration. `ctl kind` runs knarr's own "
-        "control plane, and loads the application's image from dockerd. kind's node image is already "
-        "loaded, and contains the Kubernetes images. The published run used a [substitute node "
-        "image](conformance.md#nested-clusters) with etcd 3.5 and CoreDNS 1.8, in which CoreDNS runs but "
-        f"never becomes ready. Memory and CPU time are measured {SETTLE_S} s after the pod is ready. They "
-        "cover the processes that the cluster added, and exclude the Docker engine. The image is loaded "
-        "without waiting for kind's system pods to become ready, so the ratio for `load docker-image` "
+        "Each cluster has one node and uses kind's default configuration. `ctl kind` is knarr's replacement "
+        "for kind. It runs knarr's own control plane, and loads the application's image from dockerd. "
+        "kind's node image is already loaded, and contains the Kubernetes images. The published run used a "
+        "[substitute node image](conformance.md#nested-clusters) with etcd 3.5 and CoreDNS 1.8, in which "
+        f"CoreDNS runs but never becomes ready. Memory and CPU time are measured {SETTLE_S} s after the pod is ready. "
+        "They cover the processes that the cluster added, and exclude the Docker engine. The image is loaded "
+        "without waiting for kind's system pods to become ready, so the ratio for loading an image "
         "overstates knarr's advantage."
     )
     return Section(NAME, "kind", rows, facts=facts)
@@ -98,8 +98,8 @@ def _set_up(stack: ExitStack, path: Path, archive: str) -> dict[str, Contender]:
     for engine in (ours, theirs):  # no round pays for the first use of the image
         engine.sh(f"docker run --rm --network none --entrypoint true {node_image}")
     return {
-        "ctl kind": Contender(on_dockerd, f"{CTL} kind"),
-        "kind on knarr's engine": Contender(on_knarr, "kind", f"--image {node_image}"),
+        "`ctl kind`": Contender(on_dockerd, f"{CTL} kind"),
+        "kind on knarr's Docker engine": Contender(on_knarr, "kind", f"--image {node_image}"),
         "dockerd": Contender(on_dockerd, "kind", f"--image {node_image}"),
     }
 

@@ -9,7 +9,7 @@ from bench import kube, workloads
 from bench.cluster import cluster
 from bench.podload import CONNECTIONS, Result, bind_pods
 from bench.processes import cpu_s_by_program, folder, naming, need, need_root, pss_mib
-from bench.report import Row, Section, median, quantile
+from bench.report import MEDIAN, P99, Row, Section, component, median, quantile
 
 NAME = "kubernetes"
 SMALL, MEDIUM = (100, 1000), (500, 3000)
@@ -45,23 +45,24 @@ def compare(nodes: int, pods: int, rounds: int) -> list[Row]:
     label = f"{nodes:,} nodes, {pods:,} pods"
     peer = kube.name()
     rows = [
-        Row(f"{label}: {rate}", "per s", *([getattr(run, rate) for run in runs] for runs in results), peer)
-        for rate in ("bound", "created")
+        Row(f"{label}: pods {verb} per second", "/s", *([getattr(run, rate) for run in runs] for runs in results), peer)
+        for rate, verb in (("bound", "scheduled"), ("created", "created"))
     ]
     for request in ours[0].latencies:
         times = [[run.latencies[request] for run in runs if run.latencies.get(request)] for runs in results]
-        for name, share in (("p50", 0.5), ("p99", 0.99)):
+        for name, share in ((MEDIAN, 0.5), (P99, 0.99)):
             figures = ([quantile(values, share) for values in side] for side in times)
-            rows.append(Row(f"{label}: {request}, {name}", "ms", *figures, peer, False))
+            rows.append(Row(f"{label}: time to {request} ({name})", "ms", *figures, peer, False))
     cpu_ms = [[run.cpu_s.total() * 1e3 / pods for run in runs] for runs in results]
-    note = f"{_cpu_shares(ours, pods)}; {_cpu_shares(theirs, pods)}"
-    rows.append(Row(f"{label}: CPU time per pod", "ms", *cpu_ms, peer, False, note))
-    return [*rows, Row(f"{label}: memory afterwards, PSS", "MiB", *memory, peer, False)]
+    note = f"Largest shares in knarr: {_cpu_shares(ours, pods)}. In Kubernetes: {_cpu_shares(theirs, pods)}."
+    rows.append(Row(f"{label}: CPU time to create and schedule one pod", "ms", *cpu_ms, peer, False, note))
+    return [*rows, Row(f"{label}: memory used after scheduling all pods", "MiB", *memory, peer, False)]
 
 
 def _cpu_shares(runs: list[Result], pods: int) -> str:
     names = (name for name, _ in runs[0].cpu_s.most_common(4))
-    return ", ".join(f"{name} {median([run.cpu_s[name] for run in runs]) * 1e3 / pods:.1f}" for name in names)
+    shares_ms = {name: median([run.cpu_s[name] for run in runs]) * 1e3 / pods for name in names}
+    return ", ".join(f"{component(name)} {ms:.1f} ms" for name, ms in shares_ms.items())
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from bench.section_proxy import BIG_BYTES, LOADS, NGINX, wrk
 from support.machines import Machine, Machines
 
 NAME = "machines"
-PEER = "plain TCP"
+PEER = "Plain TCP between the hosts"
 PORT = 8080
 POD = """apiVersion: v1
 kind: Pod
@@ -105,10 +105,11 @@ def _enter_pod(machine: Machine) -> list[str]:
 
 def _rows(samples: dict[tuple[str, str], list[float]]) -> list[Row]:
     rows = []
-    for load, measure, _, _ in LOADS:
+    for load, description, _, _ in LOADS:
         ours, peer = (samples[load, who] for who in ("ours", "peer"))
         if load == "bulk":
-            rows.append(Row(measure, "Gbit/s", *([rate * 8 / 1e9 for rate in side] for side in (ours, peer)), PEER))
+            gigabits = ([rate * 8 / 1e9 for rate in side] for side in (ours, peer))
+            rows.append(Row(f"Throughput {description}", "Gbit/s", *gigabits, PEER))
         else:
-            rows.append(Row(measure, "per s", ours, peer, PEER))
+            rows.append(Row(f"Requests per second {description}", "/s", ours, peer, PEER))
     return rows

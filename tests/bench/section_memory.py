@@ -7,11 +7,12 @@ from pathlib import Path
 from bench import kube
 from bench.cluster import cluster
 from bench.processes import cpu_s_by_program, folder, naming, need, need_root, pss_mib, short_name
-from bench.report import Row, Section
+from bench.report import Row, Section, component
 
 NAME = "memory"
 SETTLE_S = 10.0
 IDLE_S = 10.0
+CORE = "% of a core"
 FORK_SERVERS = ("knarr.processes.forks", "knarr.forks")  # the second is its name in 0.2
 CONTROL_PLANE = ("raftstore", "apiserver", "scheduler", "controllers", "supervisor", *FORK_SERVERS)
 
@@ -36,12 +37,13 @@ def run(rounds: int, seconds: float) -> Section:
     peer = kube.name()
     percent = 100 / IDLE_S
     our_mib, our_s = (sum(figures[name] for name in CONTROL_PLANE) for figures in (ours, our_cpu))
-    parts = ", ".join(f"{name} {mib:.0f}" for name, mib in ours.most_common())
+    parts = ", ".join(f"{component(name)} {mib:.0f} MiB" for name, mib in ours.most_common())
+    note = f"By component: {parts}."
     rows = [
-        Row("control plane, PSS", "MiB", [our_mib], [theirs.total()], peer, False),
-        Row("control plane, CPU time", "% of a core", [our_s * percent], [their_cpu.total() * percent], peer, False),
-        Row("whole cluster, PSS", "MiB", [ours.total()], [], "", False, parts),
-        Row("whole cluster, CPU time", "% of a core", [our_cpu.total() * percent], [], "", False),
+        Row("Memory used by the control plane", "MiB", [our_mib], [theirs.total()], peer, False),
+        Row("CPU used by the control plane", CORE, [our_s * percent], [their_cpu.total() * percent], peer, False),
+        Row("Memory used by the whole cluster, including its node", "MiB", [ours.total()], [], "", False, note),
+        Row("CPU used by the whole cluster, including its node", CORE, [our_cpu.total() * percent], [], "", False),
     ]
     return Section(NAME, "Idle cluster", rows, facts=facts)
 

@@ -29,7 +29,7 @@ from bench.processes import (
     version,
     wait_until,
 )
-from bench.report import Row, Section, Skip, by_round, median
+from bench.report import MEDIAN, Row, Section, Skip, by_round, median, quantity
 
 from knarr.protos.cri import runtime_pb2 as pb
 from knarr.protos.cri import runtime_pb2_grpc as rpc
@@ -407,22 +407,25 @@ def _run_once(tool: str, bundle: Path, name: str) -> float | None:
 
 
 def _rows(samples: Samples, bare: Bare, rounds: int) -> list[Row]:
-    note = ", ".join(f"{tool} run alone: {ms:.2g}" for tool, ms in bare.run_ms.items())
+    note = " ".join(
+        f"Without containerd, `{tool} run` takes {quantity(ms, 'ms')} to run `true` in a container."
+        for tool, ms in bare.run_ms.items()
+    )
     rows = []
     for peer in [name for what, name in samples if what == "start" and name != "knarr"]:
         for what, noun in (
-            ("start", "pod start"),
-            ("exec", "running `true` with exec"),
-            ("stop", "pod stop and removal"),
-            ("at once", f"pod start, {PARALLEL} at once"),
+            ("start", "Time to start a pod"),
+            ("exec", "Time to run `true` in a running container"),
+            ("stop", "Time to stop and remove a pod"),
+            ("at once", f"Time to start a pod when {PARALLEL} start at once"),
         ):
-            for label, share in (("p50", 0.5), ("maximum", 1.0)):
+            for label, share in ((MEDIAN, 0.5), ("slowest in a round", 1.0)):
                 both = (by_round(samples[what, name], rounds, share) for name in ("knarr", peer))
-                rows.append(Row(f"{noun}, {label}", "ms", *both, peer, False, note if what == "start" else ""))
+                rows.append(Row(f"{noun} ({label})", "ms", *both, peer, False, note if what == "start" else ""))
         for what, noun, unit, higher in (
-            ("parallel", f"pods started, {PARALLEL} at once", "per s", True),
-            ("memory", "memory that a pod adds, PSS", "MiB", False),
-            ("daemon", f"daemon with {HELD} pods, PSS", "MiB", False),
+            ("parallel", f"Pods started per second, {PARALLEL} at a time", "/s", True),
+            ("memory", "Memory that each pod adds", "MiB", False),
+            ("daemon", f"Memory used by the runtime's daemon with {HELD} pods", "MiB", False),
         ):
             rows.append(Row(noun, unit, samples[what, "knarr"], samples[what, peer], peer, higher))
     return rows

@@ -51,7 +51,8 @@ def run(rounds: int, seconds: float) -> Section:
         dockerd.run("docker", "load", "-i", path / "base.tar")
         samples = [(_knarr(instance, project), _docker(dockerd, project)) for _ in range(rounds + 1)][1:]
     ours, theirs = zip(*samples, strict=True)
-    row = Row("build and start six services", "s", ours, theirs, f"dockerd {version('dockerd', '--version')}", False)
+    peer = f"dockerd {version('dockerd', '--version')}"
+    row = Row("Time to build and start six Compose services", "s", ours, theirs, peer, False)
     return Section(NAME, "First start of a project", [row], facts=facts)
 
 

@@ -20,7 +20,7 @@ from bench.processes import (
     version,
     wait_until,
 )
-from bench.report import Row, Section, Skip
+from bench.report import P99, Row, Section, Skip
 
 NAME = "proxy"
 
@@ -79,11 +79,14 @@ Samples = dict[tuple[str, str, str], list[float]]
 """Keyed by load, target and figure."""
 BIG_BYTES = 64 << 20
 
-# (key, measure, wrk's flags, path)
+KEEP_ALIVE = "over 64 keep-alive connections"
+NEW_CONNECTIONS = "with a new connection for each request, 64 at a time"
+
+# (key, the end of the label, wrk's flags, path)
 LOADS = [
-    ("keep", "keep-alive requests, 64 connections", ["-c64"], "/"),
-    ("new", "new connections, one request each, 64 at a time", ["-c64", "-H", "Connection: close"], "/"),
-    ("bulk", "64 MiB responses, 2 connections", ["-c2"], "/big"),
+    ("keep", KEEP_ALIVE, ["-c64"], "/"),
+    ("new", NEW_CONNECTIONS, ["-c64", "-H", "Connection: close"], "/"),
+    ("bulk", "of 64 MiB responses over 2 connections", ["-c2"], "/big"),
 ]
 
 
@@ -95,8 +98,8 @@ def run(rounds: int, seconds: float) -> Section:
         raise Skip("the kernel module br_netfilter is not loaded")
     facts = (
         "Network namespaces simulate a host with two pods. wrk (one thread) runs in one pod, and calls a "
-        "Service whose only endpoint is nginx (one worker) in the other. The 'kernel' rows compare knarr's "
-        "nftables rules with a single DNAT rule on an identical host. The 'userspace' rows compare knarr's "
+        "Service whose only endpoint is nginx (one worker) in the other. The kernel routing rows compare knarr's "
+        "nftables rules with a single DNAT rule on an identical host. The userspace proxy rows compare knarr's "
         "proxy with haproxy, which runs one thread in tcp mode. The annotation `knarr.dev/balance: "
         "least-connections` sends the Service through that proxy, as `--no-kernel-path` does for all "
         "Services. CPU time is the total for the client, the server and the proxy."
@@ -214,11 +217,20 @@ def wrk(inside: list[str], address: str, flags: list[str], url: str, seconds: fl
 def _rows(samples: Samples) -> list[Row]:
     rows = []
     haproxy = f"haproxy {version('haproxy', '-v')}"
-    per_request = (("requests", "", "per s", 1), ("p99", ", p99", "ms", 1), ("cpu", ", CPU time of each", "µs", 1e6))
-    for ours, theirs, peer in (("kernel", "dnat", "nftables DNAT"), ("userspace", "haproxy", haproxy)):
-        for load, measure, _, _ in LOADS:
-            for figure, suffix, unit, scale in [("bytes", "", "Gbit/s", 8 / 1e9)] if load == "bulk" else per_request:
+    per_request = (
+        ("requests", "requests per second", "/s", 1),
+        ("p99", f"latency ({P99})", "ms", 1),
+        ("cpu", "CPU time per request", "µs", 1e6),
+    )
+    bulk = (("bytes", "throughput", "Gbit/s", 8 / 1e9),)
+    for route, ours, theirs, peer in (
+        ("Kernel routing", "kernel", "dnat", "nftables DNAT rule"),
+        ("Userspace proxy", "userspace", "haproxy", haproxy),
+    ):
+        for load, description, _, _ in LOADS:
+            for figure, noun, unit, scale in bulk if load == "bulk" else per_request:
                 values = ([value * scale for value in samples[load, target, figure]] for target in (ours, theirs))
-                rows.append(Row(f"{ours}: {measure}{suffix}", unit, *values, peer, higher_is_better=not suffix))
+                is_rate = figure in ("requests", "bytes")
+                rows.append(Row(f"{route}: {noun} {description}", unit, *values, peer, higher_is_better=is_rate))
     memory = [samples["memory", host, "pss"] for host in ("knarr", "peers")]
-    return [*rows, Row("memory after the load, PSS", "MiB", *memory, haproxy, False)]
+    return [*rows, Row("Userspace proxy: memory used after these requests", "MiB", *memory, haproxy, False)]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.layers import write_layout
 from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, version, wait_until
-from bench.report import Row, Section, Skip, by_round
+from bench.report import MEDIAN, Row, Section, Skip, by_round
 
 NAME = "push"
 LAYERS = (1, 10)
@@ -46,7 +46,7 @@ def run(rounds: int, seconds: float) -> Section:
         theirs = ["docker-registry", "serve", f"{path}/stock.yml"]
         registries = {
             "knarr's registry": _registry(stack, path, inside, ours, OURS),
-            "docker-registry": _registry(stack, path, inside, theirs, THEIRS),
+            "Debian's docker-registry": _registry(stack, path, inside, theirs, THEIRS),
         }
         for layers in LAYERS:
             layout = path / f"layers-{layers}"
@@ -58,9 +58,9 @@ def run(rounds: int, seconds: float) -> Section:
                 _once(skopeo)
                 _once([*ctl, "pull", "-q", image])
                 took, peer = _alternate([*ctl, "push", "-q", image], skopeo, rounds * RUNS_PER_ROUND)
-                label = f"{layers} layer{'s' * (layers > 1)}, {name}"
+                label = f"Time to push an unchanged image with {layers} layer{'s' * (layers > 1)} to {name}"
                 medians = by_round(took, rounds), by_round(peer, rounds)
-                section.rows.append(Row(f"{label}, p50", "ms", *medians, name_of_peer, False))
+                section.rows.append(Row(f"{label} ({MEDIAN})", "ms", *medians, name_of_peer, False))
     return section
 
 

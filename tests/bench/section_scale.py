@@ -8,7 +8,7 @@ from typing import Any
 
 from bench.image import write_image
 from bench.processes import folder, naming, need, need_root, network_namespace, pss_mib
-from bench.report import Row, Section, median, quantile
+from bench.report import MEDIAN, P99, Row, Section, median, quantile
 from bench.section_pods import Runtime, start_ours
 
 from knarr.protos.cri import runtime_pb2 as pb
@@ -28,7 +28,7 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         f"{PODS} pods",
         facts=(
-            f"One runtime starts {PODS} pods with one container each. The client then lists them, and "
+            f"knarr's container runtime starts {PODS} pods with one container each. A CRI client then lists them, and "
             "repeatedly starts and removes one additional pod. All times are measured by the client."
         ),
     )
@@ -47,15 +47,17 @@ def _measure(runtime: Runtime) -> list[Row]:
     start = time.perf_counter()
     with ThreadPoolExecutor(PARALLEL) as pool:
         pods = list(pool.map(lambda _: runtime.start(), range(PODS)))
-    rows = [_row(f"started, {PARALLEL} at once", "per s", PODS / (time.perf_counter() - start), True)]
+    rate = PODS / (time.perf_counter() - start)
+    rows = [_row(f"Pods started per second, {PARALLEL} at a time", "/s", rate, True)]
     added = naming(runtime.directory).keys() - before
-    rows.append(_row("memory that a pod adds, PSS", "MiB", sum(pss_mib(pid) for pid in added) / PODS))
-    rows.append(_row("daemon, PSS", "MiB", pss_mib(runtime.pid), note=f"{empty:.3g} without pods"))
-    for name, request in (
-        ("ListPodSandbox", pb.ListPodSandboxRequest()),
-        ("ListContainers", pb.ListContainersRequest()),
+    rows.append(_row("Memory that each pod adds", "MiB", sum(pss_mib(pid) for pid in added) / PODS))
+    note = f"It used {empty:.3g} MiB before these pods started."
+    rows.append(_row(f"Memory used by the runtime's daemon with {PODS} pods", "MiB", pss_mib(runtime.pid), note=note))
+    for label, name, request in (
+        ("Time to list all pods", "ListPodSandbox", pb.ListPodSandboxRequest()),
+        ("Time to list all containers", "ListContainers", pb.ListContainersRequest()),
     ):
-        rows += _times(name, [_took(lambda n=name, r=request: runtime.call(n, r)) for _ in range(LISTS)])
+        rows += _times(label, [_took(lambda n=name, r=request: runtime.call(n, r)) for _ in range(LISTS)])
     rows += _one_more(runtime, pods[0][1])
     with ThreadPoolExecutor(PARALLEL) as pool:
         list(pool.map(runtime.stop, [sandbox for sandbox, _ in pods]))
@@ -73,9 +75,9 @@ def _one_more(runtime: Runtime, container: str) -> list[Row]:
         stops.append(_took(lambda s=sandbox: runtime.stop(s)))
         execs.append(_took(lambda: runtime.exec_true(container)))
     named = (
-        ("one additional pod started", starts),
-        ("one pod stopped and removed", stops),
-        ("running `true` with exec", execs),
+        ("Time to start one more pod", starts),
+        ("Time to stop and remove that pod", stops),
+        ("Time to run `true` in a running container", execs),
     )
     return [row for name, times in named for row in _times(name, times)]
 
@@ -87,7 +89,7 @@ def _took(work: Callable[[], Any]) -> float:
 
 
 def _times(name: str, times: list[float]) -> list[Row]:
-    return [_row(f"{name}, p50", "ms", median(times)), _row(f"{name}, p99", "ms", quantile(times, 0.99))]
+    return [_row(f"{name} ({MEDIAN})", "ms", median(times)), _row(f"{name} ({P99})", "ms", quantile(times, 0.99))]
 
 
 def _row(measure: str, unit: str, value: float, higher: bool = False, note: str = "") -> Row:

@@ -9,7 +9,7 @@ from contextlib import closing
 from bench import kube
 from bench.cluster import Cluster, cluster
 from bench.processes import children_cpu_s, cpu_s_by_program, folder, naming, need, need_root, wait_until
-from bench.report import Row, Section, median
+from bench.report import Row, Section, median, quantity
 from dnslib import DNSRecord
 
 NAME = "startup"
@@ -40,16 +40,25 @@ def run(rounds: int, seconds: float) -> Section:
     facts = (
         "For knarr, the benchmark runs `ctl up` on an empty state directory, creates an image from the "
         "host's busybox, and applies a Deployment and a Service. The time ends when the host resolves "
-        f"`{HOST}` through the cluster DNS and gets an HTTP response. The peer does much less. It only "
-        "starts etcd and kube-apiserver on an empty data directory, and waits for `/readyz`, without a node "
-        "or an application. CPU time covers all processes, including the commands. An unmeasured first "
-        "round fills the page cache."
+        f"`{HOST}` through the cluster DNS and gets an HTTP response. For Kubernetes, the benchmark does "
+        "much less. It only starts etcd and kube-apiserver on an empty data directory, and waits for `/readyz`, "
+        "without a node or an application. CPU time covers all processes, including the commands. An "
+        "unmeasured first round fills the page cache."
     )
     samples = [(*_knarr(), *_kubernetes()) for _ in range(rounds + 1)][1:]
     up_s, ours_s, our_cpu_s, theirs_s, their_cpu_s = zip(*samples, strict=True)
+    note = f"`ctl up` itself returns after {quantity(median(up_s), 's')}."
     rows = [
-        Row("time", "s", ours_s, theirs_s, kube.name(), False, f"`ctl up` returns after {median(up_s):.2g}"),
-        Row("CPU time", "s", our_cpu_s, their_cpu_s, kube.name(), False),
+        Row(
+            "Time until the app (knarr) or the API server (Kubernetes) responds",
+            "s",
+            ours_s,
+            theirs_s,
+            kube.name(),
+            False,
+            note,
+        ),
+        Row("CPU time used until then", "s", our_cpu_s, their_cpu_s, kube.name(), False),
     ]
     return Section(NAME, "Startup", rows, facts=facts)
 

@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from subprocess import Popen
+from typing import NamedTuple
 
 import grpc
 from bench.grpcload import CallFailed, fan_out, load
 from bench.processes import PYTHON, folder, is_listening, need, process, pss_mib, version, wait_until
-from bench.report import Row, Section, Skip, quantile
+from bench.report import MEDIAN, P99, Row, Section, Skip, quantile
 from support.reservations import free_port
 
 from knarr.protos.etcd import rpc_pb2, rpc_pb2_grpc
@@ -30,7 +31,16 @@ PROGRAMS = {"ours": [PYTHON, "-m", "knarr.raftstore"], "peer": ["etcd", "--log-l
 PUT = "/etcdserverpb.KV/Put"
 READ = "/etcdserverpb.KV/Range"
 
-Samples = dict[tuple[str, str, str], list[float]]
+
+class Metric(NamedTuple):
+    """The parts of a row's label: who puts load on the store, what is counted, and what is timed."""
+
+    load: str
+    counted: str
+    timed: str
+
+
+Samples = dict[tuple[Metric, str, str], list[float]]
 """Keyed by metric, program, and ``rate``, ``p50`` or ``p99``."""
 
 
@@ -49,6 +59,8 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Store",
         facts=(
+            "knarr's key-value store does the job of etcd. Each write is a put, and each read is linearizable. "
+            "The watchers all watch one key, which is written again as soon as every watcher has the event. "
             f"Clients connect over loopback without TLS, and use random values of {VALUE_BYTES[0]} to "
             f"{VALUE_BYTES[-1]:,} bytes under {KEYS:,} keys. All members store their data on the same disk, "
             "and a put is acknowledged only after a majority has synced it. With three members, all "
@@ -69,7 +81,7 @@ def _peer() -> str:
 
 
 def _members(size: int) -> str:
-    return "one member" if size == 1 else f"{size} members"
+    return "1 member" if size == 1 else f"{size} members"
 
 
 # -- clusters ----------------------------------------------------------------------------------------------------
@@ -140,13 +152,13 @@ def _measure_size(size: int, rounds: int, seconds: float) -> list[Row]:
 
 
 def _measure(samples: Samples, who: str, address: tuple[str, int], clients: int, seconds: float) -> None:
-    for noun, method, request in (("puts", PUT, _put), ("linearizable reads", READ, _range)):
-        name = f"{noun}, {clients} client{'s' if clients > 1 else ''}"
+    for noun, method, request in (("write", PUT, _put), ("read", READ, _range)):
+        metric = Metric(f"{clients} client{'s' if clients > 1 else ''}", f"{noun}s", f"time for a {noun}")
         try:
             result = load(address, method, request, clients, seconds)
         except CallFailed as err:
-            raise Skip(f"{who}: {name}: {err}") from err
-        _record(samples, who, name, result.calls, result.seconds, result.latencies)
+            raise Skip(f"{who}: {metric.counted}, {metric.load}: {err}") from err
+        _record(samples, who, metric, result.calls, result.seconds, result.latencies)
 
 
 def _measure_watches(samples: Samples, who: str, address: tuple[str, int], seconds: float) -> None:
@@ -154,29 +166,34 @@ def _measure_watches(samples: Samples, who: str, address: tuple[str, int], secon
     request = rpc_pb2.WatchRequest(create_request=watch).SerializeToString()
     put = rpc_pb2.PutRequest(key=b"bench/watched", value=VALUES[len(VALUES) // 2]).SerializeToString()
     for watchers in WATCHERS:
-        name = f"events to {watchers} watcher{'s' if watchers > 1 else ''}"
+        audience = f"{watchers:,} watcher{'s' if watchers > 1 else ''}"
+        recipients = "all watchers" if watchers > 1 else "the watcher"
+        metric = Metric(audience, "watch events delivered", f"time until a write reaches {recipients}")
         try:
             result = fan_out(address, request, lambda _: put, watchers, seconds)
         except CallFailed as err:
-            raise Skip(f"{who}: {name}: {err}") from err
-        _record(samples, who, name, result.calls, result.seconds, result.latencies)
+            raise Skip(f"{who}: {metric.counted}, {metric.load}: {err}") from err
+        _record(samples, who, metric, result.calls, result.seconds, result.latencies)
 
 
-def _record(samples: Samples, who: str, name: str, calls: int, seconds: float, latencies: list[float]) -> None:
+def _record(samples: Samples, who: str, metric: Metric, calls: int, seconds: float, latencies: list[float]) -> None:
     if not calls:
-        raise Skip(f"{who}: {name}: no response in {seconds:g} s")
-    samples.setdefault((name, who, "rate"), []).append(calls / seconds)
-    samples.setdefault((name, who, "p50"), []).append(quantile(latencies, 0.5) * 1e3)
-    samples.setdefault((name, who, "p99"), []).append(quantile(latencies, 0.99) * 1e3)
+        raise Skip(f"{who}: {metric.counted}, {metric.load}: no response in {seconds:g} s")
+    samples.setdefault((metric, who, "rate"), []).append(calls / seconds)
+    samples.setdefault((metric, who, "p50"), []).append(quantile(latencies, 0.5) * 1e3)
+    samples.setdefault((metric, who, "p99"), []).append(quantile(latencies, 0.99) * 1e3)
 
 
 def _rows(samples: Samples, size: int) -> list[Row]:
     rows = []
-    for name in dict.fromkeys(name for name, _, _ in samples):
-        title = f"{_members(size)}: {name}"
-        for kind, unit, higher in (("rate", "per s", True), ("p50", "ms", False), ("p99", "ms", False)):
-            ours, peer = (samples[name, who, kind] for who in ("ours", "peer"))
-            rows.append(Row(title if kind == "rate" else f"{title}, {kind}", unit, ours, peer, _peer(), higher))
+    for metric in dict.fromkeys(metric for metric, _, _ in samples):
+        for kind, label, unit in (
+            ("rate", f"{metric.counted} per second", "/s"),
+            ("p50", f"{metric.timed} ({MEDIAN})", "ms"),
+            ("p99", f"{metric.timed} ({P99})", "ms"),
+        ):
+            ours, peer = (samples[metric, who, kind] for who in ("ours", "peer"))
+            rows.append(Row(f"{_members(size)}, {metric.load}: {label}", unit, ours, peer, _peer(), kind == "rate"))
     return rows
 
 
@@ -206,7 +223,8 @@ def _memory_rows() -> list[Row]:
                 first = written
                 written += load(cluster.leader, PUT, lambda number, first=first: _nth(first + number), 64, 0.5).calls
             memory[who] = pss_mib(cluster.members[0].pid)
-    return [Row(f"memory with {MEMORY_KEYS:,} keys, PSS", "MiB", [memory["ours"]], [memory["peer"]], _peer(), False)]
+    label = f"{_members(1)}: memory used with {MEMORY_KEYS:,} keys"
+    return [Row(label, "MiB", [memory["ours"]], [memory["peer"]], _peer(), False)]
 
 
 def _nth(number: int) -> bytes:

@@ -16,15 +16,15 @@ def run(rounds: int, seconds: float) -> Section:
     need(*kube.PROGRAMS[:2])
     facts = (
         "For knarr, `TemporaryCluster(containers=False)` creates certificates, starts the whole control "
-        "plane, and waits until a simulated node is Ready. The peer starts only etcd and kube-apiserver, as "
-        "envtest does, and waits for `/readyz`. Both start with an empty directory. CPU time covers all of "
-        "their processes. An unmeasured first round fills the page cache."
+        "plane, and waits until a simulated node is Ready. For Kubernetes, the benchmark starts only etcd and "
+        "kube-apiserver, as envtest does, and waits for `/readyz`. Both start with an empty directory. CPU "
+        "time covers all of their processes. An unmeasured first round fills the page cache."
     )
     samples = [(*_knarr(), *_kubernetes()) for _ in range(rounds + 1)][1:]
     ours_s, our_cpu_s, theirs_s, their_cpu_s = zip(*samples, strict=True)
     rows = [
-        Row("time until ready", "s", ours_s, theirs_s, kube.name(), False),
-        Row("CPU time", "s", our_cpu_s, their_cpu_s, kube.name(), False),
+        Row("Time until the test cluster is ready", "s", ours_s, theirs_s, kube.name(), False),
+        Row("CPU time used until then", "s", our_cpu_s, their_cpu_s, kube.name(), False),
     ]
     return Section(NAME, "Test cluster without containers", rows, facts=facts)
 

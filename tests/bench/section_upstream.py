@@ -6,7 +6,7 @@ from pathlib import Path
 
 from bench.cluster import cluster
 from bench.processes import naming, need, need_root, pss_mib
-from bench.report import Row, Section, number
+from bench.report import Row, Section, spread
 from bench.section_memory import SETTLE_S
 from bench.section_startup import deploy_app
 
@@ -14,9 +14,9 @@ from knarr.ctl.local.upstream.binaries import PROGRAMS, check_directory
 
 NAME = "upstream"
 MEASURES = (
-    ("additional time until `ctl up` returns", "s"),
-    ("additional time until the app responds", "s"),
-    ("additional memory, PSS", "MiB"),
+    ("Extra time with `--kubernetes` until `ctl up` returns", "s"),
+    ("Extra time with `--kubernetes` until the app responds", "s"),
+    ("Extra memory used with `--kubernetes`", "MiB"),
 )
 
 
@@ -35,7 +35,7 @@ def run(rounds: int, seconds: float) -> Section:
     rows = []
     for index, (measure, unit) in enumerate(MEASURES):
         added = [upstream[index] - own[index] for own, upstream in samples]
-        rows.append(Row(measure, unit, added, [], "", False, f"{number(min(added))} to {number(max(added))}"))
+        rows.append(Row(measure, unit, added, [], "", False, spread(added, unit)))
     return Section(NAME, "With Kubernetes' control plane", rows, facts=facts)
 
 

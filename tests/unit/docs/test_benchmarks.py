@@ -16,7 +16,7 @@ README = f"Before.\n\n{HEADING}| old | 1 | 2 | 3 |\n\nAfter.\n"
 
 
 def ingress(*rates: float) -> Section:
-    row = Row("keep-alive requests, 64 connections", "per s", rates, [2000] * len(rates), "haproxy")
+    row = Row("GET requests per second over 64 keep-alive connections", "/s", rates, [2000] * len(rates), "haproxy")
     return Section("ingress", "Ingress", [row])
 
 
@@ -24,8 +24,8 @@ MEMORY = Section(
     "memory",
     "Memory",
     [
-        Row("control plane, PSS", "MiB", [20], [80], "k8s", False),
-        Row("control plane, PSS", "MiB", [20], [9], "k3s", False),
+        Row("Memory used by the control plane", "MiB", [20], [80], "k8s", False),
+        Row("Memory used by the control plane", "MiB", [20], [9], "k3s", False),
     ],
 )
 
@@ -47,15 +47,30 @@ def test_figures_of_other_hardware_are_removed() -> None:
 @pytest.mark.parametrize(
     ("rates", "expected"),
     [
-        ((1000, 800, 1234), "| 1,000 | 2,000 | **0.50 (0.40\N{EN DASH}0.62)** |"),
-        ((3049, 2400, 4000), "| 3,000 | 2,000 | 1.5 (1.2\N{EN DASH}2.0) |"),
-        ((3000, 1900, 4000), "| 3,000 | 2,000 | tie (0.95\N{EN DASH}2.0) |"),
-        ((1000, 2010, 1200), "| 1,200 | 2,000 | tie (0.50\N{EN DASH}1.0) |"),
-        ((3000,), "| 3,000 | 2,000 | 1.5 |"),
+        ((1000, 800, 1234), "| 1,000/s | 2,000/s | **0.50 (0.40\N{EN DASH}0.62)** |"),
+        ((3049, 2400, 4000), "| 3,000/s | 2,000/s | 1.5 (1.2\N{EN DASH}2.0) |"),
+        ((3000, 1900, 4000), "| 3,000/s | 2,000/s | tie (0.95\N{EN DASH}2.0) |"),
+        ((1000, 2010, 1200), "| 1,200/s | 2,000/s | tie (0.50\N{EN DASH}1.0) |"),
+        ((3000,), "| 3,000/s | 2,000/s | 1.5 |"),
     ],
 )
 def test_a_ratio_has_its_range_and_is_bold_where_the_peer_is_better(rates, expected) -> None:
     assert expected in written(ingress(*rates))
+
+
+def test_each_column_has_a_heading_and_each_figure_has_its_unit() -> None:
+    assert "| Measurement | knarr | haproxy | Ratio (above 1, knarr is better) |\n" in written(ingress(1000))
+    with_two_peers = written(MEMORY)
+    assert HEADING in with_two_peers
+    assert "| Memory used by the control plane | 20 MiB | k3s: 9.0 MiB | **0.45** |" in with_two_peers
+
+
+@pytest.mark.parametrize(("ours", "peer"), [([], [2000]), ([1000], [])])
+def test_the_readme_omits_a_row_that_lacks_a_figure(ours, peer) -> None:
+    (complete,) = ingress(1000).rows
+    partial = replace(complete, ours=ours, peer=peer, note="A note.")
+    for rows in ([partial], [partial, replace(complete, measure="Another row")]):
+        assert "Ingress" not in page.with_headlines(README, written(Section("ingress", "Ingress", rows)))
 
 
 def test_samples_are_divided_into_their_rounds() -> None:
@@ -86,7 +101,7 @@ def test_a_row_that_is_a_tenth_worse_than_a_commits_is_marked() -> None:
     on_a_slow_host = Section("ingress", "Ingress", [replace(ingress(800).rows[0], peer=[1600])])
     (drifted,) = commits.side_by_side([on_a_slow_host], [ingress(1000)], "v1")
     assert (drifted.ratios, drifted.note) == ([0.8], "haproxy was also worse in these rounds; relative to it, 1.0")
-    larger = Section("memory", "Memory", [Row("control plane, PSS", "MiB", [40], [], "", False)])
+    larger = Section("memory", "Memory", [Row("Memory used by the control plane", "MiB", [40], [], "", False)])
     (smaller,) = commits.side_by_side([MEMORY], [larger], "v1")
     assert (smaller.ratios, smaller.note) == ([2], "")
 
