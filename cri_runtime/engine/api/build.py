@@ -24,7 +24,8 @@ from knarr.cri_runtime.engine.api.httputils import (
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
 from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.images.names import new_name
-from knarr.cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
+from knarr.cri_runtime.engine.images.registries import decode_auth_header, logins_of
+from knarr.cri_runtime.engine.model.platforms import platform_of
 from knarr.cri_runtime.engine.model.request_types import BuildOutput
 from knarr.cri_runtime.images.errors import ImageError
 from knarr.formats.redaction import redact

@@ -20,6 +20,7 @@ from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsuppo
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.images import archives, listing, names, registries
 from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.platforms import platform_of
 from knarr.cri_runtime.engine.model.request_types import AuthConfig
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
@@ -95,7 +96,7 @@ async def _prune(request: web.Request) -> web.Response:
 async def _create(request: web.Request) -> web.StreamResponse:
     engine = engine_of(request)
     query = request.query
-    platform = registries.platform_of(query.get("platform", ""))
+    platform = platform_of(query.get("platform", ""))
     if query.get("fromImage"):
         reference = names.reference_of(query["fromImage"], query.get("tag", ""))
         return await _stream_progress(request, registries.pull(engine, reference, platform, _login(request)))

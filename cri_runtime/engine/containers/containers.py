@@ -33,6 +33,7 @@ from knarr.cri_runtime.engine.model.docker_types import (
 )
 from knarr.cri_runtime.engine.model.mounts import MountRequest, requested_mounts
 from knarr.cri_runtime.engine.model.names import check_name, random_name
+from knarr.cri_runtime.engine.model.platforms import matches_platform
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Document, Mount
 from knarr.cri_runtime.engine.model.request_types import ContainerUpdate
 from knarr.cri_runtime.engine.model.restarts import check_policy, has_policy
@@ -330,10 +331,3 @@ def _with_volume_name(request: MountRequest) -> MountRequest:
         return request
     mount = replace(request.mount, name=secrets.token_hex(32))
     return replace(request, mount=mount, labels={**request.labels, ANONYMOUS: ""})
-
-
-def matches_platform(image: OciImage, platform: str) -> bool:
-    """Return whether an image matches ``[OS/]ARCH[/VARIANT]``. An empty platform matches every image."""
-    requested = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
-    actual = (image.get(name, "") for name in ("os", "architecture", "variant"))
-    return all(part in (value, "") or not value for part, value in zip(requested, actual, strict=False))

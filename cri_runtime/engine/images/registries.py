@@ -9,7 +9,7 @@ from dataclasses import replace
 from knarr.containers.docker_responses import JsonMessage, ProgressDetail
 from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
 from knarr.cri_runtime.engine.engine import Engine
-from knarr.cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unauthorized
+from knarr.cri_runtime.engine.errors import EngineError, NotFound, Unauthorized
 from knarr.cri_runtime.engine.images.names import find, inspect, reference_of
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.docker_format import repository
@@ -19,8 +19,6 @@ from knarr.rpc.blocking_client import CallFailed
 
 _PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}
 _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "Mounted", "done": "Pushed"}
-_ARCHITECTURES = ("386", "amd64", "arm", "arm64", "loong64", "mips64le", "ppc64le", "riscv64", "s390x")
-_ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386", "armhf": "arm"}
 
 
 def decode_auth_header(header: str) -> dict[str, object]:
@@ -65,16 +63,6 @@ def registry_of(address: str) -> str:
     """Convert a login's server address, which may be a URL, to the registry host used in image names."""
     host = address.rpartition("://")[2].partition("/")[0]
     return login_host(host or DOCKER_HUB)
-
-
-def platform_of(text: str) -> str:
-    """Normalize the ``platform`` parameter, which may be just an OS or an architecture. Raises BadRequest."""
-    parts = [_ALIASES.get(part, part) for part in text.lower().split("/")]
-    if len(parts) > 1:
-        return "/".join(parts)
-    if parts[0] not in ("", "linux", *_ARCHITECTURES):
-        raise BadRequest(f'"{text}": unknown operating system or architecture: invalid argument')
-    return f"linux/{parts[0]}" if parts[0] in _ARCHITECTURES else ""
 
 
 async def check_login(engine: Engine, address: str, login: pb.Auth | None) -> None:

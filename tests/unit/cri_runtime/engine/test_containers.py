@@ -10,6 +10,7 @@ from knarr.cri_runtime.engine.go_json import conform, decode
 from knarr.cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.mounts import requested_mounts
+from knarr.cri_runtime.engine.model.platforms import matches_platform
 from knarr.cri_runtime.engine.model.record import Container, Mount, Port, State
 
 IMAGE = {"Entrypoint": ["entry"], "Cmd": ["cmd"], "Env": ["A=image", "B=image"], "Labels": {"from": "image"}}
@@ -215,3 +216,18 @@ def test_a_container_in_the_legacy_format_is_converted_with_its_later_changes(tm
 def test_a_relative_volume_of_an_image_is_below_the_root():
     mounts = requested_mounts(config_of(Volumes={"data": {}, "./data/": {}}), host_of(), None)
     assert [request.mount.target for request in mounts] == ["/data"]
+
+
+@pytest.mark.parametrize(
+    ("image", "matching", "others"),
+    [
+        ("arm64/v8", ["arm64", "aarch64", "linux/arm64/8", "linux/arm64/v8.2", "linux/aarch64/v9"], ["linux/arm/v8"]),
+        ("arm64/v8.2", ["linux/arm64", "linux/arm64/8.2"], ["linux/arm64/v8"]),
+        ("arm/v7", ["linux/arm", "linux/arm/7", "linux/arm/v8"], ["linux/arm/v6", "linux/arm64"]),
+        ("amd64/", ["", "linux", "linux/x86_64", "Linux/AMD64", "linux/amd64/v2"], ["s390x", "windows/amd64"]),
+    ],
+)
+def test_a_container_accepts_the_image_that_a_pull_selects_for_its_platform(image, matching, others):
+    architecture, variant = image.split("/")
+    document = {"os": "linux", "architecture": architecture, "variant": variant}
+    assert [platform for platform in matching + others if matches_platform(document, platform)] == matching
