@@ -3,6 +3,7 @@
 API server error             Error from server (NotFound): ...        1
 API server unreachable       The connection to the server ...         1
 CtlError and ValueErrors     error: ...                               1, or the error's own code
+a missing system library     error: libstdc++.so.6: cannot open ...   1
 stale generated code         error: the files in ... are newer ...    1
 a command's own exit code    (nothing)                                that code
 """
@@ -137,10 +138,19 @@ def explain(err: BaseException) -> str | None:
     """Return the user-facing message for an exception, or None if the exception is unexpected."""
     if isinstance(err, CtlError) or _is(err, "knarr.cri_runtime.build.errors", "BuildError"):
         return f"error: {err}"
-    for rule in (_from_server, _from_grpc, _from_system, _from_old_code):
+    for rule in (_from_server, _from_grpc, _from_system, _from_missing_library, _from_old_code):
         if (text := rule(err)) is not None:
             return text
     return None
+
+
+def _from_missing_library(err: BaseException) -> str | None:
+    if not isinstance(err, ImportError):
+        return None
+    from knarr.ctl.lib.libraries import library_remedy
+
+    remedy = library_remedy(err)
+    return f"error: {err}\nTo fix this, {remedy}" if remedy else None
 
 
 def _from_old_code(err: BaseException) -> str | None:

@@ -1,11 +1,11 @@
 """Defines findings and checks, and runs checks. This module is pure (it does no I/O)."""
 
 import errno
-import re
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
 
+from knarr.ctl.lib.libraries import library_remedy
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.state.errors import LocalClusterError
 
@@ -13,12 +13,6 @@ if TYPE_CHECKING:
     from knarr.ctl.local.doctor.facts import Facts
 
 REINSTALL = "reinstall knarr; if that does not help, report this as a bug"
-MISSING_LIBRARY = re.compile(r"(\S+): cannot open shared object file: No such|loading shared library (\S+): No such")
-"""The messages of glibc and of musl for a shared library that is not installed."""
-BUNDLED_LIBRARY = re.compile(r"/|-[0-9a-f]{8}\.")
-"""Matches a library that is part of a wheel. It is loaded by its path, or has a hash in its name."""
-LIBRARY_PACKAGES = {"libstdc++.so.6": ("libstdc++6", "libstdc++"), "libgcc_s.so.1": ("libgcc-s1", "libgcc")}
-"""The package that contains each library, first on Debian and then on Fedora and Alpine."""
 
 
 class Level(IntEnum):
@@ -111,18 +105,7 @@ def _run_check(check: Check, facts: "Facts") -> Sequence[Finding]:
 def cannot_import(cause: BaseException) -> Finding:
     """Create an error finding for a module that cannot be imported."""
     text = f"not checked: a module cannot be imported: {_describe(cause)}"
-    return Finding(Level.ERROR, text, _import_remedy(cause), is_skipped=True)
-
-
-def _import_remedy(cause: BaseException) -> str:
-    match = MISSING_LIBRARY.search(str(cause))
-    if not match or BUNDLED_LIBRARY.search(library := match[1] or match[2]):
-        return REINSTALL
-    remedy = f"install the system package that contains {library}"
-    if library not in LIBRARY_PACKAGES:
-        return remedy
-    debian, other = LIBRARY_PACKAGES[library]
-    return f"{remedy}: as root, run 'apt-get install {debian}', 'dnf install {other}' or 'apk add {other}'"
+    return Finding(Level.ERROR, text, library_remedy(cause) or REINSTALL, is_skipped=True)
 
 
 def _describe(err: BaseException) -> str:

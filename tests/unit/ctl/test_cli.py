@@ -375,6 +375,12 @@ def test_only_errors_that_a_user_can_act_on_are_reported_in_one_line(err: Except
     assert explain(err) == text
 
 
+def test_a_missing_system_library_gives_advice_and_no_traceback() -> None:
+    text = explain(ImportError("libstdc++.so.6: cannot open shared object file: No such file or directory"))
+    assert text and text.startswith("error: libstdc++.so.6: cannot open") and "apt-get install libstdc++6" in text
+    assert explain(ImportError("cannot import name 'typo'")) is None
+
+
 def test_stale_code_after_a_git_pull_gives_advice_and_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     missing = AttributeError("module has no attribute 'New'")
     assert explain(missing) is None
