@@ -13,7 +13,10 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
 from knarr.ctl.local.state.layout import Layout
 from knarr.installation.portable import LINUX, boot_id
+from knarr.linux.host_access import is_localhost_exported
 from knarr.protos.knarr.cluster_pb2 import OpenPageResponse
+
+POWERSHELL_S = 20
 
 
 @cluster_command()
@@ -37,18 +40,17 @@ async def ui(
         from knarr.ctl.ui.live import show
 
         return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
-    # A link on a browser's command line is valid only for this user, whom only Linux's socket table identifies.
     opens = LINUX and not no_browser and has_desktop(os.environ, os.geteuid())
     if client.is_http:
         return run_in_loop(context, lambda _: _serve(context, layout, namespace, opens))
-    response = await client.open_page(os.geteuid() if opens else None)
-    is_local = response.boot_id == boot_id()
-    endpoint = urlsplit(response.address).netloc
-    if opens and not is_local:
-        response = await client.open_page()  # our UID belongs to another user there
-    if is_local and context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint) and opens:
-        response = await client.open_page(0)  # in a rootless cluster, its user has this UID
-    return _show_link(context, response, layout, namespace, opens)
+    response = await client.open_page()
+    own_response = None
+    if response.boot_id == boot_id():
+        endpoint = urlsplit(response.address).netloc
+        is_rootless = context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint)
+        if opens:  # in a rootless cluster, its user has the UID 0
+            own_response = await client.open_page(0 if is_rootless else os.geteuid())
+    return _show_link(context, response, own_response, layout, namespace)
 
 
 async def _serve(context: Context, layout: Layout | None, namespace: str, opens: bool) -> None:
@@ -57,34 +59,50 @@ async def _serve(context: Context, layout: Layout | None, namespace: str, opens:
     from knarr.ctl.ui.relay import serving
 
     async with serving(context, layout) as invite:
-        address, secret = await invite(os.geteuid() if opens else None)
-        response = OpenPageResponse(address=address, secret=secret, boot_id=boot_id(), machine=os.uname().nodename)
-        await asyncio.to_thread(_show_link, context, response, layout, namespace, opens)  # a browser may block
+
+        async def open_page(owner: int | None) -> OpenPageResponse:
+            address, secret = await invite(owner)
+            return OpenPageResponse(address=address, secret=secret, boot_id=boot_id(), machine=os.uname().nodename)
+
+        response = await open_page(None)
+        own_response = await open_page(os.geteuid()) if opens else None
+        await asyncio.to_thread(_show_link, context, response, own_response, layout, namespace)  # a browser may block
         print("This command serves the web UI until you press Ctrl-C.", flush=True)
         await asyncio.Event().wait()
 
 
 def _show_link(
-    context: Context, response: OpenPageResponse, layout: Layout | None, namespace: str, opens: bool
+    context: Context,
+    response: OpenPageResponse,
+    own_response: OpenPageResponse | None,
+    layout: Layout | None,
+    namespace: str,
 ) -> None:
-    """Print the link that signs a browser in. With ``opens``, also open it."""
+    """Print the link that signs a browser in. If ``own_response`` is given, also open a browser.
+
+    Other users can see a browser's command line, so the link in ``own_response`` is valid only for this user. The
+    printed link has no such limit, because a browser outside a virtual machine connects as another user.
+    """
     is_local = response.boot_id == boot_id()
     is_own_session = is_local and not context.target().act_as.name  # a link for --as may be meant for someone else
-    proof = engine_proof(layout, response.secret) if layout and is_own_session else ""
-    options = urlencode({name: value for name, value in {"engine": proof, "namespace": namespace}.items() if value})
-    address = f"{response.address}#{response.secret}{options and f'&{options}'}"
+
+    def link_of(page: OpenPageResponse) -> str:
+        proof = engine_proof(layout, page.secret) if layout and is_own_session else ""
+        options = urlencode({name: value for name, value in {"engine": proof, "namespace": namespace}.items() if value})
+        return f"{page.address}#{page.secret}{options and f'&{options}'}"
+
     port = urlsplit(response.address).port
+    tunnel = f"ssh -L {port}:127.0.0.1:{port} {response.machine}"
     if not is_local:
-        cli.echo(
-            f"The web UI is on another host. First run: ssh -L {port}:127.0.0.1:{port} {response.machine}", err=True
-        )
-    cli.echo(address)
-    if is_local and opens and _open(address):
-        cli.echo("Opened in your browser. The link works only once; for another browser, run this command again.")
+        cli.echo(f"The web UI is on another host. Unless its ports are forwarded here, first run: {tunnel}", err=True)
+    link = link_of(response)
+    cli.echo(link)
+    if own_response and (_open_in_windows(link) if "WSL_DISTRO_NAME" in os.environ else _open(link_of(own_response))):
+        cli.echo("Opened in your browser. For another browser, run this command again.")
     else:
         cli.echo("Open the link within a minute; it works only once.")
-    if is_local and "SSH_CONNECTION" in os.environ:
-        cli.echo(f"From another host, first run there: ssh -L {port}:127.0.0.1:{port} {response.machine}")
+    if is_local and "SSH_CONNECTION" in os.environ and not is_localhost_exported():  # Lima's shell uses SSH
+        cli.echo(f"From another host, first run there: {tunnel}")
 
 
 def engine_proof(layout: Layout, secret: str) -> str:
@@ -105,6 +123,18 @@ def _published_addresses(layout: Layout | None) -> dict[str, str]:
 def has_desktop(environment: Mapping[str, str], user: int) -> bool:
     """Whether a browser can open a window. Browsers refuse to run as root."""
     return user != 0 and any(name in environment for name in ("DISPLAY", "WAYLAND_DISPLAY", "WSL_DISTRO_NAME"))
+
+
+def _open_in_windows(address: str) -> bool:
+    """Open the browser of Windows from WSL. The link is passed on standard input, where other users cannot see it."""
+    import subprocess
+
+    command = ["powershell.exe", "-NoProfile", "-NonInteractive", "-Command", "Start-Process ([Console]::ReadLine())"]
+    try:
+        subprocess.run(command, input=f"{address}\n".encode(), capture_output=True, timeout=POWERSHELL_S, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return True
 
 
 def _open(address: str) -> bool:

@@ -1,6 +1,7 @@
 """A rootless cluster with neither pasta nor slirp4netns, as seen by its user and by external hosts."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -155,10 +156,12 @@ def test_only_the_clusters_user_may_push_to_its_registry(computer: Computer) -> 
 
 
 def test_the_users_browser_signs_in_to_the_web_ui(computer: Computer) -> None:
-    page, _, secret = computer.run("env", "DISPLAY=:0", "BROWSER=true", "ctl", "ui").stdout.split()[0].partition("#")
-    assert json.loads(computer.run("curl", "-s", "--data-raw", secret.partition("&")[0], f"{page}session").stdout)[
-        "token"
-    ]
+    printed, opened = re.findall(r"http://\S+", computer.run("env", "DISPLAY=:0", "BROWSER=echo", "ctl", "ui").stdout)
+    # Lima and WSL connect as root when they forward the port to the host's browser.
+    for link, prefix in ((opened, computer.as_user), (printed, in_netns(computer.pid))):
+        page, _, secret = link.partition("#")
+        command = [*prefix, "curl", "-s", "--noproxy", "*", "--data-raw", secret.partition("&")[0], f"{page}session"]
+        assert json.loads(subprocess.check_output(command))["token"]
 
 
 @pytest.mark.skipif(not shutil.which("kubectl"), reason="needs kubectl")

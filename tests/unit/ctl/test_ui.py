@@ -1,6 +1,7 @@
 """The text overview in the terminal, and when a browser can be opened."""
 
 import re
+import webbrowser
 from types import SimpleNamespace
 
 import pytest
@@ -99,5 +100,27 @@ def test_a_link_gives_access_to_the_engine_only_to_this_user_on_this_host(tmp_pa
     key_file(layout.engine_socket).write_bytes(b"key")
     context = SimpleNamespace(target=lambda: SimpleNamespace(act_as=ActAs(user)))
     response = OpenPageResponse(address="http://127.0.0.1:1/ui/", secret="s", boot_id=boot_id() if is_local else "far")
-    _show_link(context, response, layout, "", opens=False)
+    _show_link(context, response, None, layout, "")
     assert ("engine=" in capsys.readouterr().out) is expected
+
+
+@pytest.mark.parametrize("is_wsl", [False, True])
+def test_the_printed_link_never_reaches_a_command_line(tmp_path, monkeypatch, capsys, is_wsl):
+    for name in ("browser", "powershell.exe"):
+        (tmp_path / name).write_text(f'#!/bin/sh\necho "$@" > {tmp_path}/arguments\n')
+        (tmp_path / name).chmod(0o755)
+    with (tmp_path / "powershell.exe").open("a") as script:
+        script.write(f'read -r link; echo "$link" > {tmp_path}/input\n')
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(webbrowser, "open", webbrowser.GenericBrowser("browser").open)
+    if is_wsl:
+        monkeypatch.setenv("WSL_DISTRO_NAME", "Debian")
+    context = SimpleNamespace(target=lambda: SimpleNamespace(act_as=ActAs("")))
+    pages = [
+        OpenPageResponse(address="http://127.0.0.1:1/ui/", secret=name, boot_id=boot_id()) for name in ("any", "own")
+    ]
+    _show_link(context, *pages, None, "")
+    assert capsys.readouterr().out.startswith("http://127.0.0.1:1/ui/#any\nOpened")
+    arguments = (tmp_path / "arguments").read_text()
+    assert "#any" not in arguments and ("#own" in arguments) is not is_wsl
+    assert not is_wsl or (tmp_path / "input").read_text() == "http://127.0.0.1:1/ui/#any\n"
