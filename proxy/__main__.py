@@ -110,8 +110,11 @@ def parser() -> argparse.ArgumentParser:
     )
     p.add_argument(
         "--localhost-ports",
-        action="store_true",
-        help="also serve load balancers on 127.0.0.1, where their ports are free, so that Lima and WSL forward them",
+        nargs="?",
+        const="",
+        metavar="DIR",
+        help="also serve load balancers on 127.0.0.1, where their ports are free, so that Lima and WSL forward them; "
+        "do the same for the cluster IPs that 'ctl url' requests in DIR",
     )
     p.add_argument(
         "--local-ca",

@@ -1,13 +1,16 @@
 """Publishes LoadBalancer Services, Gateways and Ingresses on 127.0.0.1 inside a Lima or WSL virtual machine.
 
 macOS and Windows cannot reach load balancer IPs in the VM, but Lima and WSL forward ports that listen on localhost. So
-the proxy listens there too, and relays connections to the Service's address.
+the proxy listens there too, and relays connections to the Service's address. It does the same for the cluster IPs
+that ``ctl url`` and ``ctl dev`` ask for, and for the HTTPS ports of ``ctl dev``.
 """
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
+from pathlib import Path
 
 from knarr.control.api import meta
 from knarr.linux.port_holder import is_free
@@ -45,16 +48,57 @@ def plan_localhost(services: Iterable[Service]) -> dict[Endpoint, Listener]:
     return plan
 
 
-class LocalhostPorts:
-    """Publishes LoadBalancer Services on 127.0.0.1, skipping the ports that other programs use."""
+def plan_requested(services: Iterable[Service], requests: Mapping[str, int]) -> dict[Endpoint, Listener]:
+    """Return the listeners for ``requests``, which maps a Service's ``CLUSTER_IP:PORT`` to a port of localhost."""
+    plan = {}
+    for service in services if requests else ():
+        for listener in plan_listeners(service, ()):
+            port = requests.get(f"{listener.address}:{listener.port}")
+            if port and listener.role == "ClusterIP" and listener.protocol == "TCP":
+                backends = (Backend(listener.address, listener.port),)
+                relay = replace(listener, address=LOCALHOST, port=port, backends=backends)
+                plan[Endpoint(PROTOCOLS["TCP"], LOCALHOST, port)] = relay
+    return plan
 
-    def __init__(self, plane: DataPlane) -> None:
+
+def plan_borrowed(borrowed: Mapping[Endpoint, int]) -> dict[Endpoint, Listener]:
+    """Return a listener for each port of localhost that would otherwise exist only as a redirect to another port."""
+    namespace, name = meta.split_key(INGRESS_SERVICE)
+    return {
+        end: Listener(namespace, name, "", "TCP", LOCALHOST, end.port, "LoadBalancer", (Backend(LOCALHOST, target),))
+        for end, target in borrowed.items()
+        if end.address == LOCALHOST and end.protocol == PROTOCOLS["TCP"]
+    }
+
+
+def read_requests(directory: Path) -> dict[str, int]:
+    """Read the requests of ``ctl``. Each is a file named ``CLUSTER_IP:PORT`` that contains the port to open."""
+    requests = {}
+    with suppress(OSError):
+        directory.mkdir(parents=True, exist_ok=True)  # it tells ctl that requests are served
+        for path in directory.iterdir():
+            with suppress(OSError, ValueError):
+                if 0 < (port := int(path.read_text())) < 1 << 16:
+                    requests[path.name] = port
+    return requests
+
+
+class LocalhostPorts:
+    """Publishes Services on 127.0.0.1, skipping the ports that other programs use."""
+
+    def __init__(self, plane: DataPlane, request_dir: str = "") -> None:
         self._plane = plane
+        self._request_dir = request_dir
         self._yielded_at: dict[Endpoint, float] = {}
 
-    def keep(self, services: Iterable[Service]) -> None:
+    def keep(self, services: Sequence[Service]) -> None:
         """Open and close listeners. Call it when the services change, and periodically."""
-        plan = plan_localhost(services)
+        requests = read_requests(Path(self._request_dir)) if self._request_dir else {}
+        plan = (
+            plan_requested(services, requests)
+            | plan_borrowed(self._plane.redirects.borrowed)
+            | plan_localhost(services)
+        )
         now = time.monotonic()
         own = self._plane.redirects.own_sockets
         self._yielded_at = {end: since for end, since in self._yielded_at.items() if now - since < YIELD_S}

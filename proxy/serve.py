@@ -81,7 +81,7 @@ async def serve(
     kubeconfig: Path | None = None,
     host_ports: bool = False,
     forwarded_ports: Path | None = None,
-    localhost: bool = False,
+    localhost: str | None = None,
     local_ca: Path | None = None,
     dev_ports: Sequence[int] = (),
     node_networks: NodeNetworks | None = None,
@@ -107,7 +107,8 @@ async def serve(
         pods: with ``services``, the ranges of this host's pods. Otherwise they come from the apiserver.
         host_ports: also serve ingresses at the host's own addresses, where their ports are free.
         forwarded_ports: the report of a rootless cluster's port forwarder, whose problems become events.
-        localhost: also serve load balancers on 127.0.0.1, where their ports are free.
+        localhost: unless None, also serve load balancers on 127.0.0.1, where their ports are free. If it is the path
+            of a directory, also serve the cluster IPs that are requested there.
         local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
         dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
         node_networks: the published ports, if every node has its own network.
@@ -178,7 +179,7 @@ async def _watch_apiserver(
     host_ports: bool,
     offline: OfflineAddress,
     forwarded_ports: Path | None,
-    localhost: bool,
+    localhost: str | None,
     local_ca: Path | None,
     dev_ports: Sequence[int],
     node_networks: NodeNetworks | None,

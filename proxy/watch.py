@@ -92,7 +92,7 @@ class ServiceWatch:
         addresses: LanAddresses,
         zone: str = "cluster.local",
         host_ports: bool = False,
-        localhost: bool = False,
+        localhost: str | None = None,
         local_ca: Path | None = None,
         dev_ports: Sequence[int] = (),
         node_networks: NodeNetworks | None = None,
@@ -105,7 +105,7 @@ class ServiceWatch:
         self.silent: Collection[str] = ()
         self.host_addresses: list[str] = []
         self._plane = plane
-        self._localhost = LocalhostPorts(plane) if localhost else None
+        self._localhost = None if localhost is None else LocalhostPorts(plane, localhost)
         self._node_networks = node_networks
         self._enforcer = enforcer
         self._executors = executors

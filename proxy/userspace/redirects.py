@@ -169,6 +169,11 @@ class Redirects:
                 self._claimed.remove(endpoint)
         self._changed.set()
 
+    @property
+    def borrowed(self) -> Mapping[Endpoint, int]:
+        """The host ports that the proxy has borrowed for itself, each with the port to which it is redirected."""
+        return self._borrowed
+
     def borrow_for_others(self, targets: Mapping[Endpoint, int]) -> None:
         """Redirect host ports to the ports of other knarr processes, as long as no program binds the host ports.
 

@@ -151,7 +151,7 @@ def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
     manifests = "\n".join(map(json.dumps, [*gateway_api.crds(), gateway_api.gateway(), *routes]))
     many.run("ctl", "apply", "--server-side", "-f", "-", input=manifests)
     url = many.ctl("url", "httproute/shop", "--timeout=90s").strip()
-    assert re.fullmatch(r"http://127\.98\.\d+\.\d+:20080", url) and "You've hit web" in many.sh(f"curl -s {url}")
+    assert re.fullmatch(r"http://127\.0\.0\.1:3\d{4}", url) and "You've hit web" in many.sh(f"curl -s {url}")
     assert many.ctl("url", "httproute/named") == "http://shop.localhost:20080\n"
     assert "is accepted by Gateway main" in many.ctl("why", "httproute/shop")
     many.ctl("delete", "gateway/main")

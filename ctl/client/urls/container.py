@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.urls.model import NotReady, Socket, Target, scheme_of
+from knarr.ctl.client.urls.model import NotReady, Socket, Target, scheme_of, speaks_http
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY
 
@@ -13,10 +13,11 @@ def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:
     """Map each published TCP port of a container to its addresses on the host."""
     ports: dict[str, Any] = details["NetworkSettings"]["Ports"] or {}
     published = {int(port[:-4]): bindings for port, bindings in ports.items() if port.endswith("/tcp") and bindings}
-    return {
-        port: Target(scheme_of(port), tuple(Socket(item["HostIp"] or ANY, int(item["HostPort"])) for item in bindings))
-        for port, bindings in sorted(published.items())
-    }
+    targets = {}
+    for port, bindings in sorted(published.items()):
+        sockets = tuple(Socket(item["HostIp"] or ANY, int(item["HostPort"])) for item in bindings)
+        targets[port] = Target(scheme_of(port), sockets, is_http=speaks_http(port))
+    return targets
 
 
 class Container:

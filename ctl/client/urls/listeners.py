@@ -24,6 +24,8 @@ class Observation(NamedTuple):
     """Whether a container has exited although the pod's status still shows it as running."""
     ports: set[int] | None = None
     """The TCP ports on which the pod accepts outside connections, or None if they are unknown."""
+    loopback_ports: frozenset[int] = frozenset()
+    """The TCP ports on which the pod listens only on a loopback address."""
 
 
 async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
@@ -46,9 +48,11 @@ async def observe(pod: Pod, runtimes: Sequence[str]) -> Observation:
         return Observation(has_exited=0 in pids)
     running_pid = next(pid for pid in pids if pid)
     listeners = list(servers(socket.IPPROTO_TCP, str(running_pid)))
+    all_ports = frozenset(item.port for item in listeners)
     if pod.status.reason != interception.REASON:  # 'ctl intercept' also sends traffic to loopback addresses
         listeners = [item for item in listeners if item.address != "::1" and not item.address.startswith("127.")]
-    return Observation(0 in pids, {item.port for item in listeners})
+    ports = {item.port for item in listeners}
+    return Observation(0 in pids, ports, all_ports - ports)
 
 
 def _running_ids(pod: Pod) -> list[str]:

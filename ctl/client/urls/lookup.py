@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Target, Url
-from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local
+from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local, proxy_request_dir
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 
@@ -164,8 +164,8 @@ async def object_urls(
             remedy = f"'ctl expose {kind.singular}/{name} --type=LoadBalancer --port=PORT' creates a Service for it"
             text = "only routes, Gateways, Ingresses, Services and containers have a URL"
             raise CtlError(f"{text}; {remedy}" if kind.native in EXPOSABLE else text)
-        if report_dir and kind.native == "Service":
-            await withdraw_stale_requests(client, report_dir)
+        if state_dir and kind.native == "Service" and (request_dir := report_dir or proxy_request_dir(state_dir)):
+            await withdraw_stale_requests(client, request_dir)
         runtime = context.runtime_endpoint if context.is_own_cluster() else ""
         subject = ClusterObject(client, kind, f"{namespace}/{name}", host, not is_remote, runtime)
         advice = (

@@ -3,10 +3,12 @@
 This module is pure (it does no I/O).
 """
 
+import re
 import shlex
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from knarr.containers.interception import DEBUGGER_PORTS
 from knarr.ctl.lib.errors import CtlError
 
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -30,6 +32,10 @@ OTHER_SCHEMES = {
     **dict.fromkeys((1521, 2181, 9042, 9092, 11211), "tcp"),  # Oracle, ZooKeeper, Cassandra, Kafka, Memcached
 }
 """The well-known ports of servers that do not speak HTTP."""
+WEB_PORTS = frozenset([80, 443, 4000, 4200, 4321, 4567, 5000, 5001, 5173, 8443, 8501, 8888, 9292]).union(
+    range(3000, 3010), range(8000, 8009), range(8080, 8091)
+)
+"""The ports that web servers use by default, and other servers rarely do."""
 SCHEME_ALIASES = {"postgres": "postgresql", "mariadb": "mysql", "mongo": "mongodb", "mssql": "sqlserver"}
 
 
@@ -66,6 +72,7 @@ class Target:
         is_provisional: whether a better address, such as a load balancer's, is expected soon.
         is_extra: whether the URL is hidden by default, because clients may not trust its certificate.
         internal_remedy: the advice to show if the target is a cluster IP that the user cannot reach.
+        is_http: whether the port is known to speak HTTP. The scheme is "http" for unknown ports too.
         is_listening: whether the server behind a host port listens. If set, no test connection is made.
         cluster_ips: the socket addresses that are a Service's cluster IPs.
         external_ips: the socket addresses that a manifest specifies, which another cluster may also use.
@@ -88,6 +95,7 @@ class Target:
     cluster_ips: tuple[str, ...] = ()
     external_ips: tuple[str, ...] = ()
     is_extra: bool = False
+    is_http: bool = False
 
 
 @dataclass(frozen=True)
@@ -175,6 +183,18 @@ def scheme_of(port: int, protocol: str = "", target_port: int = 0) -> str:
     if scheme := OTHER_SCHEMES.get(target_port or port):
         return scheme
     return "https" if {port, target_port} & {443, 8443} or word == "kubernetes.io/wss" else "http"
+
+
+def speaks_http(port: int, protocol: str = "", target: int | str = 0) -> bool:
+    """Whether a port's numbers or names show that it speaks HTTP/1. ``target`` is the port of the container."""
+    names = [name.lower() for name in (protocol, target) if isinstance(name, str)]
+    words = {word for name in names for word in re.split("[-/]", name)}
+    number = target if isinstance(target, int) and target else port
+    if words & {"grpc", "h2c", "http2"} or number in DEBUGGER_PORTS:
+        return False
+    if scheme_of(port, protocol, number) not in DEFAULT_PORTS:
+        return False
+    return bool(words & {"http", "https", "web"}) or number in WEB_PORTS or port in DEFAULT_PORTS.values()
 
 
 def _bracket(host: str) -> str:

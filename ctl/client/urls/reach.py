@@ -1,9 +1,13 @@
 """Find the address at which the user's shell reaches a target, and check that it accepts a connection."""
 
 import ipaddress
+import os
 import socket
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import cache
+from itertools import chain
 from pathlib import Path
 
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Socket, Target, Url
@@ -11,6 +15,7 @@ from knarr.ctl.local.host.port_forwarder import service_ports
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
 from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
 from knarr.ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux.addresses import source_address
 from knarr.linux.port_holder import servers
 
@@ -19,6 +24,8 @@ RESET_S = 0.05
 """How long to wait for a new connection to be reset, which is how a proxy signals that it has no backend."""
 RESPONSE_S = 3.0
 """How long to wait for a response after half-closing a connection. A proxy can be slow on a busy host."""
+PROXY_S = 8.0
+"""How long to wait for the proxy to open a requested port. It looks for requests every few seconds."""
 PARALLEL_MAX = 64
 """How many connections are attempted at once."""
 HOSTS = Path("/etc/hosts")
@@ -58,17 +65,24 @@ class Shell:
         self._is_remote = is_remote
         self._is_quick = is_quick
         self._state_dir = state_dir
+        self._proxy_dir = proxy_request_dir(state_dir) if state_dir and not report_dir else None
         self._failures: dict[Socket, Unreachable | None] = {}
+        # Each of these scans /proc, and an object's targets often share an address.
+        self._find_conflict = cache(find_node_port_conflict)
+        self._find_other_cluster = cache(find_other_cluster)
+        self._have_same_listener = cache(have_same_listener)
 
     def can_open(self, target: Target) -> bool:
         """Whether a target is a cluster IP for which the port forwarder can open a port."""
         return bool(self._report_dir and self._cluster_port(target) and accepts_requests(self._report_dir))
 
     def open(self, target: Target) -> None:
-        """Ask the rootless port forwarder to open a host port for the target, if possible.
+        """Ask the rootless port forwarder, or the proxy in a virtual machine, to open a host port for the target.
 
         Raises CtlError or OSError.
         """
+        if self._proxy_dir and (port := self._cluster_port(target)):
+            _ask_proxy(self._proxy_dir, port)
         if self._report_dir is None or (port := self._cluster_port(target)) is None or not self.can_open(target):
             return
         if not service_ports.request(self._report_dir, port):
@@ -112,8 +126,46 @@ class Shell:
                 failures.append(err)
                 continue
             named = self._find_by_name(target, inside, places)
-            return Url(target, named or places[0], named is not None, index > 0 or target.is_provisional)
+            place = named or places[0]
+            if not named and place.host != LOCALHOST and target.is_listening is None:
+                place = self._find_on_localhost(target, inside, places) or place
+            is_named = bool(named) or place.host in local_addresses(target.hostname, _read_hosts())
+            return Url(target, place, is_named, index > 0 or target.is_provisional)
         raise failures[0]
+
+    def _find_on_localhost(self, target: Target, inside: Socket, places: list[Socket]) -> Socket | None:
+        """Return a working port of 127.0.0.1 that also leads to the target, or None.
+
+        Such a port is preferred, because Lima and WSL forward no other address from a virtual machine to its host.
+        """
+        # A load balancer's own port comes last, because another load balancer may take it over at any time.
+        for place in chain(self._stable_places(target, inside), places):
+            with suppress(Unreachable):
+                if place.host == LOCALHOST:
+                    self._check(place)
+                    return place
+        return None
+
+    def _stable_places(self, target: Target, inside: Socket) -> Iterator[Socket]:
+        """Yield the host addresses that no other Service can take over. Finding one may take a scan of /proc."""
+        if target.is_on_host:
+            yield from self._on_localhost(inside)
+        for other in target.sockets:
+            with suppress(Unreachable):
+                yield from self._own_localhost_places(target, other)
+
+    def _own_localhost_places(self, target: Target, inside: Socket) -> list[Socket]:
+        """Return the host addresses of a node port or a forwarded cluster IP. Raises Unreachable."""
+        is_node_port = inside.port == target.node_port and is_local(inside.host)
+        is_cluster_ip = inside.host in target.cluster_ips
+        if self._forwarded is not None:
+            return self._places(target, inside) if is_node_port or is_cluster_ip else []
+        if is_cluster_ip and self._proxy_dir:
+            place = Socket(LOCALHOST, service_ports.assigned(self._proxy_dir, Port(socket.IPPROTO_TCP, *inside)))
+            return [place] if place.port and have_same_listener(inside, place) else []
+        if is_node_port and _has_listener(ANY, inside.port) and self._places(target, inside):
+            return [Socket(LOCALHOST, inside.port)]
+        return []
 
     def _place(self, target: Target, inside: Socket) -> Socket | None:
         """Return the host address to probe for the cluster address ``inside``, or None if it should not be probed."""
@@ -130,14 +182,16 @@ class Shell:
     def _cluster_port(self, target: Target) -> Port | None:
         """Return the cluster IP and port to forward to the host, or None if the target needs no such forwarding."""
         places = [place for place in target.sockets if target.internal_remedy or place.host in target.cluster_ips]
-        first = target.sockets[0]
-        is_in_node_network = first.port == target.node_port and not is_local(first.host)
-        if not (target.internal_remedy or is_in_node_network or self._is_taken(target.node_port)):
+        # A Service may have no node port, and its nodes may be in a network of their own.
+        has_node_port = any(place.port == target.node_port and is_local(place.host) for place in target.sockets)
+        if has_node_port and not self._is_taken(target.node_port):
             return None
         return next((Port(socket.IPPROTO_TCP, *place) for place in places if ":" not in place.host), None)
 
     def _is_taken(self, port: int) -> bool:
         """Whether something other than this cluster's port forwarder listens on a port of the host."""
+        if self._forwarded is None:
+            return bool(self._find_conflict(port))
         is_own = any(item["machine"] == f"{ANY}:{port}" and not item["problem"] for item in self._forwarded or ())
         return not is_own and any(server.port == port for server in servers(socket.IPPROTO_TCP))
 
@@ -151,7 +205,7 @@ class Shell:
             or not (is_node_port or inside.host in target.external_ips)
         ):
             return
-        if other := find_other_cluster(*inside, self._state_dir):
+        if other := self._find_other_cluster(*inside, self._state_dir):
             raise Unreachable(f"{inside} leads to another cluster, the one in {other}", is_refused=True)
 
     def _translate(self, inside: Socket) -> list[Socket]:
@@ -175,7 +229,7 @@ class Shell:
     def _check_owner(self, inside: Socket, is_node_port: bool) -> None:
         """Raise Unreachable if another program on this host, such as nginx, would receive the connections."""
         is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
-        if is_proxied and is_node_port and (conflict := find_node_port_conflict(inside.port)):
+        if is_proxied and is_node_port and (conflict := self._find_conflict(inside.port)):
             raise Unreachable(f"{conflict} listens on the node port {inside.port}", is_refused=True)
         if is_proxied and not is_node_port and is_shadowed(*inside):
             raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)
@@ -198,7 +252,7 @@ class Shell:
         """Return the localhost address that serves Ingresses, or an empty list if another program owns that port."""
         loopback = Socket(LOCALHOST, inside.port)
         if self._forwarded is None:
-            return [loopback] if have_same_listener(inside, loopback) else []
+            return [loopback] if self._have_same_listener(inside, loopback) else []
         if any(port["cluster"] == str(loopback) and not port["problem"] for port in self._forwarded):
             return self._translate(loopback)
         return []
@@ -208,6 +262,26 @@ class Shell:
             self._failures[place] = _connect(place, self._is_quick)
         if failure := self._failures[place]:
             raise failure
+
+
+def proxy_request_dir(state_dir: Path) -> Path | None:
+    """Return the directory for requests to the proxy, or None if it takes none from this user."""
+    directory = Layout(state_dir).proxy_reports
+    return directory if os.access(directory / service_ports.DIRECTORY, os.W_OK) else None
+
+
+def _ask_proxy(directory: Path, port: Port) -> None:
+    """Ask the proxy to publish a Service port on localhost, and wait for it if the request is new. Raises OSError."""
+    if service_ports.assigned(directory, port) or not service_ports.request(directory, port):
+        return
+    [place] = service_ports.ServicePorts(directory).plan([port], taken=())
+    deadline = time.monotonic() + PROXY_S
+    while not _has_listener(LOCALHOST, place.number) and time.monotonic() < deadline:
+        time.sleep(0.1)
+
+
+def _has_listener(address: str, port: int) -> bool:
+    return any((server.address, server.port) == (address, port) for server in servers(socket.IPPROTO_TCP))
 
 
 def _connect(place: Socket, is_quick: bool) -> Unreachable | None:

@@ -13,7 +13,15 @@ from urllib.parse import quote, urlencode
 
 from knarr.control.api import meta
 from knarr.control.insight import gatewayapi
-from knarr.ctl.client.urls.model import DEFAULT_PORTS, NeedsPortForwardError, NotReady, Socket, Target, scheme_of
+from knarr.ctl.client.urls.model import (
+    DEFAULT_PORTS,
+    NeedsPortForwardError,
+    NotReady,
+    Socket,
+    Target,
+    scheme_of,
+    speaks_http,
+)
 from knarr.ctl.client.urls.published import HOST_PORTS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY
@@ -52,7 +60,7 @@ def _target(scheme: str, addresses: Sequence[str], port: int, service: Service |
         Socket(node, node_port) for node in nodes if node_port
     ]
     chosen = (*service.spec.externalIPs, service.spec.loadBalancerIP) if service is not None else ()
-    return Target(scheme, tuple(sockets), node_port=node_port, external_ips=tuple(filter(None, chosen)))
+    return Target(scheme, tuple(sockets), node_port=node_port, external_ips=tuple(filter(None, chosen)), is_http=True)
 
 
 def _example_hostname(hostname: str) -> str:
@@ -105,9 +113,12 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
     on_host = _host_addresses(service) if is_local else {}
     for port in ports:
         scheme = scheme_of(port.port, port.appProtocol or port.name, port.targetPort.intVal)
+        is_http = speaks_http(
+            port.port, port.appProtocol or port.name, port.targetPort.strVal or port.targetPort.intVal
+        )
         if port.name in on_host:
             place = Socket(on_host[port.name], port.port)
-            targets.append(Target(scheme, (place,), backends=(meta.key(service),), is_listening=False))
+            targets.append(Target(scheme, (place,), backends=(meta.key(service),), is_listening=False, is_http=is_http))
             continue
         target = _target(scheme, addresses, port.port, service, nodes)
         if not target.sockets and not is_internal:
@@ -118,6 +129,7 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
                 sockets=(*target.sockets, *(Socket(ip, port.port) for ip in spec.clusterIPs or [spec.clusterIP])),
                 backends=(meta.key(service),),
                 cluster_ips=tuple(spec.clusterIPs or [spec.clusterIP]),
+                is_http=is_http,
                 is_provisional=spec.type == "LoadBalancer" and not addresses,
                 internal_remedy=f"{remedy}, or change its type to LoadBalancer" if is_internal else "",
             )

@@ -123,6 +123,11 @@ class Layout:
         return self.state_dir / "pki"
 
     @property
+    def proxy_reports(self) -> Path:
+        """Where ``ctl`` asks the proxy for ports on localhost. It is used only with root, under Lima and WSL."""
+        return self.logs / "localhost"
+
+    @property
     def local_ca(self) -> Path:
         """A link to the user's CA for .localhost and .test names, which outlives the cluster."""
         return self.pki / "local-ca"

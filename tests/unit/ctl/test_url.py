@@ -25,7 +25,10 @@ from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Socket,
 from knarr.ctl.client.urls.reach import Shell, Unreachable, local_addresses
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.ports import have_same_listener
+from knarr.ctl.local.state.layout import Layout
 from knarr.linux.port_holder import Server
+from knarr.proxy.localhost import plan_requested, read_requests
+from knarr.proxy.planning.balancer import Backend
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -245,7 +248,7 @@ def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monke
     def url(host: str, port: int, hostname: str = "") -> str:
         return str(Shell(tmp_path).reach(Target("http", (Socket(host, port),), hostname)))
 
-    assert url("10.98.0.1", 80) == "http://127.98.0.1:20080"
+    assert url("10.98.0.1", 80) == "http://127.0.0.1:20080"
     assert url("::1", 8082) == "http://[::1]:8082"
     assert url("10.98.0.1", 80, "a.localhost") == "http://a.localhost:20080"
     assert url("10.98.0.2", 80, "a.localhost") == "http://127.98.0.2:20080", "localhost leads to the other Gateway"
@@ -254,6 +257,56 @@ def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monke
         url("10.98.0.3", 8080)
     with pytest.raises(Unreachable, match="not forwarded"):
         url("203.0.113.99", 81)  # not a cluster IP, which another cluster of this host may make local
+
+
+@pytest.mark.parametrize("is_rootless", [True, False])
+def test_a_load_balancer_has_the_url_of_its_node_port_on_localhost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_rootless: bool
+) -> None:
+    forwarded = {
+        "127.98.0.1:8080": "10.98.0.1:8080",
+        "127.0.0.1:8080": "10.98.0.1:8080",
+        "0.0.0.0:30080": "0.0.0.0:30080",
+    }
+    ports = [{"machine": machine, "cluster": cluster, "problem": ""} for machine, cluster in forwarded.items()]
+    (tmp_path / "outside.json").write_text(json.dumps({"ports": ports}))
+    listeners = [Server("0.0.0.0", 30080, 1, 0)]
+    monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
+    monkeypatch.setattr(reach, "servers", lambda protocol: listeners)
+    monkeypatch.setattr(reach, "is_local", lambda host: host == "192.0.2.1")
+
+    def url(hostname: str = "") -> Url:
+        target = Target("http", (Socket("10.98.0.1", 8080), Socket("192.0.2.1", 30080)), hostname, node_port=30080)
+        return Shell(tmp_path if is_rootless else None).reach(target)
+
+    assert str(url()) == "http://127.0.0.1:30080" and not url().is_fallback
+    assert "--resolve shop.test:30080:127.0.0.1" in url("shop.test").notes()[0]
+    if not is_rootless:
+        assert str(url("shop.localhost")) == "http://shop.localhost:30080"
+        listeners.clear()  # as with kube-proxy, whose node ports are only NAT rules
+        assert str(url()) == "http://10.98.0.1:8080"
+
+
+def test_with_root_in_a_virtual_machine_the_proxy_opens_a_port_for_a_cluster_ip(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
+    monkeypatch.setattr(reach, "have_same_listener", lambda *places: True)
+    monkeypatch.setattr(reach, "PROXY_S", 0)
+    web = service()
+    [target] = targets.service_targets(web, ())
+
+    def url() -> str:
+        shell = Shell(state_dir=tmp_path)
+        shell.open(target)
+        return str(shell.reach(target))
+
+    assert url() == "http://10.96.0.7"
+    directory = Layout(tmp_path).proxy_reports / "service-ports"
+    assert read_requests(directory) == {}
+    first = url()
+    [(end, listener)] = plan_requested([web], read_requests(directory) | {"192.0.2.1:22": 2222}).items()
+    assert first == url() == f"http://127.0.0.1:{end.port}" and listener.backends == (Backend("10.96.0.7", 80),)
 
 
 def test_names_in_the_hosts_file() -> None:

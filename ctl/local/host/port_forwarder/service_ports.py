@@ -3,6 +3,8 @@
 ``ctl`` requests a port by creating an empty file named ``ADDRESS:PORT``, and removes the file when the Service is gone.
 The port forwarder writes the assigned port into the file, so that the URL survives a restart. The port is open only
 while the cluster listens on the Service's port.
+
+With root under Lima and WSL, ``ctl`` assigns the port itself, and the proxy opens it (see ``proxy/localhost.py``).
 """
 
 import re
@@ -36,6 +38,14 @@ def request(report_dir: Path, port: Port) -> bool:
     return True
 
 
+def assigned(report_dir: Path, port: Port) -> int:
+    """Return the localhost port that was assigned to a Service port, or 0 if there is none."""
+    with suppress(OSError, ValueError):
+        if 0 < (number := int((report_dir / DIRECTORY / str(port)).read_text())) < 1 << 16:
+            return number
+    return 0
+
+
 def withdraw(report_dir: Path, port: Port) -> None:
     """Cancel the request to publish a Service port. Raises OSError."""
     (report_dir / DIRECTORY / str(port)).unlink(missing_ok=True)
@@ -54,7 +64,9 @@ class ServicePorts:
 
         Only Service ports in ``listening`` are included. If an assigned host port is in ``taken``, a new one is chosen.
         """
-        self.numbers = {port: self.numbers.get(port) or self._load(port) for port in requested(self._report_dir)}
+        self.numbers = {
+            port: self.numbers.get(port) or assigned(self._report_dir, port) for port in requested(self._report_dir)
+        }
         plan: dict[Port, Port] = {}
         for port in (port for port in self.numbers if port in listening):
             host = port._replace(address=LOCALHOST, number=self.numbers[port])
@@ -62,12 +74,6 @@ class ServicePorts:
                 host = host._replace(number=self._assign(port))
             plan[host] = port
         return plan
-
-    def _load(self, port: Port) -> int:
-        with suppress(OSError, ValueError):
-            if 0 < (number := int((self._report_dir / DIRECTORY / str(port)).read_text())) < 1 << 16:
-                return number
-        return 0
 
     def _assign(self, port: Port) -> int:
         """Choose a free ephemeral host port for a Service port, and save the choice."""
