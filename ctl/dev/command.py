@@ -5,7 +5,6 @@ import signal
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from hashlib import sha256
 from os import fsencode
 from os.path import abspath
@@ -21,14 +20,13 @@ from knarr.ctl.dev.plan.needs import API, find_needs
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.questions import UnansweredError
-from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
+from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.supplies import check_needs, report_apis
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import tcp_port
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -223,8 +221,14 @@ def _run_action(context: Context, flags: Flags, interview: Interview, objects: O
         _settle_ownership(context, objects, origin, None, deploys=False)
         reset_service(context, objects, origin, selection, flags.reset, is_confirmed=flags.yes)
     elif flags.down:
+        from knarr.ctl.dev.display.web_status import WebStatus
+        from knarr.ctl.dev.targets.down import require_same_project, take_down
+
         _settle_ownership(context, objects, origin, flags.take_over, deploys=False)
-        _take_down(context, objects, origin, selection, flags.volumes, flags.run_on)
+        if flags.files or flags.kustomization:
+            require_same_project(context, objects, origin, selection)
+        WebStatus(objects.client, objects.project, origin.namespace).delete()  # a killed command leaves it behind
+        take_down(context, objects, origin, selection, flags.volumes, flags.run_on)
     else:
         with _exclusive(context.layout.state_dir, objects.project):
             _settle_ownership(context, objects, origin, flags.take_over, deploys=True)
@@ -302,45 +306,6 @@ def _settle_ownership(context: Context, objects: Objects, origin: Origin, take_o
             stack.enter_context(_exclusive(context.layout.state_dir, other, str(requested)))
         engine = find_engine(context, origin)
         run_blocking(settle_ownership(objects, engine, origin, requested, deploys))
-
-
-def _take_down(
-    context: Context,
-    objects: Objects,
-    origin: Origin,
-    selection: Selection,
-    with_claims: bool,
-    place: str | None,
-) -> None:
-    """Delete the project from pods or from the Compose engine, or from both if ``place`` is None."""
-    from knarr.ctl.dev.display.web_status import WebStatus
-    from knarr.ctl.dev.plan.placement import ENGINE, PODS
-    from knarr.ctl.dev.targets.existing import find_engine, find_project
-    from knarr.ctl.dev.targets.https import delete_aliases
-    from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
-    from knarr.ctl.projects.watch.images import Images
-
-    client = objects.client
-    # A command that was killed has left its status behind.
-    WebStatus(client, objects.project, origin.namespace).delete()
-    engine = find_engine(context, origin)
-    was_on_engine = False
-    if place != PODS:
-        if engine:
-            was_on_engine = engine.remove_all(find_project(selection), with_claims)
-        run_blocking(delete_aliases(client, objects.project))
-    was_on_pods = False
-    if place != ENGINE:
-        uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
-        was_on_pods = run_blocking(objects.delete_all(with_claims, uninstall_releases))
-    if not was_on_engine and not was_on_pods:
-        report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
-    # Pods and the engine share one image store, so the users in both places count, whatever
-    # --run-on is.
-    used = run_blocking(objects.images_in_use())
-    if engine:
-        used = used | engine.images_in_use()
-    Images(context).remove_pinned(used, image_owner(objects.project))
 
 
 @contextmanager

@@ -78,8 +78,9 @@ def _check_actions(flags: Flags) -> None:
     if flags.volumes and not flags.down:
         fail("--volumes needs --down")
     if flags.down:
-        _refuse(flags, "--down", ["-f", "-k", "--image", "--profile", "--values", "--set"])
-        _refuse(flags, "--down", ["--release", "--module", "SERVICE", "--logs", "--no-logs"])
+        _refuse(flags, "--down", ["SERVICE", "--logs", "--no-logs"])
+    if flags.down and not flags.files and not flags.kustomization:
+        _refuse(flags, "--down", ["--image", "--profile", "--values", "--set", "--release", "--module"])
     if flags.exec_service is not None:
         _refuse(flags, "--exec", ["--down", "--run-on", "--logs", "--no-logs", "--take-over"])
         if not flags.services:
@@ -103,8 +104,6 @@ def _refuse(flags: Flags, flag: str, others: Sequence[str]) -> None:
     """Raise CtlError if any flag in ``others`` is set, because it conflicts with ``flag``."""
     values = {
         "SERVICE": flags.services,
-        "-f": flags.files,
-        "-k": flags.kustomization,
         "--values": flags.values,
         "--set": flags.settings,
         "--release": flags.release,

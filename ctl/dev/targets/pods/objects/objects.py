@@ -131,8 +131,8 @@ class Objects:
 
     async def delete_all(
         self, with_claims: bool, uninstall: Callable[[list[Any]], Awaitable[None]] | None = None
-    ) -> bool:
-        """Delete the objects that have the project label, and return whether there were any.
+    ) -> list[Any]:
+        """Delete the objects that have the project label, and return them, including those that were kept.
 
         If the objects include Helm releases, ``uninstall`` is called first to remove the releases.
         """
@@ -154,7 +154,7 @@ class Objects:
                 await self.delete(obj)
             else:
                 await self.delete_if_owned(obj, with_claims)
-        return bool(found)
+        return found
 
     async def images_in_use(self) -> set[str]:
         """Return the images of all workloads that will remain after the project has been deleted."""

@@ -1,0 +1,85 @@
+"""``ctl dev --down -f FILE`` deletes only the application that the file defines, and ``--down`` waits for its pods."""
+
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from support.dev_plans import pod, write
+
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.targets import down
+from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation
+from knarr.ctl.dev.targets.ownership import Mark
+from knarr.ctl.dev.targets.pods.objects.objects import PART_OF
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Pod
+from knarr.rpc.blocking_client import run_blocking
+
+FILES = {
+    "compose.yaml": "{name: shop, services: {web: {image: web}}}",
+    "compose.dev.yaml": "{name: shop, services: {db: {image: db}}}",
+    "compose.test.yaml": "{name: tests, services: {web: {image: web}}}",
+    "k8s/web.yaml": pod("web"),
+    "k8s/db.yaml": "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db},"
+    " spec: {template: {spec: {containers: [{name: db, image: db}]}}}}",
+    "inner/compose.yaml": "{name: shop, services: {web: {image: web}}}",
+    "../copy/compose.yaml": "{name: shop, services: {web: {image: web}}}",
+}
+COMPOSED = [Deployment(metadata={"name": "web", "labels": {PART_OF: "shop"}})]
+WEB = Pod(metadata={"name": "web"})
+DATA = PersistentVolumeClaim(metadata={"name": "data-db-0"})
+SETTINGS = ConfigMap(metadata={"name": "settings-5f2"})
+
+
+@pytest.mark.parametrize(
+    ("file", "on_pods", "on_engine", "problem"),
+    [
+        ("compose.yaml", COMPOSED, "", ""),
+        ("compose.dev.yaml", COMPOSED, "", ""),
+        ("compose.yaml", [], "shop", ""),
+        ("k8s", [WEB, DATA, SETTINGS], "", ""),
+        ("compose.test.yaml", COMPOSED, "", "does not define deployment/web"),
+        ("compose.test.yaml", [], "shop", "does not define the Compose project shop"),
+        ("k8s", [], "shop", "does not define the Compose project shop"),
+        ("k8s", COMPOSED, "", "does not define deployment/web"),
+        ("k8s", [SETTINGS], "", "does not define configmap/settings"),
+        ("k8s/web.yaml", [WEB, DATA], "", "does not define persistentvolumeclaim/data-db-0"),
+        ("compose.yaml", [WEB], "shop", "does not define pod/web"),
+        ("../copy/compose.yaml", COMPOSED, "", "is outside this directory"),
+        ("inner/compose.yaml", COMPOSED, "", "belongs to the application in .*inner"),
+        ("missing.yaml", COMPOSED, "", "missing.yaml"),
+    ],
+)
+def test_the_file_must_define_what_is_deleted(tmp_path, monkeypatch, file, on_pods, on_engine, problem):
+    (tmp_path / "shop").mkdir()
+    monkeypatch.chdir(tmp_path / "shop")
+    write(FILES)
+    own, inner = (Mark(name, format_annotation(Path(name).resolve(), Identity())) for name in (".", "inner"))
+    marked = [*((obj, own) for obj in on_pods), (Deployment(metadata={"name": "other"}), inner)]
+    objects = SimpleNamespace(project=own.project, find_marked=AsyncMock(return_value=marked))
+    engine = SimpleNamespace(find_marks=set, find_names=lambda _: {on_engine}) if on_engine else None
+    monkeypatch.setattr(down, "find_engine", lambda *_: engine)
+    monkeypatch.setattr(down, "KindDiscovery", nullcontext)
+    context = SimpleNamespace(layout=SimpleNamespace(kubeconfig=tmp_path / "config"))
+    arguments = context, objects, Origin(Path.cwd(), "default"), Selection(files=[file])
+    if problem:
+        with pytest.raises((CtlError, OSError), match=problem):
+            down.require_same_project(*arguments)
+    else:
+        assert down.require_same_project(*arguments) is None
+
+
+def test_down_waits_for_the_pods_and_claims_that_it_has_deleted():
+    def replica(workload):
+        owner = {"kind": "StatefulSet", "name": workload, "controller": True}
+        return Pod(metadata={"name": f"{workload}-0", "ownerReferences": [owner]})
+
+    deleted = PersistentVolumeClaim(metadata={"name": "deleted", "deletionTimestamp": {"seconds": 1}})
+    objects = AsyncMock(project="shop")
+    objects.client.list.return_value = SimpleNamespace(items=[replica("db"), replica("unmanaged")])
+    objects.own_objects.return_value = [deleted, DATA]
+    run_blocking(down._wait_for_deletion(objects, {"db"}))
+    assert [call.args[1].name for call in objects.wait_until_gone.call_args_list] == ["db-0", "deleted"]
