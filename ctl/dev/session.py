@@ -92,7 +92,6 @@ def develop(
     loop.on_prune = target.remove_unused_images
     web = WebStatus(client, objects.project, origin.namespace)
     web.begin_edit()  # an undo must not revert the takeover that may have come before
-    loop.on_edit = web.begin_edit
     dashboard = Dashboard(web, about, loop, target, on_deployed, owns_terminal=not local)
     with _leave_on_interrupt(context, loop, target), ExitStack() as stack:
         stack.enter_context(loop.images.protected(owner))

@@ -318,7 +318,7 @@ def test_a_terminal_shows_the_services_and_takes_keys(app: Directory, place: str
     app.sh("ctl up && ctl image tag tools late-base")
     command = ["ctl", "dev", namespace, f"--run-on={place}", "web"]
     with in_terminal([*app.host.as_user, "env", f"--chdir={app.path}", *command]) as terminal:
-        terminal.expect("1 web     ready      http://127.0.0.1:8300 https://web.")
+        terminal.expect("1 web     ready      http://localhost:8300 https://web.")
         terminal.expect("\n2 worker  ready\n[all]")
         terminal.expect("\nworker  | worker up")
         assert not re.search("not ready|COPY|created|starting|building|unused", terminal.text())

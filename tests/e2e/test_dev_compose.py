@@ -172,7 +172,7 @@ def test_ports_are_at_their_addresses_before_the_pod_is_ready(project: Directory
         assert "late" not in project.sh(f"ctl get pods {namespace}")
         web = server("two", "8400:8000", "8402:8000", healthcheck={"test": "exit 0", "interval": "1s"})
         project.save("compose.yaml", json.dumps({"services": {"web": web, "late": waiting}}))
-        output.expect("service/late-published: http://127.0.0.1:8409")
+        output.expect("service/late-published: http://localhost:8409")
         for place in ("localhost:8400", "localhost:8402"):
             project.expect_page(place, "two")
         assert "two" not in project.sh("curl -s localhost:8401 localhost:15432", check=False)
@@ -188,7 +188,7 @@ def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
     other.save("compose.yaml", json.dumps({"services": {"web": server("other", "8411:8000")}}))
     project.sh("ctl up && ctl compose up -d")
     with other.running(f"ctl dev -n {name}-other") as output:
-        output.expect("service/web-published: http://127.0.0.1:8411")
+        output.expect("service/web-published: http://localhost:8411")
     listen = "import socket, sys; s = socket.create_server(('127.0.0.1', 8412)); print(flush=True); sys.stdin.read()"
     project.host.hold(project.host.as_user, f'exec python3 -c "{listen}"')
     ports = ("8410:8000", "8411:8000", "8412:8000", "8413:8000")

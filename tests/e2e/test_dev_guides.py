@@ -73,8 +73,8 @@ def test_debuggers_attach_to_programs_that_wait_for_them(project: Directory) -> 
     namespace = f"-n {project.path.name}"
     source = f"{project.path}/api/main.py"
     with project.running(f"ctl dev {namespace}") as output:
-        output.expect(r"service/api-local: \w+://127.0.0.1:5678")
-        output.expect(r"service/web-local: \w+://127.0.0.1:9229")
+        output.expect(r"service/api-local: \w+://localhost:5678")
+        output.expect(r"service/web-local: \w+://localhost:9229")
         assert "127.0.0.1:5678" in project.sh(f"ctl url api {namespace} && ctl describe service api-local {namespace}")
         assert project.host.run("python3", "-c", DEBUG_CLIENT, json.dumps(python), source).stdout == f"{source} 42\n"
         (command,) = re.findall(r"`(node inspect .*?)`", text)

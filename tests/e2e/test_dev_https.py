@@ -82,7 +82,7 @@ def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host:
     first, second = project(host, "one/shop", "web", 8500), project(host, "two/shop", "web", 8501)
     url = f"https://web.shop.localhost{port_of(host)}"
     with first.running("ctl dev --run-on=pods") as output:
-        output.expect(f"(?s)service/web-local: http://127.0.0.1:8500\n.*service/web-local: {url}\n.*'ctl trust'")
+        output.expect(f"(?s)service/web-local: http://localhost:8500\n.*service/web-local: {url}\n.*'ctl trust'")
     with second.running("ctl dev --run-on=engine") as output:
         other_url = output.expect(rf"service web: (https://web\.shop-\w{{8}}\.localhost{port_of(host)})\n")[1]
     curl = "curl -sS --cacert ca.crt -w ' %{http_version}'"

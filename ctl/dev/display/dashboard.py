@@ -11,6 +11,7 @@ from pathlib import Path
 
 from knarr.ctl.dev.display.screen import Screen, is_interactive
 from knarr.ctl.dev.display.summary import error_lines, summary_lines, table
+from knarr.ctl.dev.display.url_checks import UrlChecks
 from knarr.ctl.dev.display.web_status import WebStatus, to_document
 from knarr.ctl.dev.targets.remedies import advise_on_build
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
@@ -58,6 +59,7 @@ class Dashboard:
         self._digit_at = 0.0
         self._statuses: list[ServiceStatus] = []
         self._build_errors: set[str] = set()
+        self._url_checks = UrlChecks(loop.wake)
         self._screen = Screen() if owns_terminal and is_interactive() else None
         self.local = ""
         """The name of the service that runs on the host through ``--local``, or an empty string."""
@@ -69,6 +71,7 @@ class Dashboard:
         ``logs`` lists the services whose logs are shown initially, or is None for all services.
         """
         self._loop.on_change = self.refresh
+        self._loop.on_edit = self._begin_edit
         self._logs.shown = {object_name(name) for name in logs or ()}
         self._logs.is_muted = logs is not None and not logs
         with ExitStack() as stack:
@@ -96,12 +99,17 @@ class Dashboard:
         self._advise_on_builds()
         if self._target.is_deployed:
             self._on_deployed(all(item.is_settled for item in self._statuses if item.has_build))
+        self._url_checks.apply_to(self._statuses)
         if workloads and not self._selected:
             self._warn_of_unknown_logs([status.name for status in workloads])
         self._draw()
         self._web.publish(to_document(self._project, loop.error, self._statuses))
         for name in self._web.take_rebuild_requests():
             loop.call_soon(partial(self._rebuild, name))
+
+    def _begin_edit(self) -> None:
+        self._web.begin_edit()
+        self._url_checks.repeat()
 
     def _advise_on_builds(self) -> None:
         errors = {status.build.error for status in self._statuses}

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from knarr.control.api.networking.dev_names import DOMAIN, DevName
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.client.urls.model import DEFAULT_PORTS, scheme_of
+from knarr.ctl.client.urls.model import DEFAULT_PORTS, scheme_of, speaks_http
 from knarr.ctl.client.urls.published import service_name
 from knarr.ctl.dev.plan.exposure import DEBUGGER_PORTS, tcp_services
 from knarr.ctl.dev.project.documents import Key, key_of
@@ -23,6 +23,7 @@ class SchemePort(NamedTuple):
 
     port: int
     scheme: str
+    is_http: bool
 
 
 class WebPort(NamedTuple):
@@ -31,6 +32,8 @@ class WebPort(NamedTuple):
     label: str
     port: int
     scheme: str
+    is_http: bool = False
+    """Whether the port is known to speak HTTP, so that its URL may be requested."""
 
     def named(self, domain: str) -> DevName:
         """Return this port's full hostname under ``domain``, with its number and scheme."""
@@ -59,13 +62,13 @@ def label_ports(service: str, ports: Iterable[SchemePort], used: set[str]) -> li
     """
     name = object_name(service)
     labeled = []
-    for port, scheme in ports:
+    for port, scheme, is_http in ports:
         if scheme not in DEFAULT_PORTS or port in DEBUGGER_PORTS:
             continue
         label = _with_suffix(name, str(port)) if name in used else name
         if label and label not in used:
             used.add(label)
-            labeled.append(WebPort(label, port, scheme))
+            labeled.append(WebPort(label, port, scheme, is_http))
     return labeled
 
 
@@ -88,7 +91,7 @@ def _ports_of(service: Document) -> Iterable[SchemePort]:
             continue
         protocol = port.get("appProtocol") or port.get("name") or ""
         target_number = target if isinstance(target, int) else 0
-        yield SchemePort(number, scheme_of(number, protocol, target_number))
+        yield SchemePort(number, scheme_of(number, protocol, target_number), speaks_http(number, protocol, target or 0))
 
 
 def _plain_name(service: Document) -> str:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from knarr.control.api.networking.dev_names import ANNOTATION, DevName, format_names, names_of
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.browser import HttpUrl
 from knarr.ctl.client.urls.https import HttpsPorts, https_url
 from knarr.ctl.client.urls.reach import Unreachable
 from knarr.ctl.dev.plan.https_names import WebPort, choose_domain
@@ -273,8 +274,10 @@ class HttpsNames:
         urls = []
         for key in keys:
             for name in self._names.get(key, ()):
-                if name.host in self._printer.urls:
-                    urls.append(self._printer.urls[name.host])
+                if url := self._printer.urls.get(name.host):
+                    ports = self._desired[key].ports if key in self._desired else ()
+                    is_http = any(port.is_http and port.port == name.port for port in ports)
+                    urls.append(HttpUrl(url) if is_http else url)
         if self._printer.is_trusted:
             status.urls = [*urls, *plain]
             status.untrusted_urls = ()

@@ -4,6 +4,7 @@ The deployment target observes the containers, and changes the status with these
 
 - ``reset`` sets ``STARTING``, and forgets which messages were printed.
 - ``wait`` sets ``STARTING``, and records the reason.
+- ``linger`` does the same for a server that is slow to open its port.
 - ``settle`` sets ``READY`` or ``COMPLETED``.
 - ``unsettle`` goes back from ``READY`` or ``COMPLETED`` to ``STARTING``.
 - ``fail`` sets ``FAILED``, and records the problem.
@@ -13,11 +14,12 @@ the state of the builds, and is the only source of ``BUILDING``. This module is 
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from knarr.ctl.dev.project.documents import Key
+from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Delay
 
@@ -28,6 +30,8 @@ While Kubernetes reports a pod as unready, the initial delay of the pod's probes
 """
 STABLE_S = 5.0
 """How long a container must run after a restart to count as ready."""
+EXPOSED_S = 15.0
+"""How long to wait for a port that is only exposed. A database may need this long to create its files."""
 CHECK_S = 2.0
 URL_TIMEOUT_S = 15.0
 
@@ -89,6 +93,11 @@ class ServiceStatus:
         """Whether the service is ready, has completed, or runs on the host."""
         return self.state in (State.READY, State.COMPLETED, State.LOCAL)
 
+    @property
+    def is_lingering(self) -> bool:
+        """Whether the service was reported as slow to open its port. It may never open it."""
+        return self.state is State.STARTING and self.error in self.reported
+
     def reset(self) -> None:
         """Return to the starting state, and forget which messages were printed."""
         self.state = State.STARTING
@@ -100,6 +109,17 @@ class ServiceStatus:
         """Record that the service is waiting, and why."""
         self.state = State.STARTING
         self.error = reason
+
+    def linger(self, ports: Iterable[int], open_ports: Collection[int]) -> str:
+        """Record that a running server does not listen on ``ports``. Return a message, unless it is a repeat."""
+        self.wait(f"nothing listens on port {format_ports(ports)} yet")
+        if self.error in self.reported:
+            return ""
+        self.reported |= {self.error}
+        advice = "If that does not change, look for the cause in its log."
+        if open_ports:
+            advice = f"It listens on port {format_ports(open_ports)}. If that is its server, publish that port."
+        return f"is still starting: {self.error}.\n  {advice}"
 
     def settle(self, state: State, caveat: str = "") -> None:
         """Record that the service is ready or has completed."""
@@ -133,6 +153,20 @@ class ServiceStatus:
             return ""
         self.announced = self.state
         return f"is ready{self.caveat}" if self.state is State.READY else "has completed"
+
+
+def format_ports(ports: Iterable[int]) -> str:
+    """Format the first few port numbers as alternatives, such as "80 or 443"."""
+    return " or ".join(map(str, sorted(set(ports))[:3]))
+
+
+def exposed_ports(service: Service, image_ports: Iterable[str]) -> set[int]:
+    """Return the TCP ports in a service's ``expose`` and in its image's EXPOSE, with only the start of each range."""
+    # A worker often runs its own command in the image of the project's web server.
+    is_repurposed = "build" in service and (service.get("command") or service.get("entrypoint"))
+    texts = [*service.get("expose", ()), *(() if is_repurposed else image_ports)]
+    matches = (re.fullmatch(r"(\d+)(-\d+)?(/tcp)?", text.lower()) for text in texts)
+    return {int(match[1]) for match in matches if match}
 
 
 def with_builds(

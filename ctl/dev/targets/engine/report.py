@@ -17,6 +17,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import why
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.urls.browser import browser_url
 from knarr.ctl.client.urls.container import published_targets
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.reach import Shell, Unreachable
@@ -25,21 +26,33 @@ from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.targets.engine.service import EngineService
 from knarr.ctl.dev.targets.https import HttpsNames
 from knarr.ctl.dev.targets.remedies import advise_on_crash
-from knarr.ctl.dev.targets.status import CHECK_S, STABLE_S, STARTUP_S, URL_TIMEOUT_S, State
+from knarr.ctl.dev.targets.status import (
+    CHECK_S,
+    EXPOSED_S,
+    STABLE_S,
+    STARTUP_S,
+    URL_TIMEOUT_S,
+    State,
+    exposed_ports,
+    format_ports,
+)
 from knarr.ctl.projects.engine.containers import Container
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 
 FIRST_RUN_S = 1.0
 """How long a container must run to count as ready when no health check or port can be checked."""
-UNCHECKED = " (nothing was checked: it has no healthcheck or published port)"
+UNCHECKED = " (nothing was checked: it has no healthcheck or port)"
 _WORST_FIRST = (State.FAILED, State.STARTING, State.READY, State.COMPLETED)
 
 
-def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0) -> State:
+def state_of(
+    container: Inspected, is_task: bool = False, last_run_s: float = 0, exposed: Collection[int] = ()
+) -> State:
     """Return whether a started container is starting, ready, completed or failed.
 
-    ``last_run_s`` is how long the container ran before its last crash.
+    ``last_run_s`` is how long the container ran before its last crash. ``exposed`` lists the ports on which it is
+    expected to listen if it publishes none.
     """
     health = container.health
     has_succeeded = container.state["Status"] == "exited" and not container.state["ExitCode"]
@@ -58,7 +71,12 @@ def state_of(container: Inspected, is_task: bool = False, last_run_s: float = 0)
     if container.details["RestartCount"] and container.uptime_s < last_run_s + STABLE_S:
         return State.STARTING
     if not container.published or container.sockets is None:
-        return State.READY if health or container.uptime_s >= FIRST_RUN_S else State.STARTING
+        is_checked = health or any(_listens(container, port) for port in exposed)
+        return (
+            State.READY
+            if is_checked or container.uptime_s >= (EXPOSED_S if exposed else FIRST_RUN_S)
+            else State.STARTING
+        )
     if any(_listens(container, port) for _, port in container.published):
         return State.READY
     return State.FAILED if container.uptime_s > STARTUP_S else State.STARTING
@@ -85,6 +103,13 @@ def _listens(container: Inspected, port: int) -> bool:
         if number == port and (container.is_intercepted or not is_loopback):
             return True
     return False
+
+
+def _caveat(containers: Sequence[Inspected], exposed: Collection[int]) -> str:
+    """Return what the "is ready" message must add about checks that were not possible or have not passed."""
+    if any(item.health or item.published or any(_listens(item, port) for port in exposed) for item in containers):
+        return ""
+    return f", but does not listen on port {format_ports(exposed)} yet" if exposed else UNCHECKED
 
 
 def _first_address(container: Inspected) -> str:
@@ -143,7 +168,9 @@ class Reporter:
         self._announce_https(service)
 
     def _update_state(self, service: EngineService, replicas: int, is_outdated: bool) -> None:
-        states = [state_of(item, service.is_task, service.last_run_s) for item in service.inspected]
+        image_ports = [port for item in service.inspected for port in item.details["Config"].get("ExposedPorts") or ()]
+        exposed = exposed_ports(service.definition, image_ports)
+        states = [state_of(item, service.is_task, service.last_run_s, exposed) for item in service.inspected]
         worst = min(states, key=_WORST_FIRST.index, default=State.COMPLETED)
         if replicas and not states:
             report_failure(service, "Its container was removed. Restart the service, or 'ctl dev'.")
@@ -152,8 +179,7 @@ class Reporter:
         elif worst is State.STARTING:
             service.unsettle()
         else:
-            is_checked = any(item.health or item.published for item in service.inspected)
-            service.settle(worst, "" if is_checked else UNCHECKED)
+            service.settle(worst, _caveat(service.inspected, exposed))
             service.lacks_service = False
             if states and not is_outdated:
                 outcome = service.announce()
@@ -171,7 +197,14 @@ class Reporter:
             service.lacks_service = True
             return
         current = why.inspect(self._client, container_id)
-        if state_of(current) is State.FAILED:  # else it has restarted
+        if state_of(current) is not State.FAILED:  # it has restarted
+            return
+        published = {port for _, port in current.published}
+        bound = {port for _, port in current.sockets or ()}
+        if current.is_running and current.health != "unhealthy" and published.isdisjoint(bound):
+            if message := service.linger(published, [port for port in bound if _listens(current, port)]):
+                report_progress(f"service {service.name} {message}")
+        else:
             remedy = advise_on_crash(response.summary, response.log_lines)
             details = f"For details, run: ctl why container/{container.name}"
             advice = "".join(f"\n  {line}" for line in (remedy, details) if line)
@@ -197,7 +230,7 @@ class Reporter:
                 continue
             try:
                 url = Shell(self._report_dir).reach(replace(target, is_listening=True))
-                urls.append(str(url))
+                urls.append(browser_url(url))
             except Unreachable as err:
                 if container.uptime_s > URL_TIMEOUT_S:
                     warn(f"service {service.name} is not reachable from this shell: {err}")
@@ -212,7 +245,7 @@ class Reporter:
         if not address:
             return
         targets = published_targets(container.details)
-        schemes = [SchemePort(port, target.scheme) for port, target in targets.items()]
+        schemes = [SchemePort(port, target.scheme, target.is_http) for port, target in targets.items()]
         other_labels = self._labels - {object_name(service.name)}
         ports = label_ports(service.name, schemes, other_labels)
         if ports or service.name in self._aliases:

@@ -42,6 +42,7 @@ class EngineService(ServiceStatus):
     """The settings, resources and image ID of the last deployment, used to detect changes."""
     is_task: bool = False
     """Whether the service is expected to run to completion instead of becoming ready."""
+    definition: Service = field(default_factory=Service)
     needs_pull: bool = False
     awaits_dependency: bool = False
     """Whether the service has been reported as waiting for its ``depends_on`` conditions."""
@@ -66,8 +67,8 @@ class EngineService(ServiceStatus):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the service has failed, including failures caused by another service that had not started."""
-        return self.state is State.FAILED or self.lacks_service
+        """Whether the service has failed or may have, because it lacked another service or opens no port."""
+        return self.state is State.FAILED or self.lacks_service or self.is_lingering
 
     @property
     def lacks_health_check(self) -> bool:

@@ -110,6 +110,7 @@ class Engine(Containers):
         for name in plan.project.services:
             service = self._services.setdefault(name, EngineService(name, images=[name]))
             service.is_task = plan.project.is_task(name)
+            service.definition = plan.project.services[name]
             self.logs.add_source(name)
         return plan.project
 

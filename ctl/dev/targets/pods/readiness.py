@@ -4,23 +4,24 @@ Without a probe, Kubernetes reports a pod as ready as soon as its process starts
 with a syntax error. The first applicable rule decides:
 
 1. If the runtime reports that a container has exited, the pod is not ready.
-2. If the pod listens on none of its host ports, it is not ready. This becomes a failure after ``STARTUP_S``.
+2. If the pod listens on none of its host ports, it is not ready. This is reported after ``STARTUP_S``.
 3. If the pod has a probe, it is ready.
 4. If the previous version failed, the pod is not ready until it has run for ``STABLE_S``.
-5. If the pod listens on a declared port, it is ready.
-6. If the pod listens on none of its declared ports, it is ready after ``STABLE_S``, with a caveat.
+5. If the pod listens on a declared port, it is ready. If it declares none, the ports that its images expose count.
+6. If the pod listens on none of its declared ports, it is ready after ``STABLE_S``, with a caveat. For ports that
+   are only exposed, the time is ``EXPOSED_S``.
 7. Otherwise the pod is ready after ``FIRST_RUN_S``, with the caveat that nothing was checked.
 
 This module is pure (it does no I/O).
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import NamedTuple
 
 from knarr.ctl.client.urls.listeners import Observation
 from knarr.ctl.dev.targets.pods.pod_states import has_probe, tcp_ports
-from knarr.ctl.dev.targets.status import STABLE_S
-from knarr.protos.k8s.core_v1_pb2 import ContainerPort, Pod
+from knarr.ctl.dev.targets.status import EXPOSED_S, STABLE_S, format_ports
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 FIRST_RUN_S = 0.5
 """How long a pod without probes or ports must run to count as ready. A syntax error shows up within this time."""
@@ -33,40 +34,38 @@ class Verdict(NamedTuple):
 
     is_ready: bool
     caveat: str = ""
-    closed_ports: str = ""
+    closed_ports: Collection[int] = ()
 
 
-def judge(pod: Pod, observed: Observation, running_s: float, follows_failure: bool, must_serve: bool) -> Verdict:
+def judge(
+    pod: Pod,
+    observed: Observation,
+    running_s: float,
+    follows_failure: bool,
+    must_serve: bool,
+    exposed: Collection[int] = (),
+) -> Verdict:
     """Decide whether to report a pod as ready, given that it has been Ready for ``running_s`` seconds.
 
     If ``must_serve`` is set, a pod with host ports must listen on at least one of them.
     """
     if observed.has_exited:
         return Verdict(False)
-    ports = tcp_ports(pod)
-    published = [port for port in ports if port.hostPort]
+    ports = {port.containerPort for port in tcp_ports(pod)} or set(exposed)
+    published = {port.containerPort for port in tcp_ports(pod) if port.hostPort}
+    listening = observed.ports or ()
     can_see_ports = observed.ports is not None
-    if must_serve and published and can_see_ports and not _listens(observed, published):
+    if must_serve and published and can_see_ports and published.isdisjoint(listening):
         # Django keeps running after an error in the code.
-        return Verdict(False, closed_ports=_format(published))
+        return Verdict(False, closed_ports=published)
     if has_probe(pod):
         return Verdict(True)
     if follows_failure and running_s < STABLE_S:
         return Verdict(False)
-    if _listens(observed, ports):
+    if ports.intersection(listening):
         return Verdict(True)
     if ports and can_see_ports:
-        caveat = f", but does not listen on port {_format(ports)} yet"
-        return Verdict(running_s >= STABLE_S, caveat)
+        caveat = f", but does not listen on port {format_ports(ports)} yet"
+        return Verdict(running_s >= (STABLE_S if tcp_ports(pod) else EXPOSED_S), caveat)
     caveat = UNKNOWN_PORTS if ports else UNCHECKED
     return Verdict(running_s >= FIRST_RUN_S, caveat)
-
-
-def _listens(observed: Observation, ports: Iterable[ContainerPort]) -> bool:
-    listening = observed.ports or ()
-    return any(port.containerPort in listening for port in ports)
-
-
-def _format(ports: Iterable[ContainerPort]) -> str:
-    numbers = [str(port.containerPort) for port in ports]
-    return " or ".join(dict.fromkeys(numbers))

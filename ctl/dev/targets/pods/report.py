@@ -4,7 +4,7 @@ It also deletes a StatefulSet's failed old pods, which would otherwise block its
 """
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -29,7 +29,7 @@ from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods, workload_name
 from knarr.ctl.dev.targets.pods.urls import Health, Urls
 from knarr.ctl.dev.targets.remedies import advise_on_crash, find_error_line
-from knarr.ctl.dev.targets.status import CHECK_S, STARTUP_S, ServiceStatus, State
+from knarr.ctl.dev.targets.status import CHECK_S, STARTUP_S, ServiceStatus, State, format_ports
 from knarr.ctl.projects.progress import report_detail, report_progress
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -54,6 +54,8 @@ class PodService(ServiceStatus):
     """The time at which all the workload's pods were first seen to be Ready, or None."""
     follows_failure: bool = False
     """Whether the previous revision was failing, which makes the readiness check stricter."""
+    exposed: Collection[int] | None = None
+    """The ports that the workload's images and Compose service expose, or None until they are looked up."""
 
     @property
     def key(self) -> Key:
@@ -62,7 +64,7 @@ class PodService(ServiceStatus):
     @property
     def is_suspect(self) -> bool:
         """Whether the workload has failed, or replaces a failed revision and is not ready yet."""
-        return self.state is State.FAILED or (self.follows_failure and not self.is_settled)
+        return self.state is State.FAILED or self.is_lingering or (self.follows_failure and not self.is_settled)
 
     def unsettle(self) -> None:
         """Mark the workload as no longer ready, and reset its uptime."""
@@ -82,8 +84,16 @@ class PodService(ServiceStatus):
 class Reporter:
     """Tracks the status of workloads, and prints each change once."""
 
-    def __init__(self, context: Context, client: Client, pods: Pods, runtimes: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        context: Context,
+        client: Client,
+        pods: Pods,
+        runtimes: Sequence[str] = (),
+        find_exposed: Callable[[Pod], Collection[int]] = lambda _: (),
+    ) -> None:
         """``runtimes`` are the CRI endpoints of this host's nodes."""
+        self._find_exposed = find_exposed
         self._client = client
         self._pods = pods
         self._runtimes = runtimes
@@ -160,9 +170,9 @@ class Reporter:
         ready_pods = []
         for service in ready:
             ready_pods += self._pods.of_revision(service.desired.revision)
-        is_failing = any(service.state is State.FAILED for service in services)
+        is_failing = any(service.state is State.FAILED or service.is_lingering for service in services)
         servers = [service for service in services if not service.desired.is_task]
-        starting = [service for service in servers if service.state is State.STARTING]
+        starting = [service for service in servers if service.state is State.STARTING and not service.is_lingering]
         if is_outdated or is_failing:  # then a workload that is on hold may wait forever
             starting = [service for service in starting if not service.is_on_hold]
         return Health(ready_pods, bool(ready), is_failing, is_outdated, is_settled=not starting)
@@ -194,22 +204,27 @@ class Reporter:
             service.running_since = now
         running_s = now - service.running_since
         must_serve = service.key.kind == "Deployment"
+        if service.exposed is None and pods:
+            service.exposed = self._find_exposed(pods[0])
         verdicts = []
         for pod in pods:
             observed = self._observe(pod)
-            verdicts.append(judge(pod, observed, running_s, service.follows_failure, must_serve))
+            verdict = judge(pod, observed, running_s, service.follows_failure, must_serve, service.exposed or ())
+            verdicts.append(verdict)
+            if verdict.closed_ports and now - service.unready_since > STARTUP_S:
+                self._report_closed_ports(service, verdict.closed_ports, observed)
+                return
         if all(verdict.is_ready for verdict in verdicts):
             caveats = [verdict.caveat for verdict in verdicts]
             service.settle(State.READY, max(caveats, default=""))
             service.follows_failure = False
-            return
-        closed_ports = [verdict.closed_ports for verdict in verdicts if verdict.closed_ports]
-        if closed_ports and now - service.unready_since > STARTUP_S:
-            summary = (
-                f"It runs, but accepts no connections on port {closed_ports[0]}: check its log, and listen on 0.0.0.0."
-            )
-            response = pb.WhyResponse(is_problem=True, summary=summary)
-            self._report_problem(service, service.key, response)
+
+    def _report_closed_ports(self, service: PodService, ports: Collection[int], observed: Observation) -> None:
+        if on_loopback := observed.loopback_ports.intersection(ports):
+            summary = f"It listens on port {format_ports(on_loopback)} only on localhost. Make it listen on 0.0.0.0."
+            self._report_problem(service, service.key, pb.WhyResponse(is_problem=True, summary=summary))
+        elif message := service.linger(ports, observed.ports or ()):
+            report_progress(f"{service.key} {message}")
 
     def _observe(self, pod: Pod) -> Observation:
         return run_blocking(observe(pod, self._runtimes))

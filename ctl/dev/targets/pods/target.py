@@ -21,6 +21,7 @@ from knarr.ctl.dev.project.charts import PreviewError
 from knarr.ctl.dev.project.documents import chart_of, key_of, template_of
 from knarr.ctl.dev.project.questions import Question, format_problems
 from knarr.ctl.dev.project.selection import providers
+from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.deployer import Deployer, admit, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
@@ -30,16 +31,18 @@ from knarr.ctl.dev.targets.pods.supplies import add_missing_password, can_supply
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
-from knarr.ctl.dev.targets.status import ServiceStatus, State
+from knarr.ctl.dev.targets.status import ServiceStatus, State, exposed_ports
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.compose.build_order import full_name
-from knarr.ctl.projects.compose.model import Hook
+from knarr.ctl.projects.compose.model import Hook, Service
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import has_sync_rules
+from knarr.ctl.projects.watch.shared import note_host_paths
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import run_blocking
 
@@ -57,7 +60,7 @@ class PodTarget:
         self._deployer = Deployer(context, objects, self._pods, loop.images, self._versions)
         self._syncer = Syncer(self._pods)
         runtimes = [context.ensure_runtime(), *context.neighbors()]
-        self._reporter = Reporter(context, objects.client, self._pods, runtimes)
+        self._reporter = Reporter(context, objects.client, self._pods, runtimes, self._find_exposed)
         self._reported: Progress | None = None
         self._skaffold = SkaffoldSteps(context, loop, self._pods, self)
         self.extension: Extension = self._skaffold
@@ -77,6 +80,7 @@ class PodTarget:
         application = self._plan.application
         for document in filter(template_of, application.documents):
             self.logs.add_source(key_of(document).name)
+        note_host_paths((key_of(item).name, template_of(item) or {}) for item in application.documents)
         self._skaffold.configure(application)
         return application.project
 
@@ -230,6 +234,20 @@ class PodTarget:
         problems = [Question(describe(need), "") for need in needs if need.key.kind != API]
         if problems:
             warn(format_problems(problems, "the project needs more to run:"))
+
+    def _find_exposed(self, pod: Pod) -> set[int]:
+        """Return the ports that a pod's images and its Compose service expose."""
+        application = self._plan.application
+        services = {object_name(name): service for name, service in application.project.services.items()}
+        ports: set[int] = set()
+        for container in pod.spec.containers:
+            # Any image of a manifest may be the project's own.
+            service = Service(build={}, command=[*container.command, *container.args])
+            if application.is_converted:
+                service = services.get(container.name, service)
+            config = ImageConfigs(self._context.runtime_endpoint).find(container.image).get("config") or {}
+            ports |= exposed_ports(service, config.get("ExposedPorts") or ())
+        return ports
 
     def _is_behind(self) -> bool:
         """Whether the current plan is still to be applied."""

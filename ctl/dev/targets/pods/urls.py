@@ -9,6 +9,7 @@ from typing import NamedTuple
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.browser import browser_url
 from knarr.ctl.client.urls.lookup import object_urls
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Url
 from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects, local_alias
@@ -56,7 +57,8 @@ class Urls:
 
         None means that the wait has not started. Infinity means that the warning was already printed.
         """
-        self._urls: dict[Key, list[str]] = {}
+        self._urls: dict[Key, dict[str, Sequence[str]]] = {}
+        """The printed URLs of each object, each with the ``namespace/name`` of the Services behind it."""
         self._next_check = 0.0
 
     @property
@@ -79,14 +81,11 @@ class Urls:
 
     def add_to(self, workload: ServiceStatus, pods: Sequence[Pod]) -> None:
         """Add the known URLs of a workload to its status."""
-        services = _find_services(self._exposed, pods)
-        # This assumes that the Service is named after its workload, as is usual.
-        routes = [key for key, item in self._exposed.items() if _routes_to(item, workload.name)]
-        plain_urls: list[str] = []
-        for key in services + routes:
-            plain_urls += self._urls.get(key, ())
-        named_services = _find_services(self._services, pods)
-        self._https.add_urls(workload, plain_urls, named_services)
+        services = _find_services(self._services, pods)
+        own = {f"{key.namespace}/{key.name}" for key in services}
+        known = (self._urls.get(key, {}) for key in self._exposed)
+        plain_urls = [url for urls in known for url, backends in urls.items() if own.intersection(backends)]
+        self._https.add_urls(workload, plain_urls, services)
 
     def announce_https(self, ready_pods: Sequence[Pod]) -> None:
         """Print newly working HTTPS URLs. A Service's plain HTTP URL is printed first."""
@@ -154,8 +153,7 @@ class Urls:
         return explain_unserved(ingress, classes.items)
 
     def _print_urls(self, key: Key, urls: Sequence[Url]) -> None:
-        texts = [str(url) for url in urls if url.is_sufficient]
-        self._urls[key] = list(dict.fromkeys(texts))
+        self._urls[key] = {browser_url(url): url.target.backends for url in urls if url.is_sufficient}
         for text in self._urls[key]:
             report_progress(f"{key}: {text}")
         for note in _explain_others(urls):
@@ -187,17 +185,3 @@ def _serves(document: Document, pods: Sequence[Pod]) -> bool:
     if not selector:
         return False
     return any(selector.items() <= dict(pod.metadata.labels).items() for pod in pods)
-
-
-def _routes_to(value: object, service: str) -> bool:
-    """Return whether an Ingress or Gateway API route has a backend named ``service``."""
-    if isinstance(value, list):
-        return any(_routes_to(item, service) for item in value)
-    if not isinstance(value, dict):
-        return False
-    route_backends = value.get("backendRefs") or ()
-    for backend in (value.get("service"), *route_backends):
-        if isinstance(backend, dict) and backend.get("name") == service:
-            return True
-    children = [child for name, child in value.items() if name != "metadata"]
-    return _routes_to(children, service)

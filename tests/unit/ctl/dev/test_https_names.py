@@ -37,10 +37,10 @@ def test_each_http_port_gets_a_name_but_no_database_or_debugger() -> None:
         document("alias", {"port": 80}, externalName="example.com"),
     ]
     assert {key.name: ports for key, ports in web_ports(documents).items()} == {
-        "web-published": [("web", 8080, "http")],
-        "web-local": [("web-8443", 8443, "https")],
+        "web-published": [("web", 8080, "http", True)],
+        "web-local": [("web-8443", 8443, "https", True)],
         "db": [],
-        "front": [("front", 80, "https")],
+        "front": [("front", 80, "https", True)],
     }
 
 

@@ -13,6 +13,7 @@ from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.dev.targets.start_order import has_failed
+from knarr.ctl.dev.targets.status import exposed_ports
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.knarr.insight_pb2 import WhyResponse
@@ -124,6 +125,52 @@ def test_ready_says_what_was_not_checked(container, observed, running_s, follows
         Pod(spec={"containers": [container | {"ports": ports}]}), observed, running_s, follows_failure, True
     )
     assert (verdict.caveat if verdict.is_ready else None) == caveat
+
+
+@pytest.mark.parametrize(
+    ("listening", "running_s", "caveat"),
+    [({5432}, 0, ""), (set(), 2, None), (set(), 20, ", but does not listen on port 5432 yet")],
+)
+def test_an_exposed_port_is_checked(listening, running_s, caveat):
+    verdict = judge(Pod(spec={"containers": [{}]}), Observation(ports=listening), running_s, False, True, {5432})
+    assert (verdict.caveat if verdict.is_ready else None) == caveat
+
+
+@pytest.mark.parametrize(
+    ("service", "expected"),
+    [
+        ({"command": ["postgres"]}, {5432}),
+        ({"build": {"context": "."}, "expose": ["81", "90-99/TCP", "53/udp"]}, {81, 90, 5432}),
+        ({"build": {"context": "."}, "command": ["celery"]}, set()),
+    ],
+)
+def test_the_exposed_ports_come_from_the_image_and_the_service(service, expected):
+    assert exposed_ports(service, ["5432/tcp", "5353/udp"]) == expected
+
+
+@pytest.mark.parametrize(
+    ("observed", "state", "text"),
+    [
+        (Observation(ports=set()), "starting", "is still starting: nothing listens on port 80 yet"),
+        (Observation(ports={81}), "starting", "It listens on port 81"),
+        (Observation(ports=set(), loopback_ports=frozenset({80})), "failed", "0.0.0.0"),
+    ],
+)
+def test_only_a_server_on_localhost_is_told_to_listen_on_all_addresses(capsys, monkeypatch, observed, state, text):
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(report, "time", clock)
+    ports = [{"containerPort": 80, "hostPort": 80, "protocol": "TCP"}]
+    reporter = reporter_of([Pod(spec={"containers": [{"ports": ports}]}, status=RUNNING)])
+    reporter._observe = lambda pod: observed
+    reporter.expect(workload("Deployment", "apps/v1"), [])
+    for clock.now in (1, 40, 50):
+        reporter.poll()
+    printed = capsys.readouterr().err
+    assert printed.count(text) == 1 and ("0.0.0.0" in printed) == (state == "failed")
+    assert [status.state for status in reporter.statuses()] == [state]
+    observed = Observation(ports={80})
+    reporter.poll()
+    assert capsys.readouterr().err == "deployment/web is ready\n"
 
 
 @pytest.mark.parametrize(("last_run_s", "uptime_s", "expected"), [(0, 2, False), (20, 15, False), (20, 60, True)])

@@ -112,6 +112,12 @@ def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, i
     assert service.meets(condition, {}) is is_met
 
 
+def test_a_container_waits_briefly_for_an_exposed_port():
+    assert state_of(container(), exposed={5432}) == "starting"
+    assert state_of(container(sockets=[("0.0.0.0", 5432)], uptime_s=0), exposed={5432}) == "ready"
+    assert state_of(container(uptime_s=20), exposed={5432}) == "ready"
+
+
 def test_a_task_on_the_engine_is_never_ready():
     assert state_of(container(health="healthy"), is_task=True) == "starting"
     assert state_of(container("exited", ports=[80]), is_task=True) == "completed"

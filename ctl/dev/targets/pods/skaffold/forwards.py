@@ -17,6 +17,8 @@ import grpc
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
 from knarr.ctl.client.objects.pods import resolve_pod
+from knarr.ctl.client.urls.browser import browser_url
+from knarr.ctl.client.urls.model import Socket, Target, Url, scheme_of, speaks_http
 from knarr.ctl.dev.project.skaffold.pipeline import Forward
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
@@ -58,15 +60,16 @@ class Forwarder:
             host, port = server.sockets[0].getsockname()[:2]
             if forward.local_port not in (0, port):
                 warn(f"port {forward.local_port} is not available, so {forward.resource} gets port {port}")
-            url = _format_url(host, port)
+            url = _format_url(forward, host, port)
             self._listeners[forward] = _Listener(server, url)
             report_progress(f"Forwarding {url} to port {forward.port} of {forward.resource}")
 
 
-def _format_url(host: str, port: int) -> str:
+def _format_url(forward: Forward, host: str, port: int) -> str:
+    number, name = (forward.port, "") if isinstance(forward.port, int) else (0, forward.port)
+    target = Target(scheme_of(number, name), (), is_http=speaks_http(number, name))
     loopback_of = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-    host = loopback_of.get(host, host)
-    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
+    return browser_url(Url(target, Socket(loopback_of.get(host, host), port)))
 
 
 async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -> asyncio.Server:
