@@ -120,7 +120,11 @@ def dev(
         "--dry-run", help="Print what would be built, deployed, watched and forwarded, and why."
     ),
     output: str | None = cli.option("-o", "--output", type=cli.choice("json"), help="Output format for --dry-run."),
-    down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
+    down: bool = cli.option(
+        "--down",
+        help="Delete the objects that 'ctl dev' created from this directory, and exit. "
+        "With -f or -k, do so only if those files define them.",
+    ),
     volumes: bool = cli.option("--volumes", help="With --down, also delete the project's volumes and their data."),
     take_over: str | None = cli.option(
         "--take-over",

@@ -23,8 +23,9 @@ def url(
 
     TYPE is httproute, grpcroute, gateway, ingress, service or container; without one, NAME is a Service, or else an
     Ingress, or else a container. The command waits until the address accepts a connection and the backends have ready
-    pods. If requests need a hostname or a header, it prints a complete curl command on stderr. Without root, it opens a
-    port on 127.0.0.1 for a ClusterIP Service, which stays open after the command exits.
+    pods. If requests need a hostname or a header, it prints a complete curl command on stderr. It prefers an address
+    on 127.0.0.1. Without root, and under Lima and WSL, it opens a port there for a ClusterIP Service, which stays open
+    after the command exits.
     """
     timeout_s = parse_duration(timeout)
     if https:

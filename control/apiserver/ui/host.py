@@ -1,6 +1,7 @@
 """The web UI's endpoints for information about the API server's host, under /ui/host/.
 
-- ``network`` returns a rootless cluster's forwarded ports and the names in /etc/hosts, to any session.
+- ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts, to any
+  session.
 - ``containers``, ``images`` and ``volumes`` return summaries of Docker objects.
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
 
@@ -14,6 +15,7 @@ import logging
 import os
 import re
 import secrets
+import socket
 import stat
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.api import errors
+from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
@@ -31,6 +34,7 @@ log = logging.getLogger(__name__)
 HOSTS = Path("/etc/hosts")
 HOSTNAMES_MAX = 1000
 """The maximum number of names to read from /etc/hosts, where ad blockers can add hundreds of thousands."""
+NODE_PORTS = range(30_000, 32_768)
 ENGINE_URL = "http://engine/v1.45"
 ENGINE_TIMEOUT_S = 30.0
 LOG_LINES, NEW_LOG_LINES = 500, 5000
@@ -81,7 +85,8 @@ class Host:
         from aiohttp import web
 
         if path == "network":
-            return web.json_response({"forwardedPorts": self._forwarded_ports(), "hostnames": _read_hostnames()})
+            ports = {"forwardedPorts": self._forwarded_ports(), "nodePorts": _open_node_ports()}
+            return web.json_response({**ports, "hostnames": _read_hostnames()})
         if not (match := re.fullmatch(r"images|volumes|containers(?:/([0-9a-f]{64})/log)?", path)):
             raise errors.NotFound("the web UI has no such information about the host")
         if not has_engine_access:
@@ -143,11 +148,11 @@ def _log_query(since: str | None) -> str:
     return f"stdout=1&stderr=1&timestamps=1&since={since}&tail={NEW_LOG_LINES if int(since) else LOG_LINES}"
 
 
-def _key_permissions(socket: Path) -> tuple[int, int, int]:
+def _key_permissions(path: Path) -> tuple[int, int, int]:
     """Return the owner, group and mode that make a file readable by the users who can write to the socket."""
-    status = socket.stat()
+    status = path.stat()
     mode = (status.st_mode & 0o222) << 1
-    if "system.posix_acl_access" in os.listxattr(socket):  # the group's bits are the ACL's mask then
+    if "system.posix_acl_access" in os.listxattr(path):  # the group's bits are the ACL's mask then
         mode &= stat.S_IRUSR
     return status.st_uid, status.st_gid, mode
 
@@ -207,6 +212,12 @@ def demultiplex(stream: bytes) -> bytes:
         payloads.append(stream[start + 8 : end])
         start = end
     return b"".join(payloads)
+
+
+def _open_node_ports() -> list[int]:
+    """The node ports that are also open on localhost. Those of nodes in a network of their own are not."""
+    wildcards = (server.port for server in servers(socket.IPPROTO_TCP) if server.address == "0.0.0.0")
+    return sorted(port for port in wildcards if port in NODE_PORTS)
 
 
 def _read_hostnames() -> dict[str, list[str]]:

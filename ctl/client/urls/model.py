@@ -73,6 +73,7 @@ class Target:
         is_extra: whether the URL is hidden by default, because clients may not trust its certificate.
         internal_remedy: the advice to show if the target is a cluster IP that the user cannot reach.
         is_http: whether the port is known to speak HTTP. The scheme is "http" for unknown ports too.
+        may_redirect: whether the server has an HTTPS port beside this one, to which it may send the client.
         is_listening: whether the server behind a host port listens. If set, no test connection is made.
         cluster_ips: the socket addresses that are a Service's cluster IPs.
         external_ips: the socket addresses that a manifest specifies, which another cluster may also use.
@@ -96,6 +97,7 @@ class Target:
     external_ips: tuple[str, ...] = ()
     is_extra: bool = False
     is_http: bool = False
+    may_redirect: bool = False
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from itertools import chain
 from pathlib import Path
 
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Socket, Target, Url
@@ -17,6 +16,7 @@ from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarde
 from knarr.ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.addresses import source_address
+from knarr.linux.host_access import is_localhost_exported
 from knarr.linux.port_holder import servers
 
 CONNECT_S = 1.0
@@ -138,21 +138,24 @@ class Shell:
 
         Such a port is preferred, because Lima and WSL forward no other address from a virtual machine to its host.
         """
-        # A load balancer's own port comes last, because another load balancer may take it over at any time.
-        for place in chain(self._stable_places(target, inside), places):
+        for place in self._other_places(target, inside, places):
             with suppress(Unreachable):
                 if place.host == LOCALHOST:
                     self._check(place)
                     return place
         return None
 
-    def _stable_places(self, target: Target, inside: Socket) -> Iterator[Socket]:
-        """Yield the host addresses that no other Service can take over. Finding one may take a scan of /proc."""
+    def _other_places(self, target: Target, inside: Socket, places: list[Socket]) -> Iterator[Socket]:
+        """Yield the host addresses that may replace ``inside``, best first. Finding one may take a scan of /proc."""
         if target.is_on_host:
             yield from self._on_localhost(inside)
+        # A redirect from HTTP to HTTPS names a port of the load balancer, so it works only at that address.
+        if target.may_redirect and not is_localhost_exported():
+            return
         for other in target.sockets:
             with suppress(Unreachable):
                 yield from self._own_localhost_places(target, other)
+        yield from places  # another load balancer may take over this one's port on localhost at any time
 
     def _own_localhost_places(self, target: Target, inside: Socket) -> list[Socket]:
         """Return the host addresses of a node port or a forwarded cluster IP. Raises Unreachable."""

@@ -60,7 +60,15 @@ def _target(scheme: str, addresses: Sequence[str], port: int, service: Service |
         Socket(node, node_port) for node in nodes if node_port
     ]
     chosen = (*service.spec.externalIPs, service.spec.loadBalancerIP) if service is not None else ()
-    return Target(scheme, tuple(sockets), node_port=node_port, external_ips=tuple(filter(None, chosen)), is_http=True)
+    has_tls_port = any(scheme_of(item.port, item.appProtocol or item.name) == "https" for item in ports)
+    return Target(
+        scheme,
+        tuple(sockets),
+        node_port=node_port,
+        external_ips=tuple(filter(None, chosen)),
+        is_http=True,
+        may_redirect=bool(addresses) and has_tls_port and len(ports) > 1,
+    )
 
 
 def _example_hostname(hostname: str) -> str:

@@ -287,6 +287,18 @@ def test_a_load_balancer_has_the_url_of_its_node_port_on_localhost(
         assert str(url()) == "http://10.98.0.1:8080"
 
 
+@pytest.mark.parametrize(("is_virtual", "expected"), [(False, "http://10.98.0.1"), (True, "http://127.0.0.1:30080")])
+def test_a_load_balancer_that_may_redirect_to_https_keeps_its_address(
+    monkeypatch: pytest.MonkeyPatch, is_virtual: bool, expected: str
+) -> None:
+    monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
+    monkeypatch.setattr(reach, "servers", lambda protocol: [Server("0.0.0.0", 30080, 1, 0)])
+    monkeypatch.setattr(reach, "is_localhost_exported", lambda: is_virtual)
+    balanced = service(type="LoadBalancer", ports=[{"port": 80, "nodePort": 30080}, {"port": 443}])
+    balanced.status.loadBalancer.ingress.add(ip="10.98.0.1")
+    assert str(Shell().reach(targets.service_targets(balanced, ["127.0.0.1"])[0])) == expected
+
+
 def test_with_root_in_a_virtual_machine_the_proxy_opens_a_port_for_a_cluster_ip(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

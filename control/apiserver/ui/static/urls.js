@@ -3,6 +3,7 @@
 // The rules are those of `ctl url` (ctl/client/urls), for a client that cannot set a Host header. `network` has:
 //
 //   forwardedPorts   without root, {cluster, host} for each port that the port forwarder publishes; with root, null
+//   nodePorts        the node ports that are open on localhost
 //   hostnames        the addresses of the names in /etc/hosts
 //
 // A target is {scheme, address, port, nodePort, hostname, path}, as the cluster sees it. With `isOnHost`, the proxy
@@ -41,7 +42,9 @@ export function urlOf({ scheme, address, port, nodePort, hostname = "", path = "
   if (!network || !scheme) return null;
   const name = hostname.replace("*", "www");
   const onHost = isOnHost && network.forwardedPorts ? socketsOf(LOCALHOST, port, network) : [];
-  const sockets = [...socketsOf(address, port, network), ...onHost, ...socketsOf(ANY, nodePort, network)];
+  // Lima and WSL forward only localhost to the browser's host.
+  const preferred = !name && network.nodePorts?.includes(nodePort) ? [...onHost, ...socketsOf(ANY, nodePort, network)] : [];
+  const sockets = [...preferred, ...socketsOf(address, port, network), ...onHost, ...socketsOf(ANY, nodePort, network)];
   const [host, number] = sockets.find(([candidate]) => !name || addressesOf(name, network).includes(candidate)) ?? [];
   if (!host || !/^[\w.:-]+$/.test(name || host)) return null;
   try {

@@ -114,6 +114,8 @@ def test_links_lead_to_addresses_that_the_browser_reaches() -> None:
     ]
     urls = call_js(*(["urlOf", case[0], network] for case in cases for network in (root, rootless)), module="urls.js")
     assert urls == [url for _, *expected in cases for url in expected]
+    calls = (["urlOf", web, {**network, "nodePorts": [30080]}] for network in (root, rootless))
+    assert call_js(*calls, module="urls.js") == ["http://127.0.0.1:30080"] * 2
 
 
 def test_a_route_has_a_link_if_a_plain_request_matches_it() -> None:
