@@ -41,6 +41,7 @@ from knarr.ctl.dev.project.questions import (
     UnansweredError,
     format_command,
     format_problems,
+    short_labels,
 )
 from knarr.ctl.dev.project.startup import settle_files
 from knarr.ctl.dev.targets.pods.supplies import can_supply, generate_password
@@ -86,6 +87,8 @@ class Interview:
         self._choices = replace(self._stored, flags=list(self._stored.flags))
         """The stored choices, plus any newly chosen flags that are not yet known to work."""
         self._asked: set[str] = set()
+        self._broken: list[set[str]] = []
+        """The paths of each set of files that could not be loaded. A menu does not offer such a set again."""
         self._may_copy_examples = True
         self._enter_directory()
 
@@ -197,10 +200,12 @@ class Interview:
                 raise
             except (ChartError, HelmError):  # the chart may lack only the cluster
                 return []
-            except (CtlError, OSError, ValueError, LookupError) as err:
-                fault = f"error: {err}\nThere is an error in"
+            except (CtlError, OSError) as err:
+                self._broken.append(choice.paths)
                 proven = self._typed.with_flags(self._stored.flags)
-                return offer_alternatives(fault, choice, proven, directory)
+                return offer_alternatives(
+                    f"error: {err}\nThere is an error in", choice, proven, directory, self._broken
+                )
 
     def _load(self, selection: Selection, directory: Path, release: Release) -> Application:
         project = load_compose_project(selection, directory, set())
@@ -251,7 +256,7 @@ class Interview:
         return False
 
     def _choose(self, question: Choose) -> bool:
-        labels = [option.label for option in question.options]
+        labels = short_labels(question.options)
         if question.refusal:
             labels.append(question.refusal)
         index = prompts.choose(question.prompt, labels, question.has_default)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from knarr.control.api.cluster import default_objects
-from knarr.control.api.codec import to_json
+from knarr.control.api.codec import DecodeError, from_json, to_json
 from knarr.control.api.groups import SERVED
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.ingress import LEGACY_CLASS
@@ -23,7 +23,7 @@ from knarr.ctl.dev.project.addons import describe_migration, install_command, is
 from knarr.ctl.dev.project.documents import (
     OMITTED,
     SETTINGS,
-    UNKNOWN_KIND,
+    SWITCH,
     Key,
     chart_of,
     containers_of,
@@ -224,11 +224,13 @@ def _describe_api(need: ApiNeed) -> str:
     group = group_of(need.api_version)
     if need.omitted:
         names = ", ".join(map(str, need.omitted))
-        return (
-            f"the application runs without {names}, because the cluster lacks the "
-            f"CustomResourceDefinitions of {group}. To change that, run this, and start 'ctl dev' "
-            f"again:\n  {install_command(group)}"
+        problem = (
+            f"the application runs without {names}, because the cluster lacks the CustomResourceDefinitions of {group}."
         )
+        if command := install_command(group):
+            return f"{problem} To change that, run this, and start 'ctl dev' again:\n  {command}"
+        remedy = f" To turn it off in the chart, add: --set {need.enabling_value}=false"
+        return problem + (remedy if need.enabling_value else " 'ctl dev' omits what needs them.")
     lines = [f"the cluster has no {need.key.name}, which {need.referrer} needs: {_api_remedy(need)}"]
     if not is_custom(need.api_version):
         lines.append(describe_migration(need.referrer.kind))
@@ -242,7 +244,7 @@ def _api_remedy(need: ApiNeed) -> str:
     if not is_custom(need.api_version):
         versions = sorted(version for version, kind in _BUILT_IN if kind == need.referrer.kind)
     elif not versions:
-        command = install_command(group_of(need.api_version))
+        command = install_command(group_of(need.api_version)) or "ctl apply --server-side -f CRD_FILE"
         return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
     return f"use apiVersion {' or '.join(versions)}" if versions else "remove the object"
 
@@ -324,9 +326,18 @@ def _references(document: Document, defined: Sequence[Document]) -> Iterator[Nee
     if referrer.kind == "PersistentVolume":
         yield from _of_volume(document.get("spec"), referrer)
     template = template_of(document)
-    if template:
+    if template and (not is_custom(version) or _is_pod_spec(template["spec"])):
         replaced = [value_at(claim, "metadata", "name") for claim in claim_templates]
         yield from _of_pod(template["spec"], replaced, referrer)
+
+
+def _is_pod_spec(spec: Document) -> bool:
+    """Whether the pod template of a custom resource has the types of a built-in one, so that it can be read."""
+    try:
+        from_json({"apiVersion": "v1", "kind": "Pod", "spec": spec}, unknown=[])
+    except DecodeError:
+        return False
+    return True
 
 
 def _is_defined(document: Document, defined: Sequence[Document]) -> bool:
@@ -348,7 +359,7 @@ def _of_api(document: Document) -> ApiNeed:
         Key(API, "", f"{referrer.kind} of {version}"),
         referrer,
         api_version=version,
-        enabling_value=annotations.get(UNKNOWN_KIND, ""),
+        enabling_value=annotations.get(SWITCH, ""),
         omitted=(referrer,) if may_omit else (),
         is_in_chart=is_in_chart,
     )
@@ -367,7 +378,7 @@ def _of_pod(spec: Document, replaced: Sequence[str], referrer: Key) -> Iterator[
             continue
         is_mounted = not field.endswith("Ref")
         items = reference.get("items") or [reference]
-        data_keys = tuple(item["key"] for item in items if item.get("key"))
+        data_keys = tuple(item["key"] for item in items if item and item.get("key"))
         yield DataNeed(key, referrer, data_keys=data_keys, is_mounted=is_mounted, uses_all_keys=not data_keys)
 
 

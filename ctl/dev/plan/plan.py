@@ -22,9 +22,11 @@ from knarr.ctl.dev.project.application import (
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import UNKNOWN_KIND, value_at
 from knarr.ctl.dev.project.selection import select_services
+from knarr.ctl.dev.project.tokens import find_tokens
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.progress import warn
 
 
 @dataclass(frozen=True)
@@ -69,11 +71,29 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
     The files that define the project are added to ``sources``, even if loading fails.
     """
     if request.placement.runs_on == ENGINE:
-        return _plan_for_engine(request, sources)
+        return _warn_about_tokens(_plan_for_engine(request, sources))
     selection = request.selection
     release = request.release
     application = load_application(selection, request.directory, sources, release, request.namespace, run_hooks)
-    return plan_for_pods(application, request)
+    return _warn_about_tokens(plan_for_pods(application, request))
+
+
+def _warn_about_tokens(plan: Plan) -> Plan:
+    """Warn about the placeholders that the plan would deploy, and return the plan."""
+    documents = plan.application.documents
+    if plan.application.is_converted:
+        documents = []
+        for name, service in plan.project.services.items():
+            # Compose has already replaced its variables, so the remaining ones are meant for the container.
+            data = {key: str(text).replace("$", "") for key, text in service.get("environment", {}).items()}
+            documents.append({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "data": data})
+    lines = [f"\n  {token} in {', '.join(dict.fromkeys(places))}" for token, places in find_tokens(documents).items()]
+    if lines:
+        remedy = "Replace them with real values, or select other files with -f:"
+        warn(
+            f"these placeholders are deployed as they are, because no pipeline fills them in. {remedy}{''.join(lines)}"
+        )
+    return plan
 
 
 def plan_for_pods(application: Application, request: Request) -> Plan:

@@ -90,8 +90,8 @@ def is_optional(group: str, kind: str) -> bool:
 
 
 def install_command(group: str) -> str:
-    """Return the command that installs an API group's CRDs, or a generic example for an unknown group."""
-    return _ADDONS.get(group, _UNKNOWN).command or "ctl apply --server-side -f CRD_FILE"
+    """Return the command that installs an API group's CRDs, or an empty string if none is known."""
+    return _ADDONS.get(group, _UNKNOWN).command
 
 
 def describe_migration(kind: str) -> str:

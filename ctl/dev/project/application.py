@@ -13,13 +13,9 @@ from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
 from knarr.ctl.dev.project.builds import find_builds
 from knarr.ctl.dev.project.charts import Objects, read_releases
-from knarr.ctl.dev.project.choice import Choice, Selection, choose_files
+from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, has_default_compose_file, suggest_compose_file
 from knarr.ctl.dev.project.compose_files import ComposeFiles
-from knarr.ctl.dev.project.discovery.candidates import (
-    find_candidates,
-    format_commands,
-    require_choice,
-)
+from knarr.ctl.dev.project.discovery.candidates import Format, find_candidates
 from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, image_flag, rank_pairs
 from knarr.ctl.dev.project.documents import chart_of, images_of, name_empty_images
 from knarr.ctl.dev.project.examples import ask_to_create, find_example, find_missing_file
@@ -30,7 +26,9 @@ from knarr.ctl.dev.project.questions import (
     Flag,
     Question,
     UnansweredError,
+    format_options,
     option_for,
+    require_choice,
 )
 from knarr.ctl.dev.project.references import named_images
 from knarr.ctl.dev.project.skaffold.artifacts import builders_of, find_artifacts, model_of_artifacts
@@ -43,7 +41,8 @@ from knarr.ctl.dev.project.skaffold.manifests import (
 )
 from knarr.ctl.dev.project.skaffold.pipeline import Pipeline, pipeline_of
 from knarr.ctl.dev.project.sources import find_manifests, read_documents
-from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.dev.project.subcharts import DownloadError
+from knarr.ctl.lib.errors import CtlError, causes, fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX
 from knarr.ctl.projects.compose.local import LocalConversion
@@ -99,7 +98,7 @@ class Application:
     def service_of(self, container: Document) -> str | None:
         """Return the service that provides a container's image, preferring a service named like the container."""
         candidates = self.services_by_image.get(container["image"], [])
-        own_name = container["name"]
+        own_name = container["name"] or ""
         for name in (own_name, own_name.removesuffix(SEEDER_SUFFIX)):
             for candidate in candidates:
                 if object_name(candidate) == name:
@@ -128,6 +127,8 @@ def load_application(
         missing = find_missing_file(err)
         if missing and missing in sources and _can_copy_example(missing):
             raise UnansweredError([ask_to_create(missing)]) from err
+        if any(isinstance(cause, DownloadError) for cause in causes(err)):
+            err.args = (f"{err}{_suggest_without_chart(directory)}",)
         raise
 
 
@@ -216,10 +217,17 @@ def _helm_flags(selection: Selection) -> list[str]:
 
 def _alternatives(directory: Path, chosen: Sequence[str]) -> str:
     chosen_files = [relpath(name) for name in chosen]
-    commands = [item.command for item in find_candidates(directory) if item.files != chosen_files]
-    if not commands:
-        return ""
-    return f" The project also has:{format_commands(commands)}"
+    options = [item.option for item in find_candidates(directory) if item.files != chosen_files]
+    return f" The project also has:{format_options(options)}" if options else ""
+
+
+def _suggest_without_chart(directory: Path) -> str:
+    """Return a step for a user who cannot download a chart's dependencies, or an empty string."""
+    for candidate in find_candidates(directory):
+        if candidate.format is not Format.CHART and candidate.is_suitable and not candidate.flaw:
+            return f"\nIf you cannot reach it, run: {candidate.option.label}"
+    command = "" if has_default_compose_file(directory) else suggest_compose_file(directory)
+    return command and f"\nIf you cannot reach it, run only the Dockerfile: {command} && ctl dev"
 
 
 # -- Skaffold -------------------------------------------------------------------------------------
@@ -423,8 +431,7 @@ def _ask_about_placeholder(image: str, keys: Sequence[str], guessed: Sequence[Fl
     elif not options:
         problem += ", and no Dockerfile can build it: write an image's name in the manifest"
     if options:
-        commands = format_commands([option.label for option in options])
-        problem += f". To build it, run:{commands}"
+        problem += f". To build it, run:{format_options(options)}"
     elif keys:
         prompt = f"The chart's image {image} is a placeholder. The value of"
         return [EnterSetting(problem, f"{prompt} {key}", key, "") for key in keys]

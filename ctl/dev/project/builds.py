@@ -16,7 +16,9 @@ from knarr.ctl.dev.project.discovery.dockerfiles import (
     base_name,
     dev_name,
     guess_sources,
+    is_public,
     match_by_name,
+    name_of,
     sources_of_flags,
 )
 from knarr.ctl.dev.project.documents import defined_by, images_of
@@ -142,6 +144,8 @@ def _without_other_tags(
 def _add_dockerfile(builds: Builds, image: str, source: ImageSource) -> None:
     has_name = not is_placeholder(image)
     name = object_name(base_name(image) if has_name else source.context.name)
+    if is_public(image):  # such as the nginx of a generated chart, which is not what the user calls this build
+        name = object_name(name_of(source.dockerfile))
     if name in builds.services:
         name += f"-{len(builds.services)}"
     dockerfile = relpath(source.dockerfile, source.context)

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import tarfile
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +26,7 @@ class Dependency(NamedTuple):
     name: str
     version: str
     repository: str
+    alias: str
 
     def directory(self, chart: Path) -> Path | None:
         """Return the chart directory of a ``file://`` dependency, or None if there is no such local chart."""
@@ -53,6 +55,20 @@ def is_lock_outdated(chart: Path, repository_urls: Mapping[str, str]) -> bool:
     if lock.get("digest") not in _valid_digests(declared, locked, repository_urls):
         return True
     return any(_has_new_version(chart, _parse_dependency(item)) for item in locked)
+
+
+def read_archive(path: Path) -> dict[str, bytes]:
+    """Return the content of each file in a tar archive, or an empty dict if the archive cannot be read."""
+    files = {}
+    try:
+        with tarfile.open(path) as archive:
+            for member in archive:
+                file = archive.extractfile(member)
+                if file:
+                    files[member.name] = file.read()
+    except (OSError, EOFError, tarfile.TarError):
+        return {}
+    return files
 
 
 def _read_file(chart: Path, names: Sequence[str]) -> Document:
@@ -95,7 +111,7 @@ def _valid_digests(
 
 def _hashed_fields(item: Document, repository_urls: Mapping[str, str]) -> Document:
     """Return a dependency in the form that Helm serializes to compute the lock file digest."""
-    name, version, repository = _parse_dependency(item)
+    name, version, repository, _ = _parse_dependency(item)
     for prefix in ("@", "alias:"):
         if repository.startswith(prefix):
             repository = repository_urls.get(repository.removeprefix(prefix), repository)

@@ -26,14 +26,17 @@ from knarr.ctl.dev.project.chart_dependencies import DEPENDENCY_FILES, LOCK_FILE
 from knarr.ctl.dev.project.documents import (
     CHART,
     OMITTED,
+    SWITCH,
     UNKNOWN_KIND,
     add_metadata,
     group_of,
+    is_custom,
     key_of,
     name_empty_images,
 )
 from knarr.ctl.dev.project.examples import file_not_found
-from knarr.ctl.dev.project.placeholders import find_enabling_value, find_own_templates
+from knarr.ctl.dev.project.placeholders import find_enabling_value, find_own_templates, read_templates
+from knarr.ctl.dev.project.shapes import find_malformed
 from knarr.ctl.dev.project.subcharts import completed_copy, local_subcharts, refresh_subcharts
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
@@ -118,16 +121,22 @@ def preview_objects(release: Release, number: str) -> Preview:
         text = Rendered(f"the CRDs of {release.chart}", "\n".join(map(json.dumps, definitions)))
         manifests = read_manifests([text], validation="warn")
         definitions = [manifest.known_fields() for manifest in manifests]
+    for problem in filter(None, map(find_malformed, objects)):
+        fail(f"error validating the chart {release.chart}: {problem}")
     require_types(objects, release)
     name_empty_images(objects)
     for document in objects:
         add_metadata(document, "annotations", CHART, number)
     unknown = [document for document in objects if not in_namespace([document], release.namespace)]
     for document in unknown:
-        add_metadata(document, "annotations", UNKNOWN_KIND, find_enabling_value(release.chart, document))
-    for document in objects:
-        may_omit = is_optional(group_of(document["apiVersion"]), document["kind"])
-        if may_omit and find_own_templates(release.chart, document):
+        add_metadata(document, "annotations", UNKNOWN_KIND, "")
+    foreign = [document for document in objects if is_custom(document["apiVersion"]) or document in unknown]
+    templates = read_templates(Path(release.chart)) if foreign else []
+    for document in foreign:
+        kind = document["kind"]
+        if switch := find_enabling_value(templates, kind):
+            add_metadata(document, "annotations", SWITCH, switch)
+        if is_optional(group_of(document["apiVersion"]), kind) and find_own_templates(templates, kind):
             add_metadata(document, "annotations", OMITTED, "true")
     return Preview(definitions, in_namespace(objects, release.namespace), unknown)
 

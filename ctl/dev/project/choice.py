@@ -1,6 +1,7 @@
 """Chooses the files that define the application, using the flags, the default locations or a directory search."""
 
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from os.path import relpath
@@ -13,15 +14,17 @@ from knarr.ctl.dev.project.discovery.candidates import (
     Candidate,
     Format,
     clear_choice,
+    explain_lead,
     find_candidates,
-    format_commands,
     has_favorite,
-    require_choice,
 )
-from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file
-from knarr.ctl.dev.project.questions import Flag
+from knarr.ctl.dev.project.discovery.checkout import NO_BUILD, images_in, judge_manifests
+from knarr.ctl.dev.project.discovery.dockerfiles import base_name, find_dockerfiles, is_public, name_of
+from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file, peek_mapping
+from knarr.ctl.dev.project.questions import Flag, Option, format_options, option_for, require_choice
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
 from knarr.ctl.dev.project.sources import MANIFEST_DIRECTORIES, find_charts, find_manifests
+from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.loader import NAMES, first_file
@@ -116,12 +119,25 @@ class Choice:
     note: str = ""
     """A message that explains the choice to the user, or an empty string."""
     is_searched: bool = False
+    extension: Option | None = None
+    """The option that also deploys the manifests in the usual places, which may run services such as a database."""
 
     @property
     def files(self) -> list[str]:
         """All chosen files. The list is empty if the default Compose files are used."""
         names = (self.skaffold_file, *self.compose_files, *self.manifests)
         return [name for name in names if name]
+
+    @property
+    def flags(self) -> list[Flag]:
+        """The flags that select the chosen files."""
+        return [(flag_for_file(name), relpath(name)) for name in self.files]
+
+    @property
+    def paths(self) -> set[str]:
+        """The chosen paths, and the directories of single manifests or Skaffold files, as a search lists them."""
+        names = {relpath(name) for name in self.files or NAMES}
+        return names | {str(Path(name).parent) for name in names if Path(name).is_file() and not self.is_compose}
 
     @property
     def is_compose(self) -> bool:
@@ -214,18 +230,55 @@ def _find_in_usual_places(selection: Selection, directory: Path, sources: set[Pa
     if selection.needs_chart:
         return None
     manifests = find_manifests(directory, sources)
-    if manifests:
-        return Choice("it is in one of the usual places", manifests=manifests)
-    return None
+    if not manifests:
+        return None
+    usual = Choice("it is in one of the usual places", manifests=manifests)
+    return _prefer_own_code(usual, selection, directory) if selection.may_search and not selection.images else usual
+
+
+def _prefer_own_code(usual: Choice, selection: Selection, directory: Path) -> Choice:
+    """Return ``usual``, unless it would not run the project's code, and files of another format would."""
+    paths = [directory / name for name in usual.manifests]
+    if is_chart(paths[0]):
+        return usual
+    flaw = judge_manifests(paths, isinstance(usual.manifests[0], Kustomization))
+    if not flaw and paths[0].is_dir():
+        return usual
+    others = [item for item in find_candidates(directory) if item.format is not Format.MANIFESTS]
+    others = [item for item in others if item.is_suitable and not item.flaw and _suits(item.format, selection)]
+    images = images_in(paths)
+    if not flaw and _are_unrelated(images, others, directory):
+        flaw = NO_BUILD
+    # A chart is no safer than manifests with placeholders, and an overlay may inherit them.
+    others = [item for item in others if flaw == NO_BUILD or item.format <= Format.SKAFFOLD]
+    best = clear_choice(others, directory)
+    if not flaw or not best:
+        return usual
+    name = "the top directory" if len(paths) > 1 or paths[0] == directory else relpath(paths[0])
+    reason = f"it builds this project, whereas {name} {flaw}"
+    choice = _choose_candidate(best, reason, [option_for(*usual.flags), *(item.option for item in others[1:])])
+    if images and best.format is Format.CHART:
+        return replace(choice, extension=option_for(*choice.flags, *usual.flags))
+    return choice
+
+
+def _are_unrelated(images: Iterable[str], others: Sequence[Candidate], directory: Path) -> bool:
+    """Whether the project has a chart, and neither its values nor a Dockerfile's name mention one of ``images``."""
+    charts = [item.paths[0] for item in others if item.format is Format.CHART]
+    known = [str(peek_mapping(directory / chart / "values.yaml")) for chart in charts]
+    known += map(name_of, find_dockerfiles(directory))
+    names = [base_name(image) for image in images if not is_public(image)]
+    return bool(charts) and not any(re.search(rf"\b{re.escape(name)}\b", " ".join(known)) for name in names)
 
 
 def _search(selection: Selection, directory: Path) -> Choice:
     candidates = [item for item in find_candidates(directory) if _suits(item.format, selection)]
-    best = clear_choice(candidates) if selection.may_search else None
+    options = [candidate.option for candidate in candidates]
+    best = clear_choice(candidates, directory) if selection.may_search else None
     if best:
-        return _choose_candidate(best, alternatives=candidates[1:])
+        reason = explain_lead(best, candidates[1]) if options[1:] else "it is the only application in this directory"
+        return _choose_candidate(best, reason, options[1:])
     if candidates:
-        options = [candidate.option for candidate in candidates]
         problem = "which application should run? Choose one:"
         require_choice(problem, options, "Which application should run?", has_favorite(candidates))
     if selection.needs_chart:
@@ -233,27 +286,31 @@ def _search(selection: Selection, directory: Path) -> Choice:
     _fail_without_application(directory)
 
 
-def _choose_candidate(best: Candidate, alternatives: Sequence[Candidate]) -> Choice:
-    reason = "it is the only application in this directory"
-    others = ""
+def _choose_candidate(best: Candidate, reason: str, alternatives: Sequence[Option]) -> Choice:
+    note = f"Running as '{best.option.label}', because {reason}."
     if alternatives:
-        reason = "its name and place suit development best"
-        commands = [candidate.command for candidate in alternatives]
-        others = f" The alternatives are:{format_commands(commands, ALTERNATIVES_SHOWN)}"
-    note = f"Running as '{best.command}', because {reason}.{others}"
-    choice = _classify(best.files, reason)
-    return replace(choice, note=note, is_searched=True)
+        note += f" The alternatives are:{format_options(alternatives, ALTERNATIVES_SHOWN)}"
+    return replace(_classify(best.files, reason), note=note, is_searched=True)
+
+
+def suggest_compose_file(directory: Path) -> str:
+    """Return a command that creates a Compose file for the directory's Dockerfile, or "" if there is no Dockerfile."""
+    dockerfile = find_dockerfile(directory, None)
+    if not dockerfile.is_file():
+        return ""
+    ports = re.findall(r"^EXPOSE +(\d+)", read_text(dockerfile), re.MULTILINE | re.IGNORECASE)
+    port = ports[-1] if ports else "8080"
+    host_port = port if int(port) >= 1024 else "8080"  # lower ports need root
+    return f"""echo 'services: {{app: {{build: ., ports: ["{host_port}:{port}"]}}}}' > compose.yaml"""
 
 
 def _fail_without_application(directory: Path) -> NoReturn:
-    if find_dockerfile(directory, None).is_file():
+    remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
+    if command := suggest_compose_file(directory):
         remedy = (
             "specify manifests or a Helm chart with -f or -k. "
-            "To run only its Dockerfile, create a compose.yaml with your port:\n"
-            '  services: {app: {build: ., ports: ["8080:8080"]}}'
+            f"To run only its Dockerfile, create a compose.yaml with your port:\n  {command}"
         )
-    else:
-        remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
     places = ", ".join(MANIFEST_DIRECTORIES)
     fail(f"{directory} has no compose.yaml, and no manifests in it or in {places}: {remedy}")
 

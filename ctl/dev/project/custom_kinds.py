@@ -12,8 +12,11 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.client.http.discovery import synthesize_definitions
 from knarr.ctl.client.objects.manifests import read_manifests
 from knarr.ctl.dev.project.addons import describe_migration, is_optional
+from knarr.ctl.dev.project.discovery.files import peek_objects
 from knarr.ctl.dev.project.documents import OMITTED, UNKNOWN_KIND, add_metadata, group_of, is_custom
-from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.dev.project.shapes import find_malformed
+from knarr.ctl.dev.project.tokens import first_token
+from knarr.ctl.lib.errors import CtlError, fail
 from knarr.protos.knarr.cluster_pb2 import Resource
 
 _STAGES = ("", "alpha1", "alpha2", "alpha3", "alpha4", "beta1", "beta2", "beta3", "beta4")
@@ -46,16 +49,27 @@ def read_objects(files: Sequence[str], sources: set[Path]) -> list[Document]:
         try:
             manifests = read_manifests(files, sources=sources)
         except CtlError as err:
+            notes += _explain_tokens(files, str(err))
             if not any(notes):
                 raise
             lines = dict.fromkeys([str(err), *filter(None, notes)])
             raise CtlError("\n".join(lines)) from err
     documents = [manifest.document for manifest in manifests]
     for document in documents:
+        if problem := find_malformed(document):
+            holders = [name for name in files if any(map(find_malformed, peek_objects([Path(name)])))]
+            fail(f"error validating {', '.join(holders[:1] or files)}:\n  {problem}")
         if f"{document['kind']}.{group_of(document['apiVersion'])}" in omitted:
             add_metadata(document, "annotations", UNKNOWN_KIND, "")
             add_metadata(document, "annotations", OMITTED, "true")
     return documents
+
+
+def _explain_tokens(files: Sequence[str], error: str) -> Iterator[str]:
+    """Yield a hint if the file that ``error`` is about has a placeholder, which may be what makes it invalid."""
+    for name in files:
+        if f"{name}:" in error and Path(name).is_file() and (token := first_token(Path(name).read_text("latin-1"))):
+            yield f"If {token} is a placeholder for a pipeline, replace it with a real value."
 
 
 @contextmanager

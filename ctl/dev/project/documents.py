@@ -17,7 +17,9 @@ SKAFFOLD = "knarr.dev/skaffold"
 CHART = "knarr.dev/chart"
 """The annotation that identifies an object's Helm release by its 1-based position in the list of releases."""
 UNKNOWN_KIND = "knarr.dev/unknown-kind"
-"""The annotation that marks an object of an unknown kind. It holds the Helm value that enables the object, if any."""
+"""The annotation that marks an object of an unknown kind."""
+SWITCH = "knarr.dev/switch"
+"""The annotation that holds the Helm value that enables a previewed object."""
 OMITTED = "knarr.dev/omitted"
 """The annotation that marks an object to skip if the cluster does not serve its kind."""
 SETTINGS = ("ConfigMap", "Secret")
@@ -63,8 +65,8 @@ def template_of(document: Document) -> Document | None:
         template = value_at(document, "spec", "jobTemplate", "spec", "template")
     elif document["kind"] != "Pod":
         template = value_at(document, "spec", "template")
-    has_containers = bool(value_at(template, "spec", "containers"))
-    return template if has_containers else None
+    containers = value_at(template, "spec", "containers")
+    return template if containers and isinstance(containers, list) else None
 
 
 def value_at(value: Any, *keys: str) -> Any:

@@ -5,18 +5,15 @@ For example, it offers to build an image from a Dockerfile that would otherwise 
 
 import re
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from os.path import relpath
 from pathlib import Path
 
 from knarr.ctl.dev.project.application import Application, dockerfile_of, guessed_flags
-from knarr.ctl.dev.project.choice import Choice, Selection, describe_files, flag_for_file
+from knarr.ctl.dev.project.choice import Choice, Selection, describe_files
 from knarr.ctl.dev.project.compose_files import ComposeFiles
 from knarr.ctl.dev.project.discovery.candidates import (
-    Candidate,
     Format,
     find_candidates,
-    format_commands,
     has_favorite,
 )
 from knarr.ctl.dev.project.discovery.dockerfiles import (
@@ -27,29 +24,28 @@ from knarr.ctl.dev.project.discovery.dockerfiles import (
     rank_pairs,
 )
 from knarr.ctl.dev.project.discovery.files import (
+    has_code,
     has_compose_name,
     peek_mapping,
-    project_files,
     words_of,
 )
 from knarr.ctl.dev.project.documents import images_of
 from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder
-from knarr.ctl.dev.project.questions import Choose, EnterSetting, Flag, Option, Question, option_for
-from knarr.ctl.projects.compose.loader import NAMES
+from knarr.ctl.dev.project.questions import Choose, EnterSetting, Flag, Option, Question, format_options, option_for
+from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 
 NO_OWN_CODE = "No service would run the code of this directory, so your edits would have no effect."
 NO_WORKLOAD = "There is no workload in"
 OPTIONS_MAX = 9
-FILES_MAX = 500
-"""The maximum number of files to examine when checking whether a mounted directory contains source code."""
-_CODE = re.compile(r"\.(py|[cm]?[jt]sx?|rb|php|go|rs|java|kt|cs|exs?|pl|lua|html?|vue|svelte)")
 _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
 
 
 def find_offers(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     """Return optional questions that help run the project's own code. An answer may make later questions obsolete."""
+    if not selection.files and (rivals := _offer_rivals(choice, selection, directory)):
+        return [rivals]
     if not application.is_converted:
         questions = _for_objects(application, choice, selection, directory)
         if questions or selection.images:  # --image would no longer match a renamed placeholder
@@ -57,6 +53,25 @@ def find_offers(application: Application, choice: Choice, selection: Selection, 
         return list(_for_placeholders(application, directory))
     env_files = ComposeFiles(choice, selection, directory, set()).find_offers()
     return [*_for_compose(application.project, selection, directory), *env_files]
+
+
+def _offer_rivals(choice: Choice, selection: Selection, directory: Path) -> Choose | None:
+    """Ask which files should run, if several sets build the project and none is the default file of its tool."""
+    if selection.images or selection.needs_chart or selection.profiles or not (choice.is_searched or choice.manifests):
+        return None
+    chosen = choice.paths
+    building = [item for item in find_candidates(directory) if item.is_suitable and not item.flaw]
+    # A skaffold.yaml in the top directory that was not chosen needs an unsupported feature.
+    others = [item for item in building if item.is_placed and chosen.isdisjoint(item.files)]
+    rivals = [item.option for item in others if item.files[0] not in SKAFFOLD_NAMES]
+    if choice.extension:
+        rivals.insert(0, choice.extension)
+    if not rivals or all(chosen.isdisjoint(item.files) for item in building):
+        return None
+    # The note of a searched choice lists the alternatives.
+    problem = "" if choice.is_searched else f"These files also build the project:{format_options(rivals)}"
+    options = [option_for(*choice.flags), *rivals[: OPTIONS_MAX - 1]]
+    return Choose(problem, "Several sets of files build this project. Which should run?", options, has_default=True)
 
 
 def runs_own_code(project: Project, directory: Path) -> bool:
@@ -70,14 +85,9 @@ def runs_own_code(project: Project, directory: Path) -> bool:
         binds = [mount for mount in service.get("volumes", ()) if mount["type"] == "bind"]
         for mount in binds:
             source = Path(mount.get("source", ""))
-            if source.is_relative_to(directory) and _has_code(source):
+            if source.is_relative_to(directory) and has_code(source):
                 return True
     return False
-
-
-def _has_code(path: Path) -> bool:
-    files = islice(project_files(path), FILES_MAX) if path.is_dir() else [path]
-    return any(_CODE.fullmatch(file.suffix) for file in files)
 
 
 # -- Compose --------------------------------------------------------------------------------------
@@ -109,7 +119,7 @@ def _file_names(project: Project) -> list[str]:
 
 def _offer_overlays(project: Project, overlays: Sequence[Option]) -> Choose:
     names = ", ".join(_file_names(project))
-    problem = f"The project also has a file for development. To use it, run:{_commands(overlays)}"
+    problem = f"The project also has a file for development. To use it, run:{format_options(overlays)}"
     prompt = "The project has a file for development. What should run?"
     return Choose(problem, prompt, overlays, f"only {names}", has_default=True)
 
@@ -208,19 +218,21 @@ def _unused_dockerfiles(project: Project, directory: Path) -> list[Path]:
     return [path for path in find_dockerfiles(directory) if path not in used]
 
 
-def offer_alternatives(fault: str, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
+def offer_alternatives(
+    fault: str, choice: Choice, selection: Selection, directory: Path, broken: Sequence[set[str]] = ()
+) -> list[Question]:
     """Offer other deployable files when the automatically chosen files have the problem described by ``fault``."""
     if selection.files:
         return []
-    chosen = [relpath(name) for name in choice.files or NAMES]
-    manifest_directories = [str(Path(name).parent) for name in chosen if Path(name).is_file() and not choice.is_compose]
+    chosen = {relpath(name) for name in choice.files}
     others = []
     for candidate in find_candidates(directory):
-        is_usable = candidate.is_combined or not candidate.doubt
-        # A candidate with the faulty files would fail too, whereas empty ones do no harm.
-        is_other = set(candidate.files).isdisjoint([*chosen, *manifest_directories])
-        has_more = fault == NO_WORKLOAD and set(candidate.files) > set(chosen)
-        if is_usable and (is_other or has_more):
+        files = set(candidate.files)
+        # A candidate with faulty files would fail too, whereas empty ones do no harm.
+        is_other = files.isdisjoint(choice.paths) and all(files.isdisjoint(paths) for paths in broken)
+        is_part = len(chosen) > 1 and files < chosen
+        has_more = fault == NO_WORKLOAD and files > chosen
+        if (candidate.is_combined or not candidate.doubt) and (is_other or is_part or has_more):
             others.append(candidate)
     if not others:
         return []
@@ -228,7 +240,7 @@ def offer_alternatives(fault: str, choice: Choice, selection: Selection, directo
     options = [candidate.option for candidate in others[:OPTIONS_MAX]]
     problem = ""  # the load lists the alternatives to files without a workload
     if fault != NO_WORKLOAD:
-        problem = f"If {names} cannot be fixed, the project also has:{_commands(options)}"
+        problem = f"If {names} cannot be fixed, the project also has:{format_options(options)}"
     prompt = f"{fault} {names}. What should run?"
     # An error in a Compose file is more often a recent typo than a reason to run something else.
     has_default = has_favorite(others) and not choice.is_compose
@@ -296,7 +308,7 @@ def _build_options(
 def _offer_own_code(options: Sequence[Option], has_default: bool) -> Choose:
     by_label = {option.label: option for option in options}
     shown = list(by_label.values())[:OPTIONS_MAX]
-    problem = f"{NO_OWN_CODE} To run it, choose one:{_commands(shown)}"
+    problem = f"{NO_OWN_CODE} To run it, choose one:{format_options(shown)}"
     prompt = f"{NO_OWN_CODE} What should run?"
     return Choose(problem, prompt, shown, "the published images", has_default or len(shown) == 1)
 
@@ -307,7 +319,7 @@ def _other_applications(directory: Path, chosen: Sequence[str]) -> list[Option]:
     for candidate in find_candidates(directory):
         if candidate.doubt or set(candidate.files) <= set(chosen):
             continue
-        if candidate.format <= Format.SKAFFOLD and _builds(candidate, directory):
+        if candidate.format <= Format.SKAFFOLD and not candidate.flaw:
             options.append(candidate.option)
     return options
 
@@ -318,22 +330,10 @@ def _additions(directory: Path, choice: Choice) -> list[Option]:
     This helps when the chosen manifests contain only supporting services, such as a database.
     """
     chosen = [relpath(name) for name in choice.files]
-    flags = [(flag_for_file(name), relpath(name)) for name in choice.files]
     options = []
     for candidate in find_candidates(directory):
         is_other = set(candidate.files).isdisjoint(chosen)
         is_part = candidate.format >= Format.MANIFESTS and not candidate.subproject.parts
         if is_other and is_part and not candidate.doubt:
-            options.append(option_for(*flags, *candidate.option.flags))
+            options.append(option_for(*choice.flags, *candidate.option.flags))
     return options
-
-
-def _builds(candidate: Candidate, directory: Path) -> bool:
-    document = peek_mapping(directory / candidate.paths[-1])
-    services = document.get("services")
-    items = services.values() if isinstance(services, dict) else [document]
-    return any(isinstance(item, dict) and "build" in item for item in items)
-
-
-def _commands(options: Sequence[Option]) -> str:
-    return format_commands([option.label for option in options])

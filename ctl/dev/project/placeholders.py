@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.control.api.serialization.documents import Document
 from knarr.cri_runtime.images.errors import InvalidReference
 from knarr.cri_runtime.images.oci.reference import parse
-from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.client.objects.charts import CHART_FILE, Release
+from knarr.ctl.dev.project.chart_dependencies import DEPENDENCY_FILES, read_archive, read_dependencies
 from knarr.ctl.dev.project.discovery.files import peek_mapping, words_of
 from knarr.ctl.dev.project.questions import EnterVariable
 from knarr.ctl.lib.console.text_files import read_text
@@ -26,12 +26,12 @@ _KIND = re.compile(r"""^kind: +["']?([^\s"']+)""", re.MULTILINE)
 _DEFINITION = re.compile(r"\{\{-?\s*define\b")
 
 
-class _TemplateFailure(NamedTuple):
-    """The location and message of an error raised by a Helm template."""
+class Template(NamedTuple):
+    """A Helm template. Its path may lead into an archive. ``prefix`` starts the keys of a subchart's values."""
 
-    file: str
-    line_number: int
-    reason: str
+    path: Path
+    text: str
+    prefix: str
 
 
 def is_placeholder(image: str) -> bool:
@@ -75,35 +75,50 @@ def _is_empty_part(name: str, image: str) -> bool:
     return name.lower().endswith("repository") and bool(re.search(r"(^|/)(:|$)", image))
 
 
-def find_enabling_value(chart: str, document: Document) -> str:
-    """Return the Helm value that enables all templates for the object's kind, or an empty string.
+def read_templates(chart: Path, prefix: str = "") -> list[Template]:
+    """Return the templates of a chart and of its subcharts."""
+    paths = [path for path in chart.glob("templates/**/*.y*ml") if path.is_file()]
+    templates = [Template(path, read_text(path), prefix) for path in paths]
+    dependencies = [item for file in DEPENDENCY_FILES for item in read_dependencies(chart, [file])]
+    aliases = {item.name: item.alias for item in dependencies if item.alias}
+    for path in sorted(chart.glob("charts/*")):
+        if path.is_dir() and not chart.resolve().is_relative_to(path.resolve()):  # a link may form a cycle
+            name = str(peek_mapping(path / CHART_FILE).get("name"))
+            templates += read_templates(path, f"{prefix}{aliases.get(name, name)}.")
+        for member, content in read_archive(path).items():
+            if match := re.fullmatch(r"([^/]+)/((?:charts/[^/]+/)*)templates/.*\.ya?ml", member):
+                names = [aliases.get(match[1], match[1]), *match[2].split("/")[1::2]]
+                text = content.decode(errors="replace")
+                templates.append(Template(path / member, text, f"{prefix}{'.'.join(names)}."))
+    return templates
+
+
+def find_enabling_value(templates: Sequence[Template], kind: str) -> str:
+    """Return the Helm value that enables all templates for a kind, or an empty string.
 
     Each such template must start with ``{{ if .Values.NAME }}``.
     """
     switches = set()
-    for text in _read_templates(chart, document["kind"]).values():
+    for _, text, prefix in _of_kind(templates, kind):
         match = _SWITCH.match(text)
-        switches.add(match[1] if match else "")
+        switches.add("" if not match else match[1] if match[1].startswith("global.") else prefix + match[1])
     return switches.pop() if len(switches) == 1 else ""
 
 
-def find_own_templates(chart: str, document: Document) -> list[Path]:
-    """Return the template files for the object's kind, or [] if any also contains another kind or a ``define``."""
-    templates = _read_templates(chart, document["kind"])
-    for text in templates.values():
-        if set(_KIND.findall(text)) != {document["kind"]} or _DEFINITION.search(text):
-            return []
-    return list(templates)
+def find_own_templates(templates: Sequence[Template], kind: str) -> list[Path]:
+    """Return the template files for a kind, or [] if one also contains another kind or a ``define``.
+
+    Such a file in a subchart is ignored, because the subchart may be disabled.
+    """
+    found = _of_kind(templates, kind)
+    mixed = [item for item in found if set(_KIND.findall(item.text)) != {kind} or _DEFINITION.search(item.text)]
+    if any(not item.prefix for item in mixed):
+        return []
+    return [item.path for item in found if item not in mixed]
 
 
-def _read_templates(chart: str, kind: str) -> dict[Path, str]:
-    """Return the text of each chart template that contains an object of ``kind``, keyed by path."""
-    templates = {}
-    for path in Path(chart).glob("templates/**/*.y*ml"):
-        text = read_text(path) if path.is_file() else ""
-        if kind in _KIND.findall(text):
-            templates[path] = text
-    return templates
+def _of_kind(templates: Sequence[Template], kind: str) -> list[Template]:
+    return [item for item in templates if kind in _KIND.findall(item.text)]
 
 
 def set_flag(key: str, value: str) -> str:
@@ -114,31 +129,24 @@ def set_flag(key: str, value: str) -> str:
 
 def ask_for_value(error: str, chart: str) -> EnterVariable | None:
     """Turn Helm's error about a required value into a question. Return None if the value cannot be identified."""
-    failure = _parse_template_failure(error)
+    # Only rendering shows which ``required`` fails, and helm exits with 1 for every error. So its
+    # message is the only source. If the wording changes, the user sees that message instead.
+    failure = _FAILED_TEMPLATE.search(error)
     if not failure:
         return None
+    file, line_number, reason = failure.groups()
     try:
-        lines = read_text(Path(chart, failure.file)).splitlines()
-        line = lines[failure.line_number - 1]
+        line = read_text(Path(chart, file)).splitlines()[int(line_number) - 1]
     except (CtlError, IndexError):
         return None
     match = _REQUIRED.search(line)
     if not match:
         return None
     key = match[1] or match[2]
-    subject = f"value {key} ({failure.reason})"
+    subject = f"value {key} ({reason.strip()})"
     flag = shlex.join(["--set", f"{key}=VALUE"])
     problem = f"the chart requires the {subject}: specify {flag}, or a file with --values"
     return EnterVariable(problem, f"The chart's {subject}:", key, is_for_chart=True)
-
-
-def _parse_template_failure(error: str) -> _TemplateFailure | None:
-    # Only rendering shows which ``required`` fails, and helm exits with 1 for every error. So its
-    # message is the only source. If the wording changes, the user sees that message instead.
-    match = _FAILED_TEMPLATE.search(error)
-    if not match:
-        return None
-    return _TemplateFailure(file=match[1], line_number=int(match[2]), reason=match[3].strip())
 
 
 def _leaves(values: dict[str, object], prefix: str) -> Iterator[tuple[str, str]]:

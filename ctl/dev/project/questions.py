@@ -9,10 +9,13 @@ import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 from knarr.ctl.lib.errors import CtlError
 
+COMMANDS_SHOWN = 15
+LABEL_WIDTH = 74
+"""The longest label that fits on one line of a menu, in a terminal of 80 columns."""
 Flag = tuple[str, str]
 """A flag of ``ctl dev`` and its value."""
 CHANGE_DIRECTORY = "cd"
@@ -95,6 +98,45 @@ def option_for(*flags: Flag, note: str = "") -> Option:
     if note:
         label += f"  # {note}"
     return Option(label, flags)
+
+
+def short_labels(options: Sequence[Option]) -> list[str]:
+    """Return the labels for a menu. If a command is too long to read, they say only how the options differ."""
+    labels = [option.label for option in options]
+    if max(map(len, labels)) <= LABEL_WIDTH:
+        return labels
+    shared = {flag for flag in options[0].flags if all(flag in option.flags for option in options)}
+    short = []
+    for label, flags in options:
+        own = [flag for flag in flags if flag not in shared] or flags
+        files = [value for flag, value in own if flag in ("-f", "-k")]
+        if len(", ".join(files)) > LABEL_WIDTH // 2 and len(files) > 2:
+            files[1:] = [f"and {len(files) - 1} more"]
+        verb = "also deploy" if len(own) < len(flags) and any(flag == "-f" for flag, _ in shared) else "deploy"
+        parts = [f"{verb} {', '.join(files)}"] if files else []
+        for flag, value in own:
+            image, _, dockerfile = value.partition("=")
+            if flag == "--image":
+                parts.append(f"build {image.rpartition('/')[2] or image} from {dockerfile}")
+            elif flag not in ("-f", "-k"):
+                parts.append(f"in {value}" if flag == CHANGE_DIRECTORY else f"{flag} {value}")
+        short.append(label.replace(format_command(flags), " ".join(parts)))
+    return short if len(set(short)) == len(short) else labels
+
+
+def format_options(options: Sequence[Option], limit: int = COMMANDS_SHOWN) -> str:
+    """Format the commands of up to ``limit`` options as indented lines, each preceded by a newline."""
+    lines = [option.label for option in options[:limit]]
+    if len(options) > limit:
+        lines.append(f"(and {len(options) - limit} more)")
+    return "".join(f"\n  {line}" for line in lines)
+
+
+def require_choice(problem: str, options: Sequence[Option], prompt: str, has_default: bool = False) -> NoReturn:
+    """Raise UnansweredError with a multiple-choice question. The message lists a command for each option."""
+    has_default = has_default or len(options) == 1
+    question = Choose(problem + format_options(options), prompt, options[:COMMANDS_SHOWN], has_default=has_default)
+    raise UnansweredError([question])
 
 
 def format_command(flags: Sequence[Flag], arguments: Sequence[str] = (), assignments: Sequence[str] = ()) -> str:

@@ -16,11 +16,10 @@ from knarr.ctl.client.objects.manifests import (
 )
 from knarr.ctl.dev.project.charts import Objects, read_releases
 from knarr.ctl.dev.project.custom_kinds import read_objects
-from knarr.ctl.dev.project.discovery.candidates import require_choice
 from knarr.ctl.dev.project.discovery.files import is_manifest, is_other_configuration
 from knarr.ctl.dev.project.documents import name_empty_images
 from knarr.ctl.dev.project.placeholders import ask_for_value, set_flag
-from knarr.ctl.dev.project.questions import EnterVariable, UnansweredError, option_for
+from knarr.ctl.dev.project.questions import EnterVariable, UnansweredError, option_for, require_choice
 from knarr.ctl.lib.console.text_files import SUFFIXES
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS

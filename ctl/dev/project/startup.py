@@ -5,7 +5,6 @@ used if skaffold.yaml needs an unsupported feature, or if switching to it would 
 """
 
 import io
-import shlex
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, suppress
 from dataclasses import replace
@@ -17,8 +16,9 @@ from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.dev.project.application import Application, load_application
-from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, flag_for_file
+from knarr.ctl.dev.project.choice import Choice, Selection, choose_files
 from knarr.ctl.dev.project.documents import PROJECT, SKAFFOLD, Key, key_of
+from knarr.ctl.dev.project.questions import format_command
 from knarr.ctl.dev.project.skaffold.config import load_config
 from knarr.ctl.dev.project.skaffold.schema import UnsupportedError
 from knarr.ctl.lib.errors import CtlError
@@ -76,9 +76,7 @@ def _explain_unsupported_config(choice: Choice, plain: Selection, directory: Pat
         if application and application.project.services and isinstance(err, UnsupportedError):
             return f"with images from the Dockerfiles, because of this:\n{err}"
         if application:
-            files = choose_files(plain, directory, set()).files
-            flags = [f"{flag_for_file(name)} {shlex.quote(relpath(name))}" for name in files]
-            command = f"ctl dev {' '.join(flags)}"
+            command = format_command(choose_files(plain, directory, set()).flags)
             report_progress(f"To deploy without {relpath(choice.skaffold_file)}, run: {command}")
     return ""
 

@@ -10,7 +10,6 @@ import json
 import re
 import shlex
 import shutil
-import tarfile
 import tempfile
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import chdir, contextmanager
@@ -25,6 +24,7 @@ from knarr.ctl.dev.project.chart_dependencies import (
     LOCK_FILES,
     Dependency,
     is_lock_outdated,
+    read_archive,
     read_dependencies,
 )
 from knarr.ctl.dev.project.discovery.files import peek_mapping
@@ -35,6 +35,10 @@ _MOVED_REPOSITORIES = {
     "https://kubernetes-charts.storage.googleapis.com": "https://charts.helm.sh/stable",
     "https://kubernetes-charts-incubator.storage.googleapis.com": "https://charts.helm.sh/incubator",
 }
+
+
+class DownloadError(ChartError):
+    """A chart's missing dependency cannot be downloaded."""
 
 
 def local_subcharts(chart: Path) -> list[Path]:
@@ -129,7 +133,7 @@ def _package(chart: Path, dependency: Dependency, may_change: bool, replaces_ver
         [packaged] = Path(scratch).iterdir()
         current = charts / packaged.name
         replaced = [path for path in existing if path != current and replaces_versions]
-        if not replaced and _read_archive(current) == _read_archive(packaged):
+        if not replaced and read_archive(current) == read_archive(packaged):
             return
         if not may_change:
             command = _command("update", chart)
@@ -159,7 +163,7 @@ def _download(chart: Path, may_change: bool) -> None:
     except HelmError as err:
         cause = _explain_download(chart, outdated, err)
         if is_missing:
-            raise ChartError(f"the dependencies of {relpath(chart)} are missing: {cause}") from err
+            raise DownloadError(f"the dependencies of {relpath(chart)} are missing: {cause}") from err
         warn(f"{problem}, so the one that is there is deployed: {cause}")
 
 
@@ -170,28 +174,34 @@ def _explain_download(chart: Path, names: Collection[str], error: HelmError) -> 
     """
     files = [chart / name for name in DEPENDENCY_FILES if read_dependencies(chart, [name])]
     file = relpath(files[0])
-    for name, _, url in read_dependencies(chart, DEPENDENCY_FILES):
-        cause = _check_repository(url, name) if name in names else ""
+    for name, _, url, _ in read_dependencies(chart, DEPENDENCY_FILES):
+        cause = _check_repository(url, name, error) if name in names else ""
         if not cause:
             continue
         problem = f"the repository {url} of {name} cannot be read: {cause}"
         successor = _MOVED_REPOSITORIES.get(url.rstrip("/"))
         if successor:
             return f"{problem}\nIt has moved. In {file}, replace its URL with {successor}"
-        charts = relpath(chart / "charts")
-        return f"{problem}\nCorrect its URL in {file}, or put the chart {name} into {charts}."
+        login = f"helm repo add {name} {url} --username NAME"
+        if url.startswith("oci://"):
+            login = f"helm registry login {url.split('/')[2]}"
+        return (
+            f"{problem}\nIf it is private, connect to its network or VPN, and log in with: {login}\n"
+            f"Otherwise, correct its URL in {file}, or put the chart {name} into {relpath(chart / 'charts')}."
+        )
     return f"{error}\nCheck the dependencies in {file}, and run: {_command('update', chart)}"
 
 
-def _check_repository(url: str, name: str) -> str:
-    """Return the reason why an HTTP chart repository cannot be read, or an empty string."""
-    if not url.startswith("http"):
-        return ""
-    try:
-        run_helm(["show", "chart", f"--repo={url}", "--", name], NO_CLUSTER, _CHECK_TIMEOUT_S)
-    except HelmError as err:
-        return str(err).partition("or cannot be reached: ")[2]
-    return ""
+def _check_repository(url: str, name: str, error: HelmError) -> str:
+    """Return the reason why a chart repository cannot be read, or an empty string."""
+    reason = str(error) if url.startswith("oci://") and f"{url.rstrip('/')}/{name}" in str(error) else ""
+    if url.startswith("http"):
+        try:
+            run_helm(["show", "chart", f"--repo={url}", "--", name], NO_CLUSTER, _CHECK_TIMEOUT_S)
+        except HelmError as err:
+            reason = str(err).partition("or cannot be reached: ")[2]
+    # Go repeats the URL and the address in each layer of an error, and ends with the cause.
+    return re.sub(r'.*(": |dial \w+ \S+: )', "", reason)
 
 
 def _build(chart: Path) -> None:
@@ -285,17 +295,3 @@ def _archives_of(chart: Path, name: str) -> list[Path]:
     """Return the archives in charts/ for all versions of the subchart ``name``."""
     pattern = re.compile(rf"{re.escape(name)}-v?\d+\.\d+\.\d+([-+].*)?\.tgz")
     return sorted(path for path in chart.glob("charts/*.tgz") if pattern.fullmatch(path.name))
-
-
-def _read_archive(path: Path) -> dict[str, bytes]:
-    """Return the content of each file in a tar archive, or an empty dict if the archive cannot be read."""
-    files = {}
-    try:
-        with tarfile.open(path) as archive:
-            for member in archive:
-                file = archive.extractfile(member)
-                if file:
-                    files[member.name] = file.read()
-    except (OSError, EOFError, tarfile.TarError):
-        return {}
-    return files

@@ -1,7 +1,8 @@
 """Searches a project for deployable files when the default locations contain none.
 
-A candidate is chosen automatically only if it is in a typical place for deployment files, its name does not suggest
-production or tests, and it outranks all other candidates. Otherwise the user has to choose.
+Files that build and run the project's own code come first. A candidate is chosen automatically only if it is in a
+typical place for deployment files, its name does not suggest production or tests, and it outranks all other candidates.
+Otherwise the user has to choose.
 """
 
 import re
@@ -10,37 +11,32 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from pathlib import Path
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 from knarr.ctl.client.objects.charts import CHART_FILE
 from knarr.ctl.client.objects.manifests import Kustomization
+from knarr.ctl.dev.project.discovery.checkout import NO_BUILD, judge_compose, judge_manifests, manifests_in
+from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles
 from knarr.ctl.dev.project.discovery.files import (
     COMPOSE_SECTIONS,
     has_compose_name,
     is_manifest,
     is_skaffold_file,
-    peek_documents,
     peek_mapping,
+    peek_objects,
     project_files,
     words_of,
 )
-from knarr.ctl.dev.project.documents import template_of
-from knarr.ctl.dev.project.questions import (
-    CHANGE_DIRECTORY,
-    Choose,
-    Option,
-    UnansweredError,
-    option_for,
-)
+from knarr.ctl.dev.project.documents import template_of, value_at
+from knarr.ctl.dev.project.questions import CHANGE_DIRECTORY, Option, option_for
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.loader import NAMES, OVERRIDES
 
-COMMANDS_SHOWN = 15
 _KUBERNETES = re.compile(r"k8s|kube|kubernetes|manifests?|deploy|deployments?")
 _DEPLOYMENT = re.compile(
     rf"{_KUBERNETES.pattern}|docker|compose|containers?|helm|charts?|kustomize|overlays|infra"
-    "|infrastructure|(dev)?ops|config|build|dev|development|local|skaffold"
+    "|infrastructure|(dev)?ops|config|build|dev|development|local|skaffold|install"
 )
 _DEVELOPMENT = re.compile(r"dev|develop|development|local|localdev|minikube")
 _OTHER_PURPOSE = re.compile(
@@ -61,10 +57,17 @@ class Format(IntEnum):
     CHART = 5
 
 
+_FORMAT_NAMES = dict(
+    zip(Format, ("Compose files", "Skaffold files", "kustomizations", "manifests", "charts"), strict=True)
+)
+
+
 class Rank(NamedTuple):
     """A sort key that puts first the deployment files that are most likely meant for development."""
 
-    is_ineligible: bool
+    is_unsuitable: bool
+    has_flaw: bool
+    is_misplaced: bool
     format: Format
     lacks_development_name: bool
     lacks_default_name: bool
@@ -82,6 +85,8 @@ class Candidate:
     """Whether this candidate combines the directories of several services, such as api/k8s and web/k8s."""
     subproject: Path = Path()
     """The directory that contains the candidate's Dockerfile, if the candidate looks like a separate project."""
+    flaw: str = ""
+    """The reason why this candidate would not run the project's own code, or an empty string."""
 
     @property
     def option(self) -> Option:
@@ -89,12 +94,7 @@ class Candidate:
         flag = "-k" if self.format is Format.KUSTOMIZATION else "-f"
         directory = [(CHANGE_DIRECTORY, str(self.subproject))] if self.subproject.parts else []
         files = [(flag, str(path.relative_to(self.subproject))) for path in self.paths]
-        return option_for(*directory, *files, note=self.doubt)
-
-    @property
-    def command(self) -> str:
-        """The ``ctl dev`` command that deploys this candidate."""
-        return self.option.label
+        return option_for(*directory, *files, note=self.doubt or ("" if self.flaw == NO_BUILD else self.flaw))
 
     @property
     def files(self) -> list[str]:
@@ -104,23 +104,27 @@ class Candidate:
         return [str(path) for path in self.paths]
 
     @property
-    def is_eligible(self) -> bool:
-        """Whether this candidate may be chosen without asking the user."""
-        path = self.paths[-1]
-        is_at_top = len(path.parts) == 1 and self.format <= Format.SKAFFOLD
-        is_in_deployment_directory = bool(path.parts) and _has_word(path.parts[0], _DEPLOYMENT)
-        is_placed = is_at_top or self.is_combined or is_in_deployment_directory
-        return is_placed and not self.doubt and not _has_word(path, _OTHER_PURPOSE)
+    def is_suitable(self) -> bool:
+        """Whether this candidate seems to be complete, and not meant for production or tests."""
+        return not self.doubt and not _has_word(self.paths[-1], _OTHER_PURPOSE)
+
+    @property
+    def is_placed(self) -> bool:
+        """Whether this candidate is in a typical place for deployment files."""
+        parts = self.paths[-1].parts
+        is_at_top = self.format <= Format.SKAFFOLD and parts[:-1] in ((), ("src",))
+        return is_at_top or self.is_combined or (bool(parts) and _has_word(parts[0], _DEPLOYMENT))
 
     @property
     def rank(self) -> Rank:
         path = self.paths[-1]
-        is_default = self.is_combined or path.name in _DEFAULT_NAMES
         return Rank(
-            is_ineligible=not self.is_eligible,
+            is_unsuitable=not self.is_suitable and not self.is_combined,
+            has_flaw=bool(self.flaw),
+            is_misplaced=not self.is_placed or not self.is_suitable,
             format=self.format,
             lacks_development_name=not _has_word(path, _DEVELOPMENT),
-            lacks_default_name=not is_default,
+            lacks_default_name=not self.is_combined and path.name not in _DEFAULT_NAMES,
         )
 
 
@@ -143,15 +147,20 @@ def find_candidates(root: Path) -> list[Candidate]:
     found = [_relative_to(candidate, root) for candidate in found]
     combined = [*_combine_services(found, root), *_combine_tiers(found, root)]
     single = [_with_subproject(candidate, root) for candidate in found]
-    return sorted(combined + single, key=lambda candidate: candidate.rank)
+    has_dockerfiles = bool(find_dockerfiles(root))
+    judged = [replace(item, flaw=_find_flaw(item, root, has_dockerfiles)) for item in combined + single]
+    return sorted(judged, key=lambda candidate: candidate.rank)
 
 
-def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
+def clear_choice(candidates: Sequence[Candidate], root: Path) -> Candidate | None:
     """Return the best of the sorted candidates, or None if the user has to choose."""
-    best = [item for item in candidates if item.is_eligible and item.rank == candidates[0].rank]
-    if len(best) != 1:
+    if not candidates or not candidates[0].is_suitable or not has_favorite(candidates):
         return None
-    [choice] = best
+    choice, *others = candidates
+    # Outside a Git repository, a subdirectory may be an unrelated project.
+    is_only_build = (root / ".git").exists() and all(other.flaw or not other.is_suitable for other in others)
+    if not choice.is_placed and not (choice.format is Format.COMPOSE and not choice.flaw and is_only_build):
+        return None
     # A directory that may be one service of several is not chosen, as it would run alone.
     for other in candidates:
         if other.is_combined and other != choice and set(other.paths) & set(choice.paths):
@@ -162,24 +171,39 @@ def clear_choice(candidates: Sequence[Candidate]) -> Candidate | None:
 def has_favorite(candidates: Sequence[Candidate]) -> bool:
     """Return whether the first candidate outranks all others and is suitable as the default answer."""
     first, *others = candidates
-    is_suitable = first.is_combined or not (first.doubt or _has_word(first.paths[-1], _OTHER_PURPOSE))
-    return is_suitable and all(other.rank != first.rank for other in others)
+    return not first.rank.is_unsuitable and all(other.rank != first.rank for other in others)
 
 
-def format_commands(commands: Sequence[str], limit: int = COMMANDS_SHOWN) -> str:
-    """Format up to ``limit`` commands as indented lines, each preceded by a newline."""
-    lines = list(commands[:limit])
-    if len(commands) > limit:
-        lines.append(f"(and {len(commands) - limit} more)")
-    return "".join(f"\n  {line}" for line in lines)
+def explain_lead(best: Candidate, second: Candidate) -> str:
+    """Return the reason why ``best`` outranks ``second``, for use after the word "because"."""
+    other = second.paths[-1]
+    reasons = (  # one for each field of Rank
+        "the other files seem to be incomplete, or meant for production or tests",
+        f"it builds this project, whereas {other} {second.flaw}",
+        f"{other} is not in a usual place for deployment files",
+        f"{_FORMAT_NAMES[best.format]} take precedence over {_FORMAT_NAMES[second.format]}",
+        f"the name {best.paths[-1]} suggests development",
+        "it includes every service" if best.is_combined else f"{best.paths[-1].name} is the default name",
+    )
+    return next(reason for reason, own, theirs in zip(reasons, best.rank, second.rank, strict=True) if own != theirs)
 
 
-def require_choice(problem: str, options: Sequence[Option], prompt: str, has_default: bool = False) -> NoReturn:
-    """Raise UnansweredError with a multiple-choice question. The message lists a command for each option."""
-    commands = format_commands([option.label for option in options])
-    has_default = has_default or len(options) == 1
-    question = Choose(problem + commands, prompt, options[:COMMANDS_SHOWN], has_default=has_default)
-    raise UnansweredError([question])
+def _find_flaw(candidate: Candidate, root: Path, has_dockerfiles: bool) -> str:
+    paths = [root / path for path in candidate.paths]
+    if candidate.format is Format.COMPOSE:
+        return judge_compose(paths)
+    if candidate.format is Format.SKAFFOLD:
+        return "" if peek_mapping(paths[0]).keys() & {"build", "requires", "profiles"} else NO_BUILD
+    if not has_dockerfiles:
+        return NO_BUILD
+    if candidate.format is Format.CHART or candidate.rank.is_unsuitable:
+        return ""
+    return judge_manifests(paths, candidate.format is Format.KUSTOMIZATION)
+
+
+def _workloads_in(paths: Iterable[Path], root: Path) -> list[str]:
+    documents = peek_objects(manifests_in([root / path for path in paths]), "containers")
+    return [f"{item['kind']}/{value_at(item, 'metadata', 'name')}" for item in documents if template_of(item)]
 
 
 def _has_word(name: object, pattern: re.Pattern[str]) -> bool:
@@ -225,14 +249,6 @@ def _combine_tiers(candidates: Sequence[Candidate], root: Path) -> Iterator[Cand
             yield Candidate(kind, tuple(paths), "if these are one application", is_combined=True)
 
 
-def _workloads_in(directories: Sequence[Path], root: Path) -> list[str]:
-    names = []
-    for directory in directories:
-        for file in (root / directory).glob("*.y*ml"):
-            names += _workload_names(file)
-    return names
-
-
 def _deployment_directories(candidates: Sequence[Candidate], kind: Format) -> list[Path]:
     """Return the candidate paths of one format with names like k8s or chart, excluding production and test paths."""
     directories = []
@@ -255,7 +271,7 @@ def _with_subproject(candidate: Candidate, root: Path) -> Candidate:
     The suggested command changes to that directory, because Dockerfiles are searched for in the working directory.
     """
     path, *others = candidate.paths
-    if others or candidate.is_eligible or candidate.format <= Format.SKAFFOLD:
+    if others or (candidate.is_placed and candidate.is_suitable) or candidate.format <= Format.SKAFFOLD:
         return candidate
     for directory in (path, *path.parents):
         if _has_dockerfile(root / directory):
@@ -338,7 +354,7 @@ def _manifest_directories(files: Sequence[Path], root: Path) -> Iterator[Candida
     """
     workloads: dict[Path, list[str]] = defaultdict(list)
     for path in filter(is_manifest, files):
-        workloads[path.parent] += _workload_names(path)
+        workloads[path.parent] += _workloads_in([path], root)
     groups: dict[Path, list[Path]] = defaultdict(list)
     for directory in workloads:
         group = _group_of(directory.relative_to(root))
@@ -369,14 +385,3 @@ def _group_of(directory: Path) -> Path:
         if _KUBERNETES.fullmatch(parent.name):
             return parent
     return directory
-
-
-def _workload_names(path: Path) -> list[str]:
-    names = []
-    for document in peek_documents(path, "containers"):
-        if not isinstance(document, dict) or "kind" not in document:
-            continue
-        metadata = document.get("metadata")
-        if isinstance(metadata, dict) and template_of(document):
-            names.append(f"{document['kind']}/{metadata.get('name')}")
-    return names

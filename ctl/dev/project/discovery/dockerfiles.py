@@ -9,9 +9,8 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
-from knarr.ctl.dev.project.discovery.candidates import format_commands, require_choice
 from knarr.ctl.dev.project.discovery.files import project_files, words_of
-from knarr.ctl.dev.project.questions import Flag, format_command, option_for
+from knarr.ctl.dev.project.questions import Flag, format_options, option_for, require_choice
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.build.inputs import read_inputs
@@ -90,7 +89,7 @@ def rank_pairs(images: Sequence[str], dockerfiles: Sequence[Path], root: Path) -
 
     def count_shared(pair: tuple[str, Path]) -> int:
         image, dockerfile = pair
-        words = words_of(f"{_name_of(dockerfile)} {relpath(dockerfile, root)}")
+        words = words_of(f"{name_of(dockerfile)} {relpath(dockerfile, root)}")
         return len(set(words) & set(words_of(base_name(image))) - _COMMON_WORDS)
 
     pairs = sorted(product(images, dockerfiles), key=count_shared, reverse=True)
@@ -221,7 +220,7 @@ def _names_image(dockerfile: Path) -> bool:
     return _affix(dockerfile) not in _VARIANTS
 
 
-def _name_of(dockerfile: Path) -> str:
+def name_of(dockerfile: Path) -> str:
     """Return the image name that a path suggests, such as ``api`` for Dockerfile.api or src/api/Dockerfile."""
     if _names_image(dockerfile):
         return _affix(dockerfile)
@@ -259,7 +258,7 @@ def _match_equal_names(images: Iterable[str], dockerfiles: Sequence[Path], root:
     found = {}
     for image in images:
         name = _letters(base_name(image))
-        namesakes = [path for path in dockerfiles if _letters(_name_of(path)) == name]
+        namesakes = [path for path in dockerfiles if _letters(name_of(path)) == name]
         dockerfile = _single(image, namesakes, root)
         if dockerfile:
             reason = "the image has the name of the Dockerfile or of its directory"
@@ -272,7 +271,7 @@ def _match_partial_names(
 ) -> dict[str, _Match]:
     matches = []
     for image, path in product(images, dockerfiles):
-        rest = _rest_of_name(image, _name_of(path))
+        rest = _rest_of_name(image, name_of(path))
         if rest is not None:
             matches.append(_PartialMatch(image, path, rest))
     distinct = {(repository(match.image), match.rest) for match in matches}
@@ -287,7 +286,7 @@ def _match_partial_names(
         if repository_counts[match.rest] > 1:
             return True
         workloads = [_letters(name) for name in images[match.image]]
-        if _letters(_name_of(match.dockerfile)) in workloads:
+        if _letters(name_of(match.dockerfile)) in workloads:
             return True
         return _letters(match.rest.rpartition("/")[2]) == _letters(root.name)
 
@@ -298,7 +297,7 @@ def _match_partial_names(
         closest = [match.dockerfile for match in credible if len(match.rest) == shortest]
         dockerfile = _single(image, closest, root)
         if dockerfile:
-            reason = f"the name of the image contains {_name_of(dockerfile)}"
+            reason = f"the name of the image contains {name_of(dockerfile)}"
             found[image] = _Match(dockerfile, reason)
     return found
 
@@ -319,7 +318,7 @@ def _single(image: str, paths: Sequence[Path], root: Path) -> Path | None:
     """Return the only Dockerfile in ``paths`` that could build ``image``, or None. Warn if there are several."""
     builders = [path for path in paths if not _is_based_on(path, image)]
     if len(builders) > 1:
-        commands = format_commands([_command(image, path, root) for path in builders])
+        commands = format_options([option_for(image_flag(image, path, root)) for path in builders])
         warn(f"{image} is not built, because several Dockerfiles have its name. Choose one:{commands}")
     return builders[0] if len(builders) == 1 else None
 
@@ -334,7 +333,7 @@ def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: P
     own = [image for image in images if not is_public(image)]
     if len(paths) == 1 and _have_one_repository(own):
         [dockerfile] = paths
-        is_main = _name_of(dockerfile) in (root.name, "app") or dockerfile.parent == root
+        is_main = name_of(dockerfile) in (root.name, "app") or dockerfile.parent == root
         has_project_name = _letters(base_name(own[0])) == _letters(root.name)
         if (is_main or has_project_name) and _single(own[0], paths, root):
             reason = "it is the only image that is not a well-known public one"
@@ -365,10 +364,6 @@ def _ask_for_image(dockerfile: Path, images: Sequence[str], root: Path) -> NoRet
     require_choice(problem, options, "Which image does the Dockerfile build?", has_default)
 
 
-def _command(image: str, dockerfile: Path, root: Path) -> str:
-    return format_command([image_flag(image, dockerfile, root)])
-
-
 def _context_of(dockerfile: Path, root: Path) -> Path:
     """Guess the build context by choosing the directory that contains the most files that the Dockerfile copies."""
 
@@ -381,7 +376,7 @@ def _context_of(dockerfile: Path, root: Path) -> Path:
         directories = [dockerfile.parent]
     if _is_apart_from_code(dockerfile):  # "COPY . ." does not mean the Dockerfiles
         directories.sort(key=is_for_packaging)
-    name = _name_of(dockerfile)
+    name = name_of(dockerfile)
     directories += [path for path in (root / name, root / "src" / name) if path.is_dir()]
     sources = read_inputs(dockerfile, {}).sources
 

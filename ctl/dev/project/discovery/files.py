@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -17,6 +17,9 @@ from knarr.formats import yaml_reader
 DEPTH_MAX = 5
 DIRECTORIES_MAX = 5000
 """The maximum number of directories to search, in case the search starts in a huge tree such as a home directory."""
+FILES_MAX = 500
+"""The maximum number of files to examine when checking whether a mounted directory contains source code."""
+_CODE = re.compile(r"\.(py|[cm]?[jt]sx?|rb|php|go|rs|java|kt|cs|exs?|pl|lua|html?|vue|svelte)")
 _SKIPPED = re.compile(r"\.(?!docker$|k8s$|helm$|deploy$).*|node_modules|vendor|venv|third_party|testdata|__pycache__")
 _COMPOSE_NAME = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
 _TOOL_VERSION = re.compile(
@@ -48,6 +51,12 @@ def _is_searched(entry: os.DirEntry[str]) -> bool:
     return entry.is_dir(follow_symlinks=False) and not _SKIPPED.fullmatch(entry.name)
 
 
+def has_code(path: Path) -> bool:
+    """Whether a file is source code, or a directory contains some."""
+    files = islice(project_files(path), FILES_MAX) if os.path.isdir(path) else [path]  # noqa: PTH112 (Path may raise)
+    return any(_CODE.fullmatch(file.suffix) for file in files)
+
+
 def words_of(name: object) -> list[str]:
     """The lowercase words of a name or path."""
     return re.findall(r"[a-z0-9]+", str(name).lower())
@@ -76,6 +85,12 @@ def peek_mapping(path: Path, keyword: str = "") -> dict[str, Any]:
     if documents and isinstance(documents[0], dict):
         return documents[0]
     return {}
+
+
+def peek_objects(files: Iterable[Path], keyword: str = "") -> list[dict[str, Any]]:
+    """Return the documents in ``files`` that have an apiVersion and a kind. Their other fields may be malformed."""
+    documents = [item for file in files for item in peek_documents(file, keyword) if isinstance(item, dict)]
+    return [item for item in documents if all(isinstance(item.get(key), str) for key in ("apiVersion", "kind"))]
 
 
 def has_compose_name(path: Path) -> bool:

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -11,8 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.project.discovery.candidates import format_commands
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name
+from knarr.ctl.dev.project.questions import format_options, option_for
 from knarr.ctl.dev.project.skaffold.profiles import (
     active_profiles,
     apply_profile,
@@ -126,14 +125,14 @@ def _require_known(file: Path, kind: str, names: Sequence[str], known: Collectio
 
 
 def _ways_to_avoid_errors(reader: "_Reader", file: Path, directory: Path) -> list[str]:
-    commands = []
+    options = []
     for name in reader.config.profiles:
         if reader.is_supported_with(name, file, directory):
             profiles = ",".join([*reader.profiles, name])
-            commands.append(shlex.join(["ctl", "dev", "-f", relpath(file), "--profile", profiles]))
+            options.append(option_for(("-f", relpath(file)), ("--profile", profiles)))
     hints = []
-    if commands:
-        hints.append(f"Or use a profile that avoids this:{format_commands(commands)}")
+    if options:
+        hints.append(f"Or use a profile that avoids this:{format_options(options)}")
     if len(reader.names) > 1:
         modules = ", ".join(sorted(reader.names))
         hints.append(f"To run only some modules, specify --module: {modules}")

@@ -71,6 +71,43 @@ def test_otherwise_the_error_has_commands(files, command):
         plan_of(files)
 
 
+BUILDING = {"Dockerfile": "", "src/compose.yml": "services: {web: {build: ..}}"}
+TEMPLATED = pod("web", "me/shop:{{tag}}")
+CHART = {"Dockerfile": "", "helm/Chart.yaml": "", "helm/values.yaml": "image: me/api"}
+LOGIN = "{apiVersion: v1, kind: Secret, metadata: {name: a}, stringData: {a: '#{Login}#'}}"
+
+
+@pytest.mark.parametrize(
+    ("files", "expected", "reason"),
+    [
+        (BUILDING | KUSTOMIZED | {"k8s/base/b.yaml": LOGIN}, "src/compose.yml", "whereas k8s/base has placeholders"),
+        (BUILDING | {"k8s/a.yaml": TEMPLATED}, "src/compose.yml", "whereas k8s has placeholders"),
+        (BUILDING | {"k8s/a.yaml": "apiVersion: v1\nkind: {{kind}}:"}, "src/compose.yml", "k8s has placeholders"),
+        (BUILDING | {"k8s/a.yaml": "apiVersion: v1\nkind: ["}, "k8s", "usual places"),
+        (BUILDING | {"k8s/a.yaml": pod("web")}, "k8s", "usual places"),
+        (CHART | {"k8s/a.yaml": TEMPLATED}, "k8s", "usual places"),
+        (CHART | {"k8s/a.yaml": pod("a", "redis")}, "helm", "whereas k8s has nothing that runs its code"),
+        (CHART | {"a.yaml": pod("a", "other/debugger")}, "helm", "whereas a.yaml has nothing"),
+        (CHART | {"a.yaml": pod("a", "me/api")}, "a.yaml", "usual places"),
+        (CHART | {"a.yaml": pod("a", "me/shop")}, "a.yaml", "usual places"),
+        (BUILDING | {"docker/dev.yml": COMPOSE}, "src/compose.yml", "it builds this project"),
+        ({".git/HEAD": "", "api/compose.yml": "services: {a: {build: .}}"}, "api/compose.yml", "the only application"),
+        ({"local.yml": COMPOSE, "other.yml": COMPOSE}, "local.yml", "the name local.yml suggests development"),
+        ({"local.yml": COMPOSE, "ops/a.yaml": pod("a")}, "local.yml", "Compose files take precedence over manifests"),
+    ],
+)
+def test_the_files_that_run_the_checkout_are_preferred(shop, files, expected, reason):
+    write(files)
+    choice = choose_files(Selection(), shop, set())
+    assert [os.path.relpath(name) for name in choice.files] == [expected]
+    assert reason in choice.reason
+
+
+def test_the_build_of_a_public_image_is_named_after_its_dockerfile():
+    (build,) = plan_of({"k8s/a.yaml": pod("web", "nginx:1.16"), "Dockerfile": ""})["build"]
+    assert build["service"] == "shop"
+
+
 def test_a_choice_without_workloads_comes_with_the_other_candidates():
     secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}}"
     plan = plan_of({"k8s/kustomization.yaml": "resources: [a.yaml]", "k8s/a.yaml": secret, "ops/a.yaml": pod("a")})

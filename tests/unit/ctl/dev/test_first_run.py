@@ -219,6 +219,30 @@ def test_the_other_candidates_are_offered_if_the_chosen_one_has_an_error(run):
     assert run(["1", ""]).files == ["ops/b"]
 
 
+def test_a_menu_does_not_return_to_files_that_have_failed(run, capsys):
+    write(
+        {f"ops/{name}/k.yaml": pod("a").replace('"spec"', '"oops": 1, "spec"') for name in "ab"}
+        | {"ops/c/k.yaml": pod("a")}
+    )
+    assert run(["1", "1", "1"]).files == ["ops/c"]
+
+
+def test_it_asks_if_several_sets_of_files_build_the_project(run, capsys):
+    write({"Dockerfile": "", "k8s/a.yaml": pod("web"), "docker/compose.yml": "services: {web: {build: ..}}"})
+    assert not run(None).files
+    assert "also build the project:\n  ctl dev -f docker/compose.yml\n" in capsys.readouterr().err
+    assert run([""]).files == run([]).files == ["k8s"]
+    assert run(["2"], asks_again=True).files == ["docker/compose.yml"]
+
+
+def test_long_commands_in_a_menu_show_only_how_they_differ(run, capsys):
+    images = [f"registry.example.com/a-long-path/of-the-team/{name}" for name in ("api", "web")]
+    dockerfiles = {f"{name}/Dockerfile": "" for name in ("api", "web", "x", "y")}
+    write({"k8s/a.yaml": pod("a", *images, "<IMAGE>"), **dockerfiles})
+    assert builds(run(["4"])) == ["api", "web", "y"]
+    assert "  3) build <IMAGE> from x/Dockerfile\n  4) build <IMAGE> from y/Dockerfile\n" in capsys.readouterr().err
+
+
 def test_without_a_terminal_the_other_candidates_are_listed(run, capsys):
     write({"k8s/a.yaml": pod("a").replace("Pod", "Pd"), "ops/a.yaml": pod("a")})
     run(None)

@@ -2,6 +2,7 @@
 
 import io
 import json
+import shutil
 from contextlib import redirect_stderr
 from pathlib import Path
 
@@ -120,6 +121,33 @@ def test_a_chart_loses_only_templates_that_have_nothing_but_optional_objects(tem
         assert kinds_of(preview(release).objects) == rendered
     assert ("runs without" in capsys.readouterr().err) == (rendered == ["Pod"])
     assert Path("chart/templates/extra.yaml").read_text("utf-8") == template
+
+
+@pytest.mark.needs("helm")
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_an_optional_object_of_a_subchart_is_omitted_and_its_switch_is_named(is_packed, capsys):
+    route = "apiVersion: route.openshift.io/v1\nkind: Route\nmetadata: {name: a}\n"
+    dependency = "dependencies: [{name: common, version: 1.0.0, alias: web}]"
+    write(
+        CHART
+        | {
+            "chart/Chart.yaml": f"{{apiVersion: v2, name: shop, version: 1.0.0, {dependency}}}",
+            "chart/charts/common/Chart.yaml": "{apiVersion: v2, name: common, version: 1.0.0}",
+            "chart/charts/common/values.yaml": "route: {enabled: true}",
+            "chart/charts/common/templates/a.yaml": f"{{{{ if .Values.route.enabled }}}}\n{route}{{{{ end }}}}",
+            "chart/charts/common/templates/b.yaml": pod("b", "redis"),
+        }
+    )
+    if is_packed:
+        shutil.make_archive("common", "gztar", "chart/charts", "common")
+        shutil.rmtree("chart/charts/common")
+        Path("common.tar.gz").rename("chart/charts/common-1.0.0.tgz")
+    plan = load({})
+    report_apis(plan)
+    with without_omitted(plan.application.releases[0], plan.unknown_objects) as release:
+        assert kinds_of(preview(release).objects) == ["Pod", "Pod"]
+    assert "--set web.route.enabled=false" in capsys.readouterr().err
+    assert "Route" in kinds_of(preview(plan.application.releases[0]).objects)
 
 
 @pytest.mark.needs("helm")

@@ -120,8 +120,29 @@ def test_a_dead_repository_is_named_with_its_cause_and_the_file_to_edit(reposito
     rendered()
     shutil.rmtree("top/charts")
     shutil.rmtree("served")
-    with pytest.raises(CtlError, match=f"{repository} of part cannot be read: .*404.*\nCorrect its URL in top/Chart"):
+    with pytest.raises(
+        CtlError, match=f"{repository} of part cannot be read: .*404.*\n.*VPN.*\n.*its URL in top/Chart"
+    ):
         rendered()
+
+
+@pytest.mark.parametrize(
+    ("files", "step"),
+    [
+        (
+            {"Dockerfile": "FROM a\nEXPOSE 3000"},
+            """echo 'services: {app: {build: ., ports: ["3000:3000"]}}' > compose.yaml""",
+        ),
+        ({"docker/compose.yml": "services: {a: {build: ..}}"}, "ctl dev -f docker/compose.yml"),
+    ],
+)
+def test_a_registry_that_refuses_comes_with_a_step_for_members_and_one_for_strangers(repository, files, step):
+    address = repository.removeprefix("http://")
+    chart("top", repository=f"oci://{address}/charts", part="1.0.0")
+    with pytest.raises(CtlError) as error:
+        plan_of(files, files=["top"])
+    assert f"helm registry login {address}\n" in str(error.value)
+    assert step in str(error.value).splitlines()[-1]
 
 
 def test_a_dry_run_fetches_missing_dependencies_into_a_copy(repository):

@@ -4,7 +4,9 @@ Helm refuses to render objects of unknown kinds, so it is given a temporary copy
 emptied. The files are not deleted, because other templates may include them.
 """
 
+import io
 import shutil
+import tarfile
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -13,19 +15,21 @@ from pathlib import Path
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import Release
+from knarr.ctl.dev.project.chart_dependencies import read_archive
 from knarr.ctl.dev.project.custom_kinds import served_versions
 from knarr.ctl.dev.project.documents import OMITTED, group_of, value_at
-from knarr.ctl.dev.project.placeholders import find_own_templates
+from knarr.ctl.dev.project.placeholders import find_own_templates, read_templates
 
 
 @contextmanager
 def without_omitted(release: Release, objects: Sequence[Document]) -> Iterator[Release]:
     """Yield the release, using a temporary chart if optional objects of unserved kinds must be left out."""
-    templates = set()
+    kinds = set()
     for document in objects:
         may_omit = value_at(document, "metadata", "annotations", OMITTED)
         if may_omit and not served_versions(group_of(document["apiVersion"]), document["kind"]):
-            templates.update(find_own_templates(release.chart, document))
+            kinds.add(document["kind"])
+    templates = [path for kind in kinds for path in find_own_templates(read_templates(Path(release.chart)), kind)]
     if not templates:
         yield release
         return
@@ -34,7 +38,21 @@ def without_omitted(release: Release, objects: Sequence[Document]) -> Iterator[R
         ignore = shutil.ignore_patterns(".git", ".venv", "node_modules")
         shutil.copytree(release.chart, copy, ignore=ignore)
         for template in templates:
-            path = copy / template.relative_to(release.chart)
-            path.unlink()  # it may be read-only
-            path.touch()
+            _empty(copy / template.relative_to(release.chart))
         yield replace(release, chart=str(copy))
+
+
+def _empty(template: Path) -> None:
+    """Empty a template, which may be inside the archive of a subchart."""
+    archive = next((parent for parent in template.parents if parent.is_file()), None)
+    if not archive:
+        template.unlink()  # it may be read-only
+        template.touch()
+        return
+    files = read_archive(archive) | {str(template.relative_to(archive)): b""}
+    archive.unlink()
+    with tarfile.open(archive, "w:gz") as output:
+        for name, content in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            output.addfile(member, io.BytesIO(content))
