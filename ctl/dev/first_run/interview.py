@@ -8,13 +8,12 @@ A typed value, such as a password, is saved immediately, because data may come t
 only after it has worked, so that later runs do not repeat a wrong choice.
 """
 
-import io
 import os
 import re
 import shlex
 import stat
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, redirect_stderr, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -35,7 +34,6 @@ from knarr.ctl.dev.project.questions import (
     CHANGE_DIRECTORY,
     Choose,
     CreateFile,
-    EnterSetting,
     EnterVariable,
     Question,
     UnansweredError,
@@ -43,12 +41,14 @@ from knarr.ctl.dev.project.questions import (
     format_problems,
     short_labels,
 )
-from knarr.ctl.dev.project.startup import settle_files
+from knarr.ctl.dev.project.startup import settle_files, silently
 from knarr.ctl.dev.targets.pods.supplies import can_supply, generate_password
 from knarr.ctl.lib.errors import CtlError, fail
-from knarr.ctl.projects.progress import report_progress, warn
+from knarr.ctl.projects.progress import report_progress
 
-_PUBLIC_VARIABLE = re.compile(r"(.*[_.])?(port|host|name|user|username|tag|version|dir|path|domain)", re.IGNORECASE)
+_PUBLIC_VARIABLE = re.compile(
+    r"(.*[_.])?(port|host|name|user|username|tag|version|dir|path|domain|image|repo|repository|registry)", re.IGNORECASE
+)
 """Matches the names of variables that are not secret. Input for any other variable is hidden."""
 _KEY = re.compile(r"[-.\w]+", re.ASCII)
 
@@ -187,7 +187,7 @@ class Interview:
         directory = Path.cwd()
         release = self._release
         self._plan = None
-        with _silently(), any_custom_kind():
+        with silently(), any_custom_kind():
             choice = choose_files(self.selection, directory, set())
             try:
                 selection, choice = settle_files(self.selection, directory, release)
@@ -249,8 +249,6 @@ class Interview:
                 return self._confirm_file(question)
             case EnterVariable():
                 return self._enter_variable(question)
-            case EnterSetting():
-                return self._enter_setting(question)
             case _ if not question.prompt:  # it introduces the questions that follow
                 report_progress(question.problem)
         return False
@@ -288,15 +286,6 @@ class Interview:
             self._choices.chart_values[question.name] = value
         else:
             self._answers.variables[question.name] = value
-        return True
-
-    def _enter_setting(self, question: EnterSetting) -> bool:
-        hint = f" [{question.default}]" if question.default else ""
-        typed = prompts.enter(f"{question.prompt}{hint}:")
-        value = typed.strip() or question.default
-        if not value:
-            return False
-        self._choices.flags.append(("--set", f"{question.key}={value}"))
         return True
 
     def _print(self, offers: Sequence[Question]) -> None:
@@ -399,14 +388,3 @@ def create_file(question: CreateFile) -> None:
         report_progress(f"{question.path} has been created meanwhile, and is kept.")
     except OSError as err:
         fail(f"cannot create {question.path}: {err.strerror}")
-
-
-@contextmanager
-def _silently() -> Iterator[None]:
-    """Suppress output on stderr during a trial load of the project."""
-    try:
-        with redirect_stderr(io.StringIO()):
-            yield
-    finally:
-        # Each warning is printed only once, so forget the suppressed ones for the real load.
-        warn.cache_clear()

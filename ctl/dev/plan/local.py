@@ -19,7 +19,7 @@ from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import (
     PLACEHOLDER_PROGRAM,
-    containers_of,
+    containers_in,
     key_of,
     template_of,
 )
@@ -75,11 +75,8 @@ def _has_other_users(application: Application, service: str) -> bool:
     # A Compose service has its own build, even if the image has the same name as another's.
     if application.is_converted:
         return False
-    users = []
-    for document in application.documents:
-        template = template_of(document)
-        if template:
-            users += [item for item in containers_of(template) if _uses(application, item, service)]
+    containers = [item for document in application.documents for item in containers_in(document)]
+    users = [item for item in containers if application.service_of(item) == service]
     is_referenced = any(service in names for names in application.references.values())
     return len(users) > 1 or is_referenced
 
@@ -172,7 +169,3 @@ def _is_needed_by_services(project: Project, name: str) -> bool:
     built = [other for other in others if "build" in project.services[other]]
     images = {full_name(project.image_of(other)) for other in others if other not in built}
     return full_name(project.image_of(name)) in images or name in with_bases(project, built)
-
-
-def _uses(application: Application, container: Document, service: str) -> bool:
-    return {"name", "image"} <= container.keys() and application.service_of(container) == service

@@ -224,13 +224,12 @@ def _describe_api(need: ApiNeed) -> str:
     group = group_of(need.api_version)
     if need.omitted:
         names = ", ".join(map(str, need.omitted))
-        problem = (
-            f"the application runs without {names}, because the cluster lacks the CustomResourceDefinitions of {group}."
-        )
+        problem = f"the application runs without {names}, because the cluster"
         if command := install_command(group):
-            return f"{problem} To change that, run this, and start 'ctl dev' again:\n  {command}"
-        remedy = f" To turn it off in the chart, add: --set {need.enabling_value}=false"
-        return problem + (remedy if need.enabling_value else " 'ctl dev' omits what needs them.")
+            remedy = f"To change that, run this, and start 'ctl dev' again:\n  {command}"
+            return f"{problem} lacks the CustomResourceDefinitions of {group}. {remedy}"
+        remedy = f" To turn it off in the chart, add: --set {need.enabling_value}=false" if need.enabling_value else ""
+        return f"{problem} has no {need.key.name}.{remedy}"
     lines = [f"the cluster has no {need.key.name}, which {need.referrer} needs: {_api_remedy(need)}"]
     if not is_custom(need.api_version):
         lines.append(describe_migration(need.referrer.kind))
@@ -244,8 +243,13 @@ def _api_remedy(need: ApiNeed) -> str:
     if not is_custom(need.api_version):
         versions = sorted(version for version, kind in _BUILT_IN if kind == need.referrer.kind)
     elif not versions:
-        command = install_command(group_of(need.api_version)) or "ctl apply --server-side -f CRD_FILE"
-        return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
+        group = group_of(need.api_version)
+        if command := install_command(group):
+            return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
+        return (
+            f"remove the object, or install the operator for {group}, which the project's README should name. "
+            "For a file with its CustomResourceDefinition, run:\n  ctl apply --server-side -f CRD_FILE"
+        )
     return f"use apiVersion {' or '.join(versions)}" if versions else "remove the object"
 
 

@@ -12,7 +12,7 @@ from knarr.ctl.dev.plan.needs import HOST_PATH, DataNeed, Found, describe, find_
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name, repository
-from knarr.ctl.dev.project.documents import Key, containers_of, key_of, template_of
+from knarr.ctl.dev.project.documents import Key, containers_in, key_of
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
 from knarr.ctl.projects.compose.model import Service
@@ -108,12 +108,10 @@ def list_objects(application: Application) -> Iterator[Step]:
 def _images_of(application: Application, document: Document) -> Iterator[str]:
     """Yield an object's container images, followed by the locally built images that its other fields refer to."""
     project = application.project
-    template = template_of(document)
-    if template:
-        for container in containers_of(template):
-            if "name" in container and "image" in container:
-                service = application.service_of(container)
-                yield project.image_of(service) if service else container["image"]
+    for container in containers_in(document):
+        if container.get("image"):
+            service = application.service_of(container)
+            yield project.image_of(service) if service else container["image"]
     key = key_of(document)
     referenced = application.references.get((key.kind, key.name), ())
     for service in sorted(referenced):

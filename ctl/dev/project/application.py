@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from os.path import relpath
 from pathlib import Path
-from typing import NoReturn
 
 from knarr.containers.image_names import repository_of
 from knarr.control.api.kinds import by_kind
@@ -22,7 +21,7 @@ from knarr.ctl.dev.project.examples import ask_to_create, find_example, find_mis
 from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder, set_flag
 from knarr.ctl.dev.project.questions import (
     Choose,
-    EnterSetting,
+    EnterVariable,
     Flag,
     Question,
     UnansweredError,
@@ -97,8 +96,8 @@ class Application:
 
     def service_of(self, container: Document) -> str | None:
         """Return the service that provides a container's image, preferring a service named like the container."""
-        candidates = self.services_by_image.get(container["image"], [])
-        own_name = container["name"] or ""
+        candidates = self.services_by_image.get(container.get("image", ""), [])
+        own_name = container.get("name") or ""
         for name in (own_name, own_name.removesuffix(SEEDER_SUFFIX)):
             for candidate in candidates:
                 if object_name(candidate) == name:
@@ -120,37 +119,28 @@ def load_application(
     CtlError.
     """
     try:
-        return _load(selection, directory, sources, release, namespace, run_hooks)
+        choice = choose_files(selection, directory, sources)
+        release = replace(
+            release or Release(NO_CLUSTER, "default"), name=selection.release, flags=_helm_flags(selection)
+        )
+        if choice.skaffold_file:
+            pipeline = _load_pipeline(choice, selection, directory, sources)
+            objects = _render(pipeline, release, namespace, sources, run_hooks)
+            return _with_artifacts(pipeline, objects, directory)
+        if choice.is_compose:
+            return _convert(ComposeFiles(choice, selection, directory, sources).load(), sources)
+        return _load_manifests(choice, selection, directory, sources, release)
     except UnansweredError:
         raise
     except CtlError as err:
         missing = find_missing_file(err)
-        if missing and missing in sources and _can_copy_example(missing):
+        # A broken symbolic link does not count as missing.
+        if missing and missing in sources and not os.path.lexists(missing) and find_example(missing):
             raise UnansweredError([ask_to_create(missing)]) from err
         if any(isinstance(cause, DownloadError) for cause in causes(err)):
-            err.args = (f"{err}{_suggest_without_chart(directory)}",)
+            problem, _, remedies = str(err).partition("\n")
+            err.args = (f"{problem}{_suggest_without_chart(directory)}\n{remedies}",)
         raise
-
-
-def _load(
-    selection: Selection,
-    directory: Path,
-    sources: set[Path],
-    release: Release | None,
-    namespace: str | None,
-    run_hooks: HookRunner | None,
-) -> Application:
-    choice = choose_files(selection, directory, sources)
-    release = release or Release(NO_CLUSTER, "default")
-    release = replace(release, name=selection.release, flags=_helm_flags(selection))
-    if choice.skaffold_file:
-        pipeline = _load_pipeline(choice, selection, directory, sources)
-        objects = _render(pipeline, release, namespace, sources, run_hooks)
-        return _with_artifacts(pipeline, objects, directory)
-    if choice.is_compose:
-        project = ComposeFiles(choice, selection, directory, sources).load()
-        return _convert(project, sources)
-    return _load_manifests(choice, selection, directory, sources, release)
 
 
 def load_compose_project(selection: Selection, directory: Path, sources: set[Path], name: str = "") -> Project | None:
@@ -203,11 +193,6 @@ def dockerfile_of(project: Project, name: str) -> Path:
     return find_dockerfile(context, str(dockerfile)).resolve()
 
 
-def _can_copy_example(path: Path) -> bool:
-    """Return whether ``path`` is missing and has an example file. A broken symlink does not count as missing."""
-    return not os.path.lexists(path) and find_example(path) is not None
-
-
 def _helm_flags(selection: Selection) -> list[str]:
     flags = [f"--values={name}" for name in selection.values]
     flags += [f"--set={text}" for text in selection.settings]
@@ -215,19 +200,13 @@ def _helm_flags(selection: Selection) -> list[str]:
     return flags
 
 
-def _alternatives(directory: Path, chosen: Sequence[str]) -> str:
-    chosen_files = [relpath(name) for name in chosen]
-    options = [item.option for item in find_candidates(directory) if item.files != chosen_files]
-    return f" The project also has:{format_options(options)}" if options else ""
-
-
 def _suggest_without_chart(directory: Path) -> str:
     """Return a step for a user who cannot download a chart's dependencies, or an empty string."""
     for candidate in find_candidates(directory):
         if candidate.format is not Format.CHART and candidate.is_suitable and not candidate.flaw:
-            return f"\nIf you cannot reach it, run: {candidate.option.label}"
+            return f"\nTo run the project without the chart:\n  {candidate.option.label}"
     command = "" if has_default_compose_file(directory) else suggest_compose_file(directory)
-    return command and f"\nIf you cannot reach it, run only the Dockerfile: {command} && ctl dev"
+    return command and f"\nTo run only the Dockerfile, without the chart:\n  {command} && ctl dev"
 
 
 # -- Skaffold -------------------------------------------------------------------------------------
@@ -277,25 +256,18 @@ def _render(
 
 def _read_unlisted_manifests(config: Config, base: Release, sources: set[Path]) -> Objects:
     """Read manifests from the default locations when skaffold.yaml lists none. Raises CtlError."""
-    found = [] if config.profiles else find_manifests(Path.cwd(), sources)
-    if not found:
-        _fail_without_objects(config)
-    names = ", ".join(map(relpath, found))
-    warn(f"{config.modules[-1].file} lists no manifests, so {names} is deployed")
-    objects = read_documents(found, base, sources)
-    if not objects.documents:
-        _fail_without_objects(config)
-    return objects
-
-
-def _fail_without_objects(config: Config) -> NoReturn:
     file = config.modules[-1].file
+    found = [] if config.profiles else find_manifests(Path.cwd(), sources)
+    if found:
+        warn(f"{file} lists no manifests, so {', '.join(map(relpath, found))} is deployed")
+        objects = read_documents(found, base, sources)
+        if objects.documents:
+            return objects
     problem = f"{file} deploys nothing: list your manifests in it."
     options = [option_for(("--profile", name)) for name in config.inactive_profiles()]
     if options:
-        prompt = f"Which profile of {file} should run?"
-        require_choice(f"{problem} Or choose a profile:", options, prompt)
-    fail(problem + _alternatives(Path.cwd(), [file]))
+        require_choice(f"{problem} Or choose a profile:", options, f"Which profile of {file} should run?")
+    fail(problem)
 
 
 def _artifact_images(pipeline: Pipeline) -> list[str]:
@@ -375,11 +347,6 @@ def _load_manifests(
     if selection.profiles and not compose:
         fail(f"--profile needs a compose.yaml or a skaffold.yaml, and {directory} has none")
     objects = read_documents(choice.manifests, release, sources)
-    if not selection.files and not images_of(objects.documents):
-        alternatives = _alternatives(directory, choice.manifests)
-        if alternatives:
-            names = ", ".join(map(relpath, choice.manifests))
-            warn(f"there is no workload in {names}.{alternatives}")
     builds = find_builds(objects.documents, compose, selection.images, directory)
     application = Application(
         project=builds.to_project(compose, directory),
@@ -434,6 +401,6 @@ def _ask_about_placeholder(image: str, keys: Sequence[str], guessed: Sequence[Fl
         problem += f". To build it, run:{format_options(options)}"
     elif keys:
         prompt = f"The chart's image {image} is a placeholder. The value of"
-        return [EnterSetting(problem, f"{prompt} {key}", key, "") for key in keys]
+        return [EnterVariable(problem, f"{prompt} {key}:", key, is_for_chart=True) for key in keys]
     prompt = f"The image {image} is a placeholder. What builds it?"
     return [Choose(problem, prompt, options, has_default=has_default)]

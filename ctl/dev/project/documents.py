@@ -53,9 +53,7 @@ def key_of(document: Document) -> Key:
 
 def chart_of(document: Document) -> str:
     """Return the number of the object's Helm release, or an empty string if Helm does not deploy the object."""
-    metadata = document.get("metadata") or {}
-    annotations = metadata.get("annotations") or {}
-    return str(annotations.get(CHART, ""))
+    return str(value_at(document, "metadata", "annotations", CHART) or "")
 
 
 def template_of(document: Document) -> Document | None:
@@ -111,9 +109,7 @@ def defined_by(documents: Sequence[Document]) -> Callable[[Document], bool]:
     kinds = set()
     for definition in documents:
         if definition["kind"] == "CustomResourceDefinition":
-            spec = definition.get("spec") or {}
-            names = spec.get("names") or {}
-            kinds.add((spec.get("group"), names.get("kind")))
+            kinds.add((value_at(definition, "spec", "group"), value_at(definition, "spec", "names", "kind")))
 
     def is_defined(document: Document) -> bool:
         group = document["apiVersion"].partition("/")[0]
@@ -129,17 +125,19 @@ def containers_of(template: Document) -> list[Document]:
     return [*init_containers, *spec["containers"]]
 
 
+def containers_in(document: Document) -> list[Document]:
+    """The init containers and containers of an object. The list is empty if the object is not a workload."""
+    template = template_of(document)
+    return containers_of(template) if template else []
+
+
 def images_of(documents: Sequence[Document]) -> dict[str, list[str]]:
     """Map each container image to the names of the workloads that run it, sorted by image."""
     images: dict[str, list[str]] = {}
     for document in documents:
-        template = template_of(document)
-        if not template:
-            continue
-        metadata = document.get("metadata") or {}
-        for container in containers_of(template):
+        for container in containers_in(document):
             if container.get("image"):
-                images.setdefault(container["image"], []).append(metadata.get("name", ""))
+                images.setdefault(container["image"], []).append(value_at(document, "metadata", "name") or "")
     return dict(sorted(images.items()))
 
 
@@ -149,11 +147,10 @@ def name_empty_images(documents: Sequence[Document]) -> None:
     Custom resources are skipped, because their operator may supply the image.
     """
     for document in documents:
-        template = template_of(document)
-        if not template or is_custom(document["apiVersion"]):
+        if is_custom(document["apiVersion"]):
             continue
         workload = value_at(document, "metadata", "name")
-        empty = [container for container in containers_of(template) if not container.get("image")]
+        empty = [container for container in containers_in(document) if not container.get("image")]
         for container in empty:
             suffix = f"-{container.get('name')}" if len(empty) > 1 else ""
             container["image"] = f"<{workload}{suffix}>"

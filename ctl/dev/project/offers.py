@@ -3,8 +3,7 @@
 For example, it offers to build an image from a Dockerfile that would otherwise be unused.
 """
 
-import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from os.path import relpath
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from knarr.ctl.dev.project.application import Application, dockerfile_of, guesse
 from knarr.ctl.dev.project.choice import Choice, Selection, describe_files
 from knarr.ctl.dev.project.compose_files import ComposeFiles
 from knarr.ctl.dev.project.discovery.candidates import (
+    Candidate,
     Format,
     find_candidates,
     has_favorite,
@@ -30,11 +30,9 @@ from knarr.ctl.dev.project.discovery.files import (
     words_of,
 )
 from knarr.ctl.dev.project.documents import images_of
-from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder
-from knarr.ctl.dev.project.questions import Choose, EnterSetting, Flag, Option, Question, format_options, option_for
+from knarr.ctl.dev.project.questions import Choose, Flag, Option, Question, format_options, option_for
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.names import object_name
 
 NO_OWN_CODE = "No service would run the code of this directory, so your edits would have no effect."
 NO_WORKLOAD = "There is no workload in"
@@ -44,34 +42,30 @@ _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
 
 def find_offers(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     """Return optional questions that help run the project's own code. An answer may make later questions obsolete."""
-    if not selection.files and (rivals := _offer_rivals(choice, selection, directory)):
-        return [rivals]
+    rivals = [] if selection.files else _offer_rivals(choice, selection, directory)
     if not application.is_converted:
-        questions = _for_objects(application, choice, selection, directory)
-        if questions or selection.images:  # --image would no longer match a renamed placeholder
-            return questions
-        return list(_for_placeholders(application, directory))
+        return rivals + _for_objects(application, choice, selection, directory)
     env_files = ComposeFiles(choice, selection, directory, set()).find_offers()
-    return [*_for_compose(application.project, selection, directory), *env_files]
+    return [*rivals, *_for_compose(application.project, selection, directory), *env_files]
 
 
-def _offer_rivals(choice: Choice, selection: Selection, directory: Path) -> Choose | None:
+def _offer_rivals(choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     """Ask which files should run, if several sets build the project and none is the default file of its tool."""
     if selection.images or selection.needs_chart or selection.profiles or not (choice.is_searched or choice.manifests):
-        return None
+        return []
     chosen = choice.paths
     building = [item for item in find_candidates(directory) if item.is_suitable and not item.flaw]
-    # A skaffold.yaml in the top directory that was not chosen needs an unsupported feature.
     others = [item for item in building if item.is_placed and chosen.isdisjoint(item.files)]
+    # A skaffold.yaml in the top directory that was not chosen needs an unsupported feature.
     rivals = [item.option for item in others if item.files[0] not in SKAFFOLD_NAMES]
     if choice.extension:
         rivals.insert(0, choice.extension)
     if not rivals or all(chosen.isdisjoint(item.files) for item in building):
-        return None
+        return []
     # The note of a searched choice lists the alternatives.
     problem = "" if choice.is_searched else f"These files also build the project:{format_options(rivals)}"
     options = [option_for(*choice.flags), *rivals[: OPTIONS_MAX - 1]]
-    return Choose(problem, "Several sets of files build this project. Which should run?", options, has_default=True)
+    return [Choose(problem, "Several sets of files build this project. Which should run?", options, has_default=True)]
 
 
 def runs_own_code(project: Project, directory: Path) -> bool:
@@ -97,12 +91,16 @@ def _for_compose(project: Project, selection: Selection, directory: Path) -> Ite
     overlays = [] if selection.files else list(_overlays(project))
     if runs_own_code(project, directory):
         if overlays:
-            yield _offer_overlays(project, overlays)
+            problem = f"The project also has a file for development. To use it, run:{format_options(overlays)}"
+            prompt = "The project has a file for development. What should run?"
+            yield Choose(problem, prompt, overlays, f"only {', '.join(_file_names(project))}", has_default=True)
         return
     dockerfiles = find_dockerfiles(directory)
     options = [*overlays, *_building_profiles(project)]
     if dockerfiles and not selection.files:
-        options += _other_applications(directory, _file_names(project))
+        options += [
+            item.option for item in _other_builds(directory, _file_names(project)) if item.format <= Format.SKAFFOLD
+        ]
     builds, has_likely_build = _building_images(project, dockerfiles, directory)
     if options or builds:
         has_default = bool(overlays) or len(options) == 1 or (not options and has_likely_build)
@@ -115,13 +113,6 @@ def _for_compose(project: Project, selection: Selection, directory: Path) -> Ite
 
 def _file_names(project: Project) -> list[str]:
     return [relpath(path) for path in project.files]
-
-
-def _offer_overlays(project: Project, overlays: Sequence[Option]) -> Choose:
-    names = ", ".join(_file_names(project))
-    problem = f"The project also has a file for development. To use it, run:{format_options(overlays)}"
-    prompt = "The project has a file for development. What should run?"
-    return Choose(problem, prompt, overlays, f"only {names}", has_default=True)
 
 
 def _overlays(project: Project) -> Iterator[Option]:
@@ -188,7 +179,8 @@ def _for_objects(application: Application, choice: Choice, selection: Selection,
     has_builds = bool(application.services_by_image or application.references)
     if has_builds and (not unbuilt or application.pipeline or selection.images):
         return []
-    dockerfiles = _unused_dockerfiles(application.project, directory)
+    used = {dockerfile_of(application.project, name) for name in application.project.services}
+    dockerfiles = [path for path in find_dockerfiles(directory) if path not in used]
     if not dockerfiles:
         return []
     if has_builds:
@@ -203,19 +195,16 @@ def _for_objects(application: Application, choice: Choice, selection: Selection,
     else:
         options, has_default = _build_options(buildable(images), dockerfiles, directory)
     if not selection.files:
-        chosen = [relpath(name) for name in choice.files]
-        options += _other_applications(directory, chosen)
+        others = _other_builds(directory, choice.paths)
+        options += [item.option for item in others if item.format <= Format.SKAFFOLD]
         if not options and not application.pipeline:
-            options = _additions(directory, choice)
+            # The chosen manifests may contain only supporting services, such as a database.
+            parts = [item for item in others if item.format >= Format.MANIFESTS and not item.subproject.parts]
+            options = [option_for(*choice.flags, *item.option.flags) for item in parts]
             has_default = len(options) == 1
     if not options:
         return [Question(NO_OWN_CODE, "")]
     return [_offer_own_code(options, has_default)]
-
-
-def _unused_dockerfiles(project: Project, directory: Path) -> list[Path]:
-    used = {dockerfile_of(project, name) for name in project.services}
-    return [path for path in find_dockerfiles(directory) if path not in used]
 
 
 def offer_alternatives(
@@ -238,9 +227,8 @@ def offer_alternatives(
         return []
     names = describe_files(choice.files) or "the Compose file"
     options = [candidate.option for candidate in others[:OPTIONS_MAX]]
-    problem = ""  # the load lists the alternatives to files without a workload
-    if fault != NO_WORKLOAD:
-        problem = f"If {names} cannot be fixed, the project also has:{format_options(options)}"
+    problem = f"{fault} {names}. The" if fault == NO_WORKLOAD else f"If {names} cannot be fixed, the"
+    problem += f" project also has:{format_options(options)}"
     prompt = f"{fault} {names}. What should run?"
     # An error in a Compose file is more often a recent typo than a reason to run something else.
     has_default = has_favorite(others) and not choice.is_compose
@@ -283,16 +271,6 @@ def _match_images(
         yield Choose(problem, prompt, options, "none", is_likely(*pairs[0]))
 
 
-def _for_placeholders(application: Application, directory: Path) -> Iterator[Question]:
-    """Yield questions for the chart values that would give placeholder images a real name."""
-    for image in filter(is_placeholder, application.services_by_image):
-        for key in keys_of_placeholder(image, application.releases):
-            is_tag = re.search("tag|version", key.lower())
-            default = "dev" if is_tag else object_name(directory.name)
-            prompt = f"The chart's image {image} is a placeholder. The value of {key}"
-            yield EnterSetting("", prompt, key, default)
-
-
 # -- both -----------------------------------------------------------------------------------------
 
 
@@ -305,35 +283,16 @@ def _build_options(
     return [option_for(*files, flag) for flag in flags], has_default
 
 
+def _other_builds(directory: Path, chosen: Collection[str]) -> list[Candidate]:
+    """Return the candidates other than the chosen files that would run the project's code."""
+    return [
+        item for item in find_candidates(directory) if not (item.doubt or item.flaw or set(item.files) <= set(chosen))
+    ]
+
+
 def _offer_own_code(options: Sequence[Option], has_default: bool) -> Choose:
     by_label = {option.label: option for option in options}
     shown = list(by_label.values())[:OPTIONS_MAX]
     problem = f"{NO_OWN_CODE} To run it, choose one:{format_options(shown)}"
     prompt = f"{NO_OWN_CODE} What should run?"
     return Choose(problem, prompt, shown, "the published images", has_default or len(shown) == 1)
-
-
-def _other_applications(directory: Path, chosen: Sequence[str]) -> list[Option]:
-    """Return menu options for the other Compose files and Skaffold configurations that build an image."""
-    options = []
-    for candidate in find_candidates(directory):
-        if candidate.doubt or set(candidate.files) <= set(chosen):
-            continue
-        if candidate.format <= Format.SKAFFOLD and not candidate.flaw:
-            options.append(candidate.option)
-    return options
-
-
-def _additions(directory: Path, choice: Choice) -> list[Option]:
-    """Return menu options that add another chart or manifest directory to the chosen files.
-
-    This helps when the chosen manifests contain only supporting services, such as a database.
-    """
-    chosen = [relpath(name) for name in choice.files]
-    options = []
-    for candidate in find_candidates(directory):
-        is_other = set(candidate.files).isdisjoint(chosen)
-        is_part = candidate.format >= Format.MANIFESTS and not candidate.subproject.parts
-        if is_other and is_part and not candidate.doubt:
-            options.append(option_for(*choice.flags, *candidate.option.flags))
-    return options

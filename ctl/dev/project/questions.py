@@ -67,14 +67,6 @@ class EnterVariable(Question):
     is_for_chart: bool = False
 
 
-@dataclass(frozen=True)
-class EnterSetting(Question):
-    """Asks for a Helm value that is not secret."""
-
-    key: str
-    default: str
-
-
 class UnansweredError(CtlError):
     """Raised when the project cannot be loaded until the user answers some questions."""
 
@@ -111,7 +103,7 @@ def short_labels(options: Sequence[Option]) -> list[str]:
         own = [flag for flag in flags if flag not in shared] or flags
         files = [value for flag, value in own if flag in ("-f", "-k")]
         if len(", ".join(files)) > LABEL_WIDTH // 2 and len(files) > 2:
-            files[1:] = [f"and {len(files) - 1} more"]
+            files = [f"{files[0]} and {len(files) - 1} more"]
         verb = "also deploy" if len(own) < len(flags) and any(flag == "-f" for flag, _ in shared) else "deploy"
         parts = [f"{verb} {', '.join(files)}"] if files else []
         for flag, value in own:

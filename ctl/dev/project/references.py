@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from knarr.containers.image_names import repository_of, split_host, split_name
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.project.documents import containers_of, template_of
+from knarr.ctl.dev.project.documents import containers_in
 
 _COMPONENT = r"[a-z0-9]+(?:[._-]+[a-z0-9]+)*"
 _IMAGE = re.compile(
@@ -92,9 +92,7 @@ def find_references(document: Document) -> list[Reference]:
     """
     if document["kind"] in _SKIPPED_KINDS:
         return []
-    template = template_of(document)
-    containers = containers_of(template) if template else []
-    container_ids = {id(container) for container in containers}
+    container_ids = {id(container) for container in containers_in(document)}
     content = {key: value for key, value in document.items() if isinstance(value, dict | list)}
     top_fields = _named_fields(document)
     top_fields.pop("apiVersion", None)

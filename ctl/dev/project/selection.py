@@ -4,8 +4,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.objects.charts import hook_events
 from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.documents import containers_of, template_of
+from knarr.ctl.dev.project.documents import containers_in, template_of, value_at
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
@@ -24,7 +25,7 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     kept = []
     for workload in workloads:
         # Helm runs its hooks regardless of the selection, so their images must be built.
-        if workload["metadata"].get("name") in selected or _is_helm_hook(workload):
+        if workload["metadata"].get("name") in selected or hook_events(workload):
             kept.append(workload)
     dropped = [workload for workload in workloads if workload not in kept]
     documents = []
@@ -55,11 +56,6 @@ def _deactivate(project: Project, names: Collection[str]) -> Project:
     return replace(project, model={**project.model, "services": services}, inactive=inactive)
 
 
-def _is_helm_hook(document: Document) -> bool:
-    annotations = document["metadata"].get("annotations") or {}
-    return "helm.sh/hook" in annotations
-
-
 def require_known(names: Collection[str], documents: Sequence[Document]) -> None:
     """Raise CtlError if any name does not match a workload in ``documents``."""
     workloads = [document for document in documents if template_of(document)]
@@ -73,11 +69,7 @@ def providers(application: Application, documents: Sequence[Document]) -> set[st
     """Return the names of the services that provide the images used by ``documents``."""
     services: set[str | None] = set()
     for document in documents:
-        template = template_of(document)
-        containers = containers_of(template) if template else []
-        for container in containers:
-            if {"name", "image"} <= container.keys():
-                services.add(application.service_of(container))
+        services.update(map(application.service_of, containers_in(document)))
         name = document["metadata"].get("name", "")
         services.update(application.references.get((document["kind"], name), ()))
     return {service for service in services if service}
@@ -85,16 +77,6 @@ def providers(application: Application, documents: Sequence[Document]) -> set[st
 
 def selects(document: Document, workloads: Sequence[Document]) -> bool:
     """Whether the document is a Service for the pods of one of the workloads."""
-    if document["kind"] != "Service":
-        return False
-    spec = document.get("spec") or {}
-    selector = spec.get("selector")
-    if not selector:
-        return False
-    return any(selector.items() <= _pod_labels(workload).items() for workload in workloads)
-
-
-def _pod_labels(workload: Document) -> Document:
-    template = template_of(workload) or {}
-    metadata = template.get("metadata") or {}
-    return metadata.get("labels") or {}
+    selector = value_at(document, "spec", "selector") if document["kind"] == "Service" else None
+    labels = (value_at(template_of(workload), "metadata", "labels") or {} for workload in workloads)
+    return bool(selector) and any(selector.items() <= item.items() for item in labels)

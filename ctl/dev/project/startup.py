@@ -5,8 +5,8 @@ used if skaffold.yaml needs an unsupported feature, or if switching to it would 
 """
 
 import io
-from collections.abc import Callable, Sequence
-from contextlib import redirect_stderr, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, redirect_stderr, suppress
 from dataclasses import replace
 from os.path import relpath
 from pathlib import Path
@@ -113,21 +113,23 @@ def _explain_deletion_risk(
 
 def _api_versions(documents: Sequence[Document], default_namespace: str) -> dict[Key, str]:
     """The apiVersion of each object that has a name."""
-    versions = {}
-    for document in documents:
-        metadata = document.get("metadata") or {}
-        if metadata.get("name"):
-            key = key_of(document)
-            key = key._replace(namespace=key.namespace or default_namespace)
-            versions[key] = document["apiVersion"]
-    return versions
+    keys = [(key_of(document), document["apiVersion"]) for document in documents]
+    return {key._replace(namespace=key.namespace or default_namespace): version for key, version in keys if key.name}
 
 
 def _try_load(selection: Selection, directory: Path, release: Release) -> Application | None:
     """Load an application without printing warnings, and return None on failure."""
+    with silently(), suppress(CtlError, OSError):
+        return load_application(selection, directory, set(), release)
+    return None
+
+
+@contextmanager
+def silently() -> Iterator[None]:
+    """Suppress output on stderr during a trial load of the project."""
     try:
-        with suppress(CtlError, OSError), redirect_stderr(io.StringIO()):
-            return load_application(selection, directory, set(), release)
-        return None
+        with redirect_stderr(io.StringIO()):
+            yield
     finally:
+        # Each warning is printed only once, so forget the suppressed ones for the real load.
         warn.cache_clear()

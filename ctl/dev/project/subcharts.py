@@ -23,7 +23,6 @@ from knarr.ctl.dev.project.chart_dependencies import (
     DEPENDENCY_FILES,
     LOCK_FILES,
     Dependency,
-    is_lock_outdated,
     read_archive,
     read_dependencies,
 )
@@ -31,10 +30,8 @@ from knarr.ctl.dev.project.discovery.files import peek_mapping
 from knarr.ctl.projects.progress import report_progress, warn
 
 _CHECK_TIMEOUT_S = 20
-_MOVED_REPOSITORIES = {
-    "https://kubernetes-charts.storage.googleapis.com": "https://charts.helm.sh/stable",
-    "https://kubernetes-charts-incubator.storage.googleapis.com": "https://charts.helm.sh/incubator",
-}
+_OUTDATED_LOCK = re.compile("is out of sync with|can't get a valid version|does not satisfy the constraint")
+"""Matches the errors of ``helm dependency build`` for a changed dependency, and for a local one with a new version."""
 
 
 class DownloadError(ChartError):
@@ -179,14 +176,11 @@ def _explain_download(chart: Path, names: Collection[str], error: HelmError) -> 
         if not cause:
             continue
         problem = f"the repository {url} of {name} cannot be read: {cause}"
-        successor = _MOVED_REPOSITORIES.get(url.rstrip("/"))
-        if successor:
-            return f"{problem}\nIt has moved. In {file}, replace its URL with {successor}"
         login = f"helm repo add {name} {url} --username NAME"
         if url.startswith("oci://"):
             login = f"helm registry login {url.split('/')[2]}"
         return (
-            f"{problem}\nIf it is private, connect to its network or VPN, and log in with: {login}\n"
+            f"{problem}\nIf it is private, connect to its network or VPN, and log in:\n  {login}\n"
             f"Otherwise, correct its URL in {file}, or put the chart {name} into {relpath(chart / 'charts')}."
         )
     return f"{error}\nCheck the dependencies in {file}, and run: {_command('update', chart)}"
@@ -201,7 +195,7 @@ def _check_repository(url: str, name: str, error: HelmError) -> str:
         except HelmError as err:
             reason = str(err).partition("or cannot be reached: ")[2]
     # Go repeats the URL and the address in each layer of an error, and ends with the cause.
-    return re.sub(r'.*(": |dial \w+ \S+: )', "", reason)
+    return "its name does not resolve" if "tcp: lookup " in reason else re.sub(r'.*(": |dial tcp \S+: )', "", reason)
 
 
 def _build(chart: Path) -> None:
@@ -210,12 +204,10 @@ def _build(chart: Path) -> None:
     If that fails because the lock file is outdated, run ``helm dependency update``, which rewrites the lock file.
     """
     report_progress(f"Running: {_command('build', chart)}")
-    repositories = _read_repositories()
     try:
-        _build_with_repositories(chart, repositories)
-    except HelmError:
-        urls = {item.get("name", ""): item.get("url", "") for item in repositories}
-        if not is_lock_outdated(chart, urls):
+        _build_with_repositories(chart, _read_repositories())
+    except HelmError as err:
+        if not _OUTDATED_LOCK.search(str(err)):
             raise
         report_progress(f"Running: {_command('update', chart)}")
         run_helm(["dependency", "update", "--", str(chart)], NO_CLUSTER)

@@ -15,6 +15,7 @@ _UNRESOLVED = re.compile(
     r"|lookup ([\w.-]+)(?: on \S+)?: no such host"
     r"|UnknownHostException: ([\w.-]+)"
 )
+_NO_BASE_IMAGE = re.compile(r"(?<!\S)((?!docker\.io/)[\w-]+\.[\w.:-]+)(/\S+): no such local image, and ")
 _NO_PACKAGE = re.compile(r"node_modules missing|Cannot find (module|package) '[^./]")
 _NO_PROGRAM = re.compile(r"sh: (?:(?:line )?\d+: )?(\S+): (?:command )?not found")
 _NO_VARIABLE = re.compile(
@@ -75,6 +76,12 @@ def advise_on_crash(summary: str, log: Sequence[str]) -> str:
 
 def advise_on_build(output: str) -> str:
     """Return advice for a failed build, or an empty string if the cause is not recognized."""
+    if base := _NO_BASE_IMAGE.search(output):
+        return (
+            f"If {base[1]} is private, connect to its network or VPN, and run: ctl image login {base[1]}\n"
+            "Otherwise, give a public image that name, and press r:\n"
+            f"  ctl image pull IMAGE && ctl image tag IMAGE {base[1]}{base[2]}"
+        )
     variable = _find_name(_NO_VARIABLE, output)
     if not variable:
         return ""

@@ -45,13 +45,6 @@ class ImageSource(NamedTuple):
     reason: str
 
 
-class _Match(NamedTuple):
-    """The Dockerfile that seems to build an image, and why."""
-
-    dockerfile: Path
-    reason: str
-
-
 class _PartialMatch(NamedTuple):
     """An image whose name contains a Dockerfile's name. ``rest`` is the remainder of the image name."""
 
@@ -123,7 +116,7 @@ def sources_of_flags(flags: Sequence[str], images: Sequence[str], root: Path) ->
         path = (root / location).resolve()
         reason = f"--image {flag} selects it"
         if path.is_file():
-            source = ImageSource(_context_of(path, root), path, reason)
+            source = _source(path, root, reason)
         else:
             source = ImageSource(path, path / "Dockerfile", reason)
         sources |= dict.fromkeys(matching, source)
@@ -146,7 +139,7 @@ def guess_sources(images: Mapping[str, Collection[str]], root: Path) -> dict[str
     if not found:
         candidates = [main] if main.is_file() else dockerfiles
         found = _match_only_dockerfile(list(images), candidates, root)
-    return _with_contexts(found, root)
+    return found
 
 
 def match_by_name(images: Sequence[str], root: Path, known: Mapping[str, ImageSource]) -> dict[str, ImageSource]:
@@ -154,8 +147,7 @@ def match_by_name(images: Sequence[str], root: Path, known: Mapping[str, ImageSo
     if not images:
         return {}
     dockerfiles = _unused(find_dockerfiles(root), known)
-    found = _match_names(dict.fromkeys(images, ()), dockerfiles, root)
-    return _with_contexts(found, root)
+    return _match_names(dict.fromkeys(images, ()), dockerfiles, root)
 
 
 def find_dockerfiles(root: Path, may_be_unrelated: bool = False) -> list[Path]:
@@ -178,7 +170,7 @@ def find_dockerfiles(root: Path, may_be_unrelated: bool = False) -> list[Path]:
 
 def _select_images(images: Sequence[str], name: str) -> list[str]:
     """Return the images that match the name in an ``--image`` flag."""
-    matching = [image for image in images if _is_called(image, name)]
+    matching = [image for image in images if name in (image, repository(image), base_name(image))]
     own = [image for image in images if not is_public(image)]
     # If the only application image has no name, as in "/:1.0", any name must refer to it.
     if not matching and len(own) == 1 and not base_name(own[0]):
@@ -186,25 +178,17 @@ def _select_images(images: Sequence[str], name: str) -> list[str]:
     return matching
 
 
-def _is_called(image: str, name: str) -> bool:
-    return name in (image, repository(image), base_name(image))
-
-
 def _have_one_repository(images: Iterable[str]) -> bool:
     return len({repository(image) for image in images}) == 1
 
 
-def _unused(dockerfiles: Sequence[Path], found: Mapping[str, _Match | ImageSource]) -> list[Path]:
+def _unused(dockerfiles: Sequence[Path], found: Mapping[str, ImageSource]) -> list[Path]:
     used = {match.dockerfile for match in found.values()}
     return [path for path in dockerfiles if path not in used]
 
 
-def _with_contexts(found: Mapping[str, _Match], root: Path) -> dict[str, ImageSource]:
-    sources = {}
-    for image, match in found.items():
-        context = _context_of(match.dockerfile, root)
-        sources[image] = ImageSource(context, match.dockerfile, match.reason)
-    return sources
+def _source(dockerfile: Path, root: Path, reason: str) -> ImageSource:
+    return ImageSource(_context_of(dockerfile, root), dockerfile, reason)
 
 
 def _affix(dockerfile: Path) -> str:
@@ -232,7 +216,7 @@ def _letters(name: str) -> str:
     return "".join(words_of(name))
 
 
-def _match_directories(images: Iterable[str], root: Path) -> dict[str, _Match]:
+def _match_directories(images: Iterable[str], root: Path) -> dict[str, ImageSource]:
     """Match images to the Dockerfile in a directory of the same name, either ``root`` or a direct subdirectory."""
     found = {}
     for image in images:
@@ -242,33 +226,27 @@ def _match_directories(images: Iterable[str], root: Path) -> dict[str, _Match]:
                 continue
             dockerfile = find_dockerfile(directory, None)
             if dockerfile.is_file():
-                found[image] = _Match(dockerfile, "the image is named after its directory")
+                found[image] = _source(dockerfile, root, "the image is named after its directory")
     return found
 
 
-def _match_names(images: Mapping[str, Collection[str]], dockerfiles: Sequence[Path], root: Path) -> dict[str, _Match]:
+def _match_names(
+    images: Mapping[str, Collection[str]], dockerfiles: Sequence[Path], root: Path
+) -> dict[str, ImageSource]:
     """Match images to Dockerfiles by exact name first, and then by partial name."""
     # This order keeps shop/admin-api from taking the Dockerfile of shop/api.
-    found = _match_equal_names(images, dockerfiles, root)
+    found = {}
+    for image in images:
+        namesakes = [path for path in dockerfiles if _letters(name_of(path)) == _letters(base_name(image))]
+        if dockerfile := _single(image, namesakes, root):
+            found[image] = _source(dockerfile, root, "the image has the name of the Dockerfile or of its directory")
     unmatched = {image: workloads for image, workloads in images.items() if image not in found}
     return found | _match_partial_names(unmatched, _unused(dockerfiles, found), root)
 
 
-def _match_equal_names(images: Iterable[str], dockerfiles: Sequence[Path], root: Path) -> dict[str, _Match]:
-    found = {}
-    for image in images:
-        name = _letters(base_name(image))
-        namesakes = [path for path in dockerfiles if _letters(name_of(path)) == name]
-        dockerfile = _single(image, namesakes, root)
-        if dockerfile:
-            reason = "the image has the name of the Dockerfile or of its directory"
-            found[image] = _Match(dockerfile, reason)
-    return found
-
-
 def _match_partial_names(
     images: Mapping[str, Collection[str]], dockerfiles: Sequence[Path], root: Path
-) -> dict[str, _Match]:
+) -> dict[str, ImageSource]:
     matches = []
     for image, path in product(images, dockerfiles):
         rest = _rest_of_name(image, name_of(path))
@@ -298,7 +276,7 @@ def _match_partial_names(
         dockerfile = _single(image, closest, root)
         if dockerfile:
             reason = f"the name of the image contains {name_of(dockerfile)}"
-            found[image] = _Match(dockerfile, reason)
+            found[image] = _source(dockerfile, root, reason)
     return found
 
 
@@ -316,20 +294,15 @@ def _rest_of_name(image: str, name: str) -> str | None:
 
 def _single(image: str, paths: Sequence[Path], root: Path) -> Path | None:
     """Return the only Dockerfile in ``paths`` that could build ``image``, or None. Warn if there are several."""
-    builders = [path for path in paths if not _is_based_on(path, image)]
+    # A Dockerfile does not build its own base image.
+    builders = [path for path in paths if repository(image) not in map(repository, read_inputs(path, {}).images)]
     if len(builders) > 1:
         commands = format_options([option_for(image_flag(image, path, root)) for path in builders])
         warn(f"{image} is not built, because several Dockerfiles have its name. Choose one:{commands}")
     return builders[0] if len(builders) == 1 else None
 
 
-def _is_based_on(dockerfile: Path, image: str) -> bool:
-    """Return whether a Dockerfile uses ``image`` as a base image."""
-    bases = read_inputs(dockerfile, {}).images
-    return any(repository(base) == repository(image) for base in bases)
-
-
-def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: Path) -> dict[str, _Match]:
+def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: Path) -> dict[str, ImageSource]:
     own = [image for image in images if not is_public(image)]
     if len(paths) == 1 and _have_one_repository(own):
         [dockerfile] = paths
@@ -337,7 +310,7 @@ def _match_only_dockerfile(images: Sequence[str], paths: Sequence[Path], root: P
         has_project_name = _letters(base_name(own[0])) == _letters(root.name)
         if (is_main or has_project_name) and _single(own[0], paths, root):
             reason = "it is the only image that is not a well-known public one"
-            return dict.fromkeys(own, _Match(dockerfile, reason))
+            return dict.fromkeys(own, _source(dockerfile, root, reason))
     main = find_dockerfile(root, None)
     if main.is_file() and buildable(images):
         _ask_for_image(main, buildable(images), root)

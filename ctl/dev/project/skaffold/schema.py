@@ -269,7 +269,7 @@ def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
     if not issubclass(type(value), expected):
         fail(f"{where} must be a {_TYPE_NAMES[expected]}")
     if isinstance(schema, list):
-        return _check_list(value, schema[0], where, findings)
+        return [check(item, schema[0], f"{where}[{index}]", findings) for index, item in enumerate(value)]
     if isinstance(schema, dict):
         return _check_mapping(value, schema, where, findings)
     if schema is not str:
@@ -277,13 +277,6 @@ def check(value: Any, schema: Any, where: str, findings: Findings) -> Any:
     if "\0" in value:
         fail(f"{where} must not contain a NUL character")
     return str(value)
-
-
-def _check_list(items: list[Any], item_schema: Any, where: str, findings: Findings) -> list[Any]:
-    result = []
-    for index, item in enumerate(items):
-        result.append(check(item, item_schema, f"{where}[{index}]", findings))
-    return result
 
 
 def _check_mapping(value: dict[str, Any], schema: dict[str, Any], where: str, findings: Findings) -> dict[str, Any]:

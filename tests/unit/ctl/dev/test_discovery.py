@@ -108,12 +108,6 @@ def test_the_build_of_a_public_image_is_named_after_its_dockerfile():
     assert build["service"] == "shop"
 
 
-def test_a_choice_without_workloads_comes_with_the_other_candidates():
-    secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}}"
-    plan = plan_of({"k8s/kustomization.yaml": "resources: [a.yaml]", "k8s/a.yaml": secret, "ops/a.yaml": pod("a")})
-    assert [line for line in plan["messages"] if "ctl dev" in line] == ["  ctl dev -f ops"]
-
-
 def test_a_missing_file_does_not_switch_a_run_to_another_application(shop):
     write({"compose.yaml": COMPOSE, "compose.dev.yaml": COMPOSE})
     selection = choose_files(Selection(), shop, set()).pin(Selection())

@@ -243,6 +243,12 @@ def test_long_commands_in_a_menu_show_only_how_they_differ(run, capsys):
     assert "  3) build <IMAGE> from x/Dockerfile\n  4) build <IMAGE> from y/Dockerfile\n" in capsys.readouterr().err
 
 
+def test_a_choice_without_workloads_comes_with_the_other_candidates(run, capsys):
+    write({"k8s/kustomization.yaml": "resources: [a.yaml]", "k8s/a.yaml": NAMESPACE, "ops/a.yaml": pod("a")})
+    run(None)
+    assert [line for line in capsys.readouterr().err.splitlines() if "ctl dev" in line] == ["  ctl dev -f ops"]
+
+
 def test_without_a_terminal_the_other_candidates_are_listed(run, capsys):
     write({"k8s/a.yaml": pod("a").replace("Pod", "Pd"), "ops/a.yaml": pod("a")})
     run(None)
@@ -412,16 +418,23 @@ def test_a_placeholder_is_replaced_by_a_build_or_refused(image):
 
 
 @pytest.mark.needs("helm")
-def test_a_chart_asks_for_its_placeholder_and_its_required_values(run, capsys):
+def test_a_chart_asks_for_its_required_values_and_builds_its_placeholder(run, capsys):
     required = [f'{key}: {{{{ required "set it" .Values.db.{key} | quote }}}}' for key in ("password", "user")]
     template = "\n  ".join(["apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:", *required])
     values = "{image: {repository: <REGISTRY>/<NAME>}, db: {}}"
     write(CHART | {"chart/values.yaml": values, "chart/templates/b.yaml": template, "Dockerfile": ""})
     with pytest.raises(CtlError, match=r"(?s)--set db\.password=VALUE.*--set db\.user=VALUE"):
         run(None)
-    documents = load_application(run(["1,2\\", "007", ""]), Path.cwd(), set()).documents
+    documents = load_application(run(["1,2\\", "007"]), Path.cwd(), set()).documents
     assert documents[0]["data"] == {"password": "1,2\\", "user": "007"}
-    assert "ctl dev --set image.repository=shop --set db.password=... --set db.user=...\n" in capsys.readouterr().err
+    assert "ctl dev --set db.password=... --set db.user=...\n" in capsys.readouterr().err
+    assert builds(run([])) == ["shop"]
+
+
+@pytest.mark.needs("helm")
+def test_a_chart_asks_for_a_placeholder_that_nothing_builds(run):
+    write(CHART | {"chart/values.yaml": "image: {repository: <NAME>}"})
+    assert "redis:1" in str(load_application(run(["redis"]), Path.cwd(), set()).documents)
 
 
 def test_missing_values_are_asked_once_and_only_a_password_is_generated(run, capsys, shop):

@@ -39,6 +39,14 @@ def test_a_build_names_the_variable_that_it_lacks():
     assert "variable API_KEY" in advise_on_build("Error: set the API_KEY environment variable")
 
 
+def test_a_base_image_of_a_private_registry_can_be_replaced():
+    error = "Dockerfile:4: {0}: no such local image, and {0}: registry does not respond"
+    assert advise_on_build(error.format("hub.shop.test/python:3")).endswith(
+        "ctl image tag IMAGE hub.shop.test/python:3"
+    )
+    assert not advise_on_build(error.format("python:3.13"))
+
+
 def test_a_missing_program_is_the_error_of_a_log():
     log = ["sh: 1: nodemon: not found", "npm ERR!     /root/.npm/_logs/debug.log"]
     assert find_error_line(log) == log[0]

@@ -12,7 +12,6 @@ from support.dev_plans import deployed, plan_of, write
 
 from knarr.ctl.client.helm.program import run_helm
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview
-from knarr.ctl.dev.project.chart_dependencies import is_lock_outdated
 from knarr.ctl.dev.project.charts import sources_of
 from knarr.ctl.dev.project.subcharts import refresh_subcharts
 from knarr.ctl.dev.targets.pods.helm.changes import hash_sources, renders_the_same
@@ -121,7 +120,7 @@ def test_a_dead_repository_is_named_with_its_cause_and_the_file_to_edit(reposito
     shutil.rmtree("top/charts")
     shutil.rmtree("served")
     with pytest.raises(
-        CtlError, match=f"{repository} of part cannot be read: .*404.*\n.*VPN.*\n.*its URL in top/Chart"
+        CtlError, match=f"{repository} of part cannot be read: .*404.*\n.*VPN.*\n.*\n.*its URL in top/Chart"
     ):
         rendered()
 
@@ -142,7 +141,7 @@ def test_a_registry_that_refuses_comes_with_a_step_for_members_and_one_for_stran
     with pytest.raises(CtlError) as error:
         plan_of(files, files=["top"])
     assert f"helm registry login {address}\n" in str(error.value)
-    assert step in str(error.value).splitlines()[-1]
+    assert step in str(error.value).splitlines()[2]
 
 
 def test_a_dry_run_fetches_missing_dependencies_into_a_copy(repository):
@@ -164,27 +163,22 @@ def test_a_dry_run_does_not_change_a_dependency_with_an_absolute_path(repository
     assert not Path("middle/charts").exists()
 
 
-def test_a_lock_file_that_helm_wrote_is_current_until_a_dependency_changes(repository, tmp_path, monkeypatch):
-    monkeypatch.setenv("HELM_REPOSITORY_CONFIG", str(tmp_path / "repositories.yaml"))
-    monkeypatch.setenv("HELM_REPOSITORY_CACHE", str(tmp_path / "cache"))
-    run_helm(["repo", "add", "shop", repository], NO_CLUSTER)
-    chart("leaf")
-    part = {"alias": "other", "name": "part", "version": ">=1.0.0 <2", "repository": "@shop", "tags": ["a&b"]}
-    part |= {"import-values": [{"parent": "p", "child": "c"}], "condition": "part.on", "enabled": True}
-    leaf = {"name": "leaf", "version": "*", "repository": "file://../leaf"}
-
-    def is_outdated(*dependencies):
+def test_a_lock_file_is_rewritten_only_after_a_dependency_changes(repository, capsys):
+    def is_rewritten(*dependencies):
         metadata = {"apiVersion": "v2", "name": "top", "version": "1.0.0", "dependencies": dependencies}
         write({"top/Chart.yaml": json.dumps(metadata)})
-        return is_lock_outdated(Path("top"), {"shop": repository})
+        shutil.rmtree("top/charts", ignore_errors=True)
+        refresh_subcharts(Path("top"), may_change=True)
+        return "helm dependency update" in capsys.readouterr().err
 
-    assert not is_outdated(part, leaf)
-    run_helm(["dependency", "update", "top"], NO_CLUSTER)
-    assert not is_outdated(part, leaf)
-    assert is_outdated(part)
-    assert is_outdated(part | {"condition": "other.on"}, leaf)
+    chart("leaf")
+    part = {"alias": "other", "name": "part", "version": ">=1.0.0 <2", "repository": repository}
+    leaf = {"name": "leaf", "version": "*", "repository": "file://../leaf"}
+    assert not is_rewritten(part, leaf)
+    assert not is_rewritten(part, leaf)
     chart("leaf", version="2.0.0")
-    assert is_outdated(part, leaf)
+    assert is_rewritten(part, leaf)
+    assert is_rewritten(part | {"condition": "other.on"}, leaf)
 
 
 def test_a_locked_version_that_cannot_be_downloaded_is_not_replaced_by_another(repository):

@@ -103,15 +103,11 @@ def hash_inputs(record: Record) -> str:
 
 def may_be_random(documents: Sequence[Document], previews: Sequence[Document]) -> bool:
     """Return whether ``documents`` contain a string that differs from ``previews`` and so may be random."""
-    known = set()
-    for preview in previews:
-        for path, text in _texts(preview):
-            known.add((key_of(preview), path, text))
-    for document in documents:
-        for path, text in _texts(document):
-            if (key_of(document), path, text) not in known:
-                return True
-    return False
+    return not _all_texts(documents) <= _all_texts(previews)
+
+
+def _all_texts(documents: Sequence[Document]) -> set[tuple[Path, str]]:
+    return {item for document in documents for item in _texts(document, (key_of(document),))}
 
 
 def keep_values(

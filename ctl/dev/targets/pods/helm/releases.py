@@ -193,18 +193,11 @@ class Releases:
 
     def workloads(self) -> list[Workload]:
         """The workloads of all releases, without hooks."""
-        workloads = []
-        for state in self._states:
-            workloads += state.workloads
-        return workloads
+        return [workload for state in self._states for workload in state.workloads]
 
     def undeployed(self) -> set[str]:
         """Return the names of the workloads whose release is not up to date."""
-        names: set[str] = set()
-        for state in self._states:
-            if not state.is_deployed:
-                names.update(workload.key.name for workload in state.workloads)
-        return names
+        return {item.key.name for state in self._states if not state.is_deployed for item in state.workloads}
 
     def failed(self) -> set[str]:
         """Return the names of the workloads whose release failed and will not be retried until the next change."""
