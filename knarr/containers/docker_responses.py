@@ -107,6 +107,7 @@ class ContainerConfig(TypedDict):
 
     Image: str
     Env: list[str] | None
+    ExposedPorts: NotRequired[dict[str, object] | None]
     Labels: dict[str, str] | None
     WorkingDir: str
     Tty: bool

@@ -180,6 +180,34 @@ def test_ports_are_at_their_addresses_before_the_pod_is_ready(project: Directory
     project.sh(f"ctl dev --down {namespace}")
 
 
+PICKY = """
+import http.server, os
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        is_allowed = self.headers["Host"].startswith("localhost:")
+        self.send_response(400 if not is_allowed else 200 if os.path.exists("/dev/shm/fixed") else 500)
+        self.end_headers()
+http.server.ThreadingHTTPServer(("", 8000), Page).serve_forever()
+"""
+
+
+@test_dev.mainly_on("pods")
+def test_a_url_that_fails_is_reported_and_down_takes_the_file(project: Directory, place: str) -> None:
+    dev = f"ctl dev -n {project.path.name}"
+    web = server("", "8430:8000", command=["python3", "-c", PICKY])
+    project.save("compose.yaml", json.dumps({"services": {"web": web}}))
+    project.save("other.yaml", json.dumps({"name": "other", "services": {"web": web}}))
+    project.host.prepare("ctl up")
+    with project.running(f"{dev} --run-on {place}") as output:
+        output.expect("web: http://localhost:8430 responds with 500")
+        project.sh(f"{dev} --exec web -- mkdir /dev/shm/fixed")
+        output.expect("web: http://localhost:8430 works now")
+        output.expect(r"web: https://web\.\S+ responds with 400")
+    assert "nothing was deleted" in project.sh(f"{dev} --down -f other.yaml", check=False)
+    assert re.search("web deleted|web-1 Removed", project.sh(f"{dev} --down -f compose.yaml"))
+    assert "web" not in project.sh(f"ctl get pods -n {project.path.name}")
+
+
 @pytest.mark.long
 def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
     name = project.path.name

@@ -242,7 +242,7 @@ class PodTarget:
         ports: set[int] = set()
         for container in pod.spec.containers:
             # Any image of a manifest may be the project's own.
-            service = Service(build={}, command=[*container.command, *container.args])
+            service = Service(build={"context": "."}, command=[*container.command, *container.args])
             if application.is_converted:
                 service = services.get(container.name, service)
             config = ImageConfigs(self._context.runtime_endpoint).find(container.image).get("config") or {}
