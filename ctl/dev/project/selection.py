@@ -77,6 +77,6 @@ def providers(application: Application, documents: Sequence[Document]) -> set[st
 
 def selects(document: Document, workloads: Sequence[Document]) -> bool:
     """Whether the document is a Service for the pods of one of the workloads."""
-    selector = value_at(document, "spec", "selector") if document["kind"] == "Service" else None
+    selector = (value_at(document, "spec", "selector") or {}) if document["kind"] == "Service" else {}
     labels = (value_at(template_of(workload), "metadata", "labels") or {} for workload in workloads)
     return bool(selector) and any(selector.items() <= item.items() for item in labels)

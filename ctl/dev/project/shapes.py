@@ -17,7 +17,7 @@ _SPECS: dict[str, object] = {
     **{kind: {"rules": [{}]} for kind in ("Ingress", "HTTPRoute", "GRPCRoute")},
 }
 """Planning recognizes these kinds by name, so their shapes also apply to custom resources of the same name."""
-_WORDS = {str: "a string", dict: "a mapping", list: "a list"}
+_WORDS: dict[type, str] = {str: "a string", dict: "a mapping", list: "a list"}
 
 
 def find_malformed(document: Document) -> str:
