@@ -14,6 +14,10 @@ what the command may change. The verdicts are:
 - ``NAMESAKE``: The recorded directory is gone. It may be this directory, for example because the names are equal.
 - ``FOREIGN``: Anything else. This includes a bind mount or snapshot of a directory that still exists.
 
+The inode number of a directory that a virtual machine shares with its host may change. Its mark therefore also holds
+fingerprints, which can show that it is still at its path, but never that it was moved. If none of the recorded
+fingerprints is valid any more although the directory is the same, its resources get a new mark.
+
 Some marks have no inode metadata, and are judged by their label alone. This applies to pods, Helm revisions, objects
 labeled by the user, and objects from the earliest versions of knarr. This module is pure (it does no I/O).
 """
