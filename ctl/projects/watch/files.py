@@ -167,20 +167,25 @@ class Watcher:
         # A directory with an event of its own may have been replaced, which ends its watch.
         if directories != self._directories or self._stop.is_set() or directories & {*reported} - {EVERYTHING}:
             previous, self._stop, self._directories = self._stop, threading.Event(), directories
-            arguments = (directories, [*self._indexes], self._stop, previous)
+            arguments = (directories, [*self._indexes.values()], self._stop, previous)
             threading.Thread(target=self._watch, args=arguments, daemon=True).start()
 
-    def _start_polling(self, directories: set[Path], rules: Sequence[Rule]) -> Poller:
+    def _start_polling(self, directories: set[Path], indexes: Sequence[Index]) -> Poller:
+        def is_watched(path: Path) -> bool:
+            # The lookup is only a shortcut, so it does not matter that another thread updates the indexes.
+            is_indexed = any(path in index.stamps for index in indexes)
+            return is_indexed or any(index.rule.concerns(path) for index in indexes)
+
         shared = find_shared(directories)
-        poller = Poller(shared, lambda path: any(rule.concerns(path) for rule in rules))
+        poller = Poller(shared, is_watched)
         if shared:
             note_polling(shared[min(shared)], poller.sweep_s)
         return poller
 
     def _watch(
-        self, directories: set[Path], rules: Sequence[Rule], stop: threading.Event, previous: threading.Event
+        self, directories: set[Path], indexes: Sequence[Index], stop: threading.Event, previous: threading.Event
     ) -> None:
-        poller = self._start_polling(directories, rules)
+        poller = self._start_polling(directories, indexes)
         batches = watchfiles.watch(
             *(path for path in directories if os.access(path, os.R_OK) and _is_utf8(path)),
             watch_filter=None,

@@ -22,10 +22,10 @@ from knarr.linux.shared_directories import Status, read_status
 
 INTERVAL_S = 0.6
 """The pause between two rounds."""
-RECENT_PER_ROUND = 32
+RECENT_PER_ROUND = 20
 DIRECTORIES_PER_ROUND = 100
 PATHS_PER_ROUND = 400
-"""The sizes of the three groups. Together they keep polling below 5 % of a CPU on a local FUSE mount."""
+"""The sizes of the three groups. Together they keep ``ctl dev`` below 5 % of a CPU on a local FUSE mount."""
 MISSING = Status(0)
 
 Queue = OrderedDict[str, None]
@@ -41,6 +41,8 @@ class Poller:
         self._paths = self._directories.copy()
         self._recent = Queue()
         self._changed: set[str] = set()
+        self._removed: set[str] = set()
+        """The paths that their directory no longer lists, but that the kernel may still have in its cache."""
         self._entries: dict[str, set[str]] = {directory: set() for directory in self._directories}
         """The names in each directory, including those that are not watched."""
         self._statuses = {directory: self._read(directory, bypasses_cache=True) for directory in self._directories}
@@ -63,17 +65,27 @@ class Poller:
 
     def poll(self) -> set[Path]:
         """Run one round, and return the paths that were created, changed or deleted."""
-        likely = {*self._recent, *_rotate(self._directories, DIRECTORIES_PER_ROUND)}
-        for path in likely:
-            self._check(path, bypasses_cache=True)
-        # In a large project, the cached metadata has expired by a path's next turn, and bypassing it costs more.
-        is_small = len(self._paths) <= PATHS_PER_ROUND
-        for path in _rotate(self._paths, PATHS_PER_ROUND):
-            if path not in likely:
-                self._check(path, bypasses_cache=is_small)
+        # Bypassing the kernel's cache costs more, and is needless for a group that takes several rounds, because the
+        # cached metadata has usually expired by a path's next turn.
+        directories = _rotate(self._directories, DIRECTORIES_PER_ROUND)
+        paths = _rotate(self._paths, PATHS_PER_ROUND)
+        checked: set[str] = set()
+        for group, bypasses_cache in (
+            ([*self._recent], True),
+            (directories, len(directories) == len(self._directories)),
+            (paths, len(paths) == len(self._paths)),
+        ):
+            for path in group:
+                if path not in checked:
+                    self._check(path, bypasses_cache)
+            checked.update(group)
+        for path in paths:
             if path in self._directories:  # some file systems record its times only in whole seconds, or not at all
                 self._list(path)
-        changed = {Path(path) for path in self._changed}
+        # Until the kernel forgets a deleted file, whoever looks at the reported path still finds it.
+        forgotten = {path for path in self._removed if self._read(path, bypasses_cache=False) == MISSING}
+        self._removed -= forgotten
+        changed = {Path(path) for path in self._changed | forgotten}
         self._changed.clear()
         self._due_at = time.monotonic() + INTERVAL_S
         return changed
@@ -104,6 +116,10 @@ class Poller:
         self._entries[directory] = names
         for name in differing:
             path = f"{directory.rstrip('/')}/{name}"
+            if name in names:
+                self._removed.discard(path)
+            elif path in self._statuses:
+                self._removed.add(path)
             if path in self._directories:
                 self._report(path)
             elif path in self._statuses:

@@ -86,6 +86,18 @@ def test_a_round_reports_exactly_the_changed_paths(tmp_path):
     assert poller.poll() == set()
 
 
+def test_a_deletion_is_reported_again_once_the_kernel_has_forgotten_the_file(tmp_path, monkeypatch):
+    write(tmp_path, "a")
+    poller = poller_of(Rule("web", "sync", tmp_path, "/app"))
+    cache = {str(tmp_path / "a"): read_status(str(tmp_path / "a"), False)}
+    monkeypatch.setattr(polling, "read_status", lambda path, fresh: cache.get(path) or read_status(path, fresh))
+    (tmp_path / "a").unlink()
+    poller.poll()
+    cache.clear()
+    assert poller.poll() == {tmp_path / "a"}
+    assert poller.poll() == set()
+
+
 def test_files_and_directories_that_may_match_later_are_polled(tmp_path):
     write(tmp_path, "empty.yaml", time_s=5)
     manifests = poller_of(reload_rules([tmp_path / FILES_WITH_OBJECTS])[0])
