@@ -28,6 +28,7 @@ from typing import Any, Self
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.own_disk import check_own_disk
 from knarr.ctl.testkit.control_plane import control_plane
 from knarr.ctl.testkit.options import Options
 from knarr.ctl.testkit.remedies import ctl_command, shell_command
@@ -78,6 +79,8 @@ class Keeper:
 
         Raises CtlError.
         """
+        if options.containers:
+            check_own_disk(self.directory, "TMPDIR")
         self._run({"options": asdict(options), "images": str(images)})
 
     def adopt(self, state_dir: Path, machines: int) -> None:
@@ -232,14 +235,12 @@ def _check_node_specs(options: Options) -> Options:
 def _with_containers(layout: Layout, options: Options, images: Path, warn: Callable[[str], None]) -> Iterator[None]:
     from knarr.ctl.lab.cluster import Cluster
     from knarr.ctl.local.state.nodes import nodes
-    from knarr.ctl.local.state.own_disk import check_own_disk
     from knarr.ctl.local.state.resolution import node_name_of
     from knarr.ctl.local.state.settings import Settings
     from knarr.ctl.local.state.settings_file import read_settings
     from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
     from knarr.linux.privileges import NO_CONTAINERS
 
-    check_own_disk(layout.state_dir, "TMPDIR")
     layout.state_dir.mkdir()
     layout.lock.touch()  # marks the directory as knarr's
     cluster = Cluster(

@@ -28,6 +28,8 @@ from knarr.ctl.projects.watch import polling, shared
 from knarr.ctl.projects.watch.files import Index, Watcher
 from knarr.ctl.projects.watch.polling import Poller
 from knarr.ctl.projects.watch.rules import FILES_WITH_OBJECTS, Rule, reload_rules
+from knarr.ctl.testkit.keeper import Keeper
+from knarr.ctl.testkit.options import Options
 from knarr.linux import shared_directories
 from knarr.linux.shared_directories import find_shared, is_shared_type, read_status
 
@@ -283,3 +285,14 @@ def test_only_a_new_state_directory_is_refused(tmp_path, all_shared, monkeypatch
         check_unused(layout)
     write(layout.state_dir, layout.settings.name)
     check_unused(layout)
+
+
+def test_a_test_cluster_with_containers_is_refused_before_anything_is_created(tmp_path, all_shared, monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    monkeypatch.setattr(Keeper, "_run", lambda *_: (tmp_path / "started").touch())
+    keeper = Keeper(tmp_path / "test", os.getpid())
+    with pytest.raises(CtlError, match="set TMPDIR"):
+        keeper.start(Options(1, True, [], ""), tmp_path)
+    assert [*tmp_path.iterdir()] == []
+    keeper.start(Options(1, False, [], ""), tmp_path)
+    assert (tmp_path / "started").exists()
