@@ -3,6 +3,7 @@
 import argparse
 import gc
 import os
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
@@ -11,6 +12,7 @@ if __name__ == "__main__":  # the imports below need Linux
 
     exit_unless_linux("the container runtime")
 
+from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.cri_runtime.daemon import Config, check_platform, serve
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
 from knarr.cri_runtime.pod.cdi import DIRECTORIES
@@ -199,7 +201,16 @@ def main() -> None:
     gc.freeze()  # exclude imported modules from garbage collection, which would block all calls for some 12 ms
     settings = {name: getattr(args, name) for name in Config.__dataclass_fields__}
     config = Config(**settings)
-    run(teardown(config) if args.teardown else serve(config))
+    if args.teardown:
+        run(teardown(config))
+        return
+    request = config.state / TEARDOWN_REQUEST
+    with suppress(OSError):
+        request.unlink()  # it was meant for an earlier process
+    run(serve(config))
+    if request.exists():
+        run(teardown(config))
+        request.unlink()
 
 
 if __name__ == "__main__":

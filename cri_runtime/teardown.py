@@ -3,6 +3,8 @@
 Use it to retire a node, when the daemon is stopped or was killed. It first stops the remaining pods, with the same
 recovery as at any start. Then it removes cgroups, bridges, packet filter tables, forwarding settings and mounts. Images
 stay on disk, and so do the files of containers that their user may start again (``ctl container``).
+
+A running daemon does the same when it is stopped, if the file ``TEARDOWN_REQUEST`` exists in its state directory.
 """
 
 import logging

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from knarr.containers.stop_plan import TIMEOUT_S
+from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.context import Context, is_listening
 from knarr.ctl.client.docker.activation import ensure_engine
@@ -260,14 +261,28 @@ async def _stop_all(
     for node in reversed(all_nodes):
         node_runtime = runtime(cluster, node)
         await _remove_pods(layout, node.files(layout), node_runtime, report, keep)
-        if (process := processes.find(node_runtime, layout)) is not None:
-            await _stop(_Running(node_runtime, process), report)
-        await _teardown(layout, node_runtime, report)
+        if not await _stop_runtime(layout, node.files(layout), node_runtime, report):
+            await _teardown(layout, node_runtime, report)
 
 
 async def _stop(running: _Running, report: Reporter) -> None:
     drained = await processes.stop(running.process, STOP_GRACE_S)
     report(f"stopped {running.component.name}" + ("" if drained else " (killed because it did not exit in time)"))
+
+
+async def _stop_runtime(layout: Layout, files: Layout, node_runtime: Component, report: Reporter) -> bool:
+    """Stop a node's runtime, and ask it to remove its network, cgroups and mounts first. Return whether it did so.
+
+    This saves starting another Python process for the teardown. A runtime of an older version ignores the request.
+    """
+    if (process := processes.find(node_runtime, layout)) is None:
+        return False
+    request = files.run / "cri" / TEARDOWN_REQUEST
+    with suppress(OSError):  # the disk is full
+        request.touch()
+    is_requested = request.exists()
+    await _stop(_Running(node_runtime, process), report)
+    return is_requested and not request.exists()
 
 
 async def _stop_workloads(cluster: LocalCluster, report: Reporter, timeout_s: float) -> None:

@@ -3,7 +3,7 @@
 ``python -P -m knarr.processes.forks MODULE... PADDING`` imports the modules, and then serves requests on its standard
 input, which is a SOCK_SEQPACKET socket. The forked programs share the modules' memory. A request can import more
 modules, so the first programs need not wait for all imports. No module may start a thread on import, because threads do
-not survive a fork.
+not survive a fork. A program that ends normally exits without waiting for threads or running ``atexit`` functions.
 
 Each program gets its own session, log file and command line. To change the command line that ``ps`` shows, the program
 overwrites the server's arguments in memory. ``PADDING`` reserves the space for this, and must be at least as long as
@@ -124,3 +124,7 @@ def _set_cmdline(argv: Sequence[str]) -> None:
 if __name__ == "__main__":
     sys.argv = main(sys.argv[1:-1])
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+    # The interpreter's shutdown would visit every shared module, and take longer than stopping the program did.
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(0)

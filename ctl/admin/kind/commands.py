@@ -180,7 +180,7 @@ def delete_clusters(
 
 def _delete(name: str, kubeconfig: str | None) -> None:
     from knarr.containers.kind import differences
-    from knarr.ctl.admin.kind.lifecycle import delete, differences_of
+    from knarr.ctl.admin.kind.deletion import delete, differences_of
 
     with _failing_as(f'failed to delete cluster "{name}"'):
         # A script that fails often deletes its cluster, and with it the events that explain the failure.

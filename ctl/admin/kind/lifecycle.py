@@ -1,33 +1,28 @@
-"""Creates a named cluster with ``ctl up``, and deletes it with ``ctl down --purge``."""
+"""Creates a named cluster with ``ctl up``."""
 
 import asyncio
-import io
 import os
 import shlex
 import socket
-import subprocess
-import sys
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext, redirect_stdout, suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any
 
-from knarr.containers.kind import NETWORK, REAL_KIND, differences
+from knarr.containers.kind import NETWORK, differences
 from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.ctl.admin.down import down
 from knarr.ctl.admin.kind import contexts, docker_cli, system_objects
 from knarr.ctl.admin.kind.config import Config
 from knarr.ctl.admin.kind.control_plane import choose_control_plane
+from knarr.ctl.admin.kind.in_process import run_command
 from knarr.ctl.admin.kind.translate import Host, Plan, translate
 from knarr.ctl.admin.up import up
 from knarr.ctl.client import cluster_kubeconfig
-from knarr.ctl.client.context import RUNTIME_CHOICES, Context, environment_for
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.parser import UsageError, read
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
@@ -35,10 +30,9 @@ from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import AddressTaken
-from knarr.ctl.local.state.kind_network import engine_of, withdraw_nodes
+from knarr.ctl.local.state.kind_network import engine_of
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.lock import claim
-from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
 from knarr.ctl.local.state.resolution import free_network, node_address
@@ -104,7 +98,7 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
                 cluster_kubeconfig.export(cluster, contexts.name_of(name), server, kubeconfig)
             except BaseException:
                 if not retains:
-                    _run(down, layout, ["--purge"], output)
+                    run_command(down, layout, ["--purge"], output.detail)
                 raise
 
 
@@ -130,12 +124,6 @@ def _describe_network(cluster: LocalCluster, output: Output) -> None:
         )
     elif Path(cluster.settings.docker_socket).is_socket() and engine_of(cluster) is None:
         output.info(f" • Docker's firewall may keep pods from reaching the containers in the network {NETWORK}")
-
-
-def differences_of(cluster: LocalCluster) -> list[str]:
-    """Return the recorded incompatibilities with real kind that the cluster's nodes have run into."""
-    directories = (node.files(cluster.layout).kubelet for node in nodes(cluster.settings))
-    return [text for directory in directories for text in differences.read(directory)]
 
 
 def _inspect_host(layout: Layout, docker_socket: str) -> Host:
@@ -190,48 +178,10 @@ def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
 def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
     output.detail(f"ctl --state-dir {layout.state_dir} up {shlex.join(flags)}")
     try:
-        _run(up, layout, flags, output)
+        run_command(up, layout, flags, output.detail)
     except AddressTaken as err:  # its remedy is a flag of 'ctl up'
         key = "networking.apiServerPort" if err.component == "apiserver" else "the hostPort in extraPortMappings"
         by = f" by {err.holder}" if err.holder else ""
         raise CtlError(f"the port {err.address} is taken{by}: stop that process, or change {key}") from err
     if not read_settings(layout).has_node:
         raise CtlError(NO_CONTAINERS)
-
-
-def _run(command: cli.Command, layout: Layout, flags: Sequence[str], output: Output) -> None:
-    """Run a ctl command in the current process, to avoid the cost of starting Python again. Raises CtlError."""
-    for variable in RUNTIME_CHOICES:  # 'ctl env' may have set them for another cluster
-        os.environ.pop(variable, None)
-    group = cli.Group("", {command.name: command})
-    try:
-        _, context, values = read(group, [command.name, *flags], lambda: Context(state_dir=layout.state_dir))
-    except UsageError as err:
-        raise CtlError(f"the configuration needs a flag that 'ctl {command.name}' refuses: {err}\n{REAL_KIND}") from err
-    lines = io.StringIO()
-    try:
-        with redirect_stdout(lines):
-            command.run(context, **values)
-    finally:
-        for line in lines.getvalue().splitlines():
-            output.detail(line)
-
-
-def delete(name: str, kubeconfig: str | None) -> LocalCluster | None:
-    """Delete a cluster and its kubeconfig entries, and return the cluster if it existed. Raises CtlError, OSError."""
-    cluster = named_clusters.find(name)
-    if cluster is not None:
-        # In another process, since one that has entered the namespaces of a rootless cluster cannot enter another's.
-        state_dir = cluster.layout.state_dir
-        argv = [sys.executable, "-P", "-m", "knarr.ctl", "down", "--purge"]
-        result = subprocess.run(argv, env=environment_for(state_dir), capture_output=True, text=True, check=False)
-        if result.returncode:
-            raise CtlError(result.stderr.strip().removeprefix("error: "))
-        withdraw_nodes(cluster)
-    layout = named_clusters.layout_of(name)
-    if not layout.settings.exists():
-        try:
-            cluster_kubeconfig.forget(layout, kubeconfig)
-        except ValueError as err:
-            raise CtlError(f"failed to update kubeconfig: {err}") from err
-    return cluster

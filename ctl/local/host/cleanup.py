@@ -1,6 +1,6 @@
 """Finds and removes the routes, cgroups and mounts that a stopped cluster leaves behind.
 
-The runtime cleans up after itself (``python -m knarr.cri_runtime --teardown``). The proxy leaves its routes to other
+The runtime cleans up after itself (see ``cri_runtime/teardown.py``). The proxy leaves its routes to other
 hosts, and also its Service routes if it was killed. The kubelet leaves cgroups and subPath mounts, because it stops
 before the pods do.
 """
@@ -9,12 +9,13 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
-from ipaddress import ip_network
+from ipaddress import IPv4Network
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
+from knarr.cri_runtime.linux import links
 from knarr.ctl.local.host.ports import network_owner
+from knarr.ctl.local.state.addresses import KernelRoute, kernel_routes
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import POD_LOGS, runtime
 from knarr.ctl.local.state.layout import Layout
@@ -22,46 +23,38 @@ from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.linux import procfs, unmounting
 from knarr.linux.constants import RTPROT_PODS
+from knarr.linux.netlink import Netlink, NetlinkError, Request
 from knarr.network import tunnels
 
-if TYPE_CHECKING:  # 'ctl up' imports this module, but rarely uses it
-    from pyroute2 import IPRoute
-
 LOCAL_TABLE, RTPROT_PROXY = 255, 75
+RTM_DELROUTE = 25
 
 
 def remove_routes(settings: Settings) -> None:
     """Remove the local routes of the service address ranges, and the routes and tunnels to other hosts' pods."""
-    from pyroute2 import IPRoute, NetlinkError
-
-    with IPRoute() as ip:
-        _remove_pod_routes(ip, settings)
-        for cidr, route in _service_routes(ip, settings):
-            with suppress(NetlinkError):  # it may be gone already; leftovers() reports it if not
-                ip.route("del", dst=cidr, **{key: route[key] for key in ("table", "type", "scope", "proto")})
-
-
-def _remove_pod_routes(ip: "IPRoute", settings: Settings) -> None:
-    from pyroute2 import NetlinkError
-
-    pods = ip_network(settings.cluster_cidr)
-    for route in list(ip.get_routes(family=socket.AF_INET, proto=RTPROT_PODS)):
-        cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"
-        is_unknown_range = settings.is_guest and not settings.pods
-        if route["proto"] == RTPROT_PODS and (is_unknown_range or pods.overlaps(ip_network(cidr))):
-            with suppress(NetlinkError):
-                ip.route("del", dst=cidr, proto=RTPROT_PODS)
-    for device in tunnels.devices_of(",".join(filter(None, (settings.service_cidr, settings.load_balancer_cidr)))):
-        with suppress(NetlinkError):
-            for index in ip.link_lookup(ifname=device):
-                ip.link("del", index=index)
+    routes = [*_pod_routes(settings), *_service_routes(settings)]
+    # As with 'ip route flush', the kernel's own description of a route selects the route to delete.
+    requests = [Request(RTM_DELROUTE, 0, route.payload, f"delete the route to {route.network}") for route in routes]
+    cluster = ",".join(filter(None, (settings.service_cidr, settings.load_balancer_cidr)))
+    requests += [links.delete_link(device) for device in tunnels.devices_of(cluster)]
+    # The kernel continues after a request that fails, as most do because there is no tunnel. leftovers() reports any
+    # Service route that remains.
+    with Netlink() as kernel, suppress(NetlinkError):
+        kernel.request(*requests)
 
 
-def _service_routes(ip: "IPRoute", settings: Settings) -> list[tuple[str, Any]]:
+def _pod_routes(settings: Settings) -> list[KernelRoute]:
+    pods = IPv4Network(settings.cluster_cidr)
+    is_unknown_range = settings.is_guest and not settings.pods
+    routes = (route for route in kernel_routes() if route.protocol == RTPROT_PODS)
+    return [route for route in routes if is_unknown_range or pods.overlaps(route.network)]
+
+
+def _service_routes(settings: Settings) -> list[KernelRoute]:
     ranges = {settings.service_cidr, settings.load_balancer_cidr}
-    routes = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
     offline = f"{settings.node_ip}/32", RTPROT_PROXY  # proxy/hosts/offline.py
-    return [(cidr, route) for cidr, route in routes if cidr in ranges or (cidr, route["proto"]) == offline]
+    routes = ((str(route.network), route) for route in kernel_routes() if route.table == LOCAL_TABLE)
+    return [route for cidr, route in routes if cidr in ranges or (cidr, route.protocol) == offline]
 
 
 def remove_pod_cgroups(layout: Layout) -> None:
@@ -109,20 +102,16 @@ def _hierarchies() -> list[Path]:
 
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Yield a description of each mount, cgroup, route and bridge that the cluster has left behind."""
-    from pyroute2 import IPRoute, NetlinkError
-
     yield from (f"mount {point}" for point in leftover_mounts(cluster))
     all_nodes = nodes(cluster.settings)
     yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))
     if network_owner(runtime(cluster, all_nodes[0])):
         return  # another cluster got this network while this one was down
-    with IPRoute() as ip:
-        routes = (cidr for cidr, _ in _service_routes(ip, cluster.settings))
-        yield from (f"route local {cidr} dev lo" for cidr in routes if not cidr.endswith("/32"))  # clusters share that
-        for node in all_nodes:
-            with suppress(NetlinkError):
-                if ip.link_lookup(ifname=node.bridge):
-                    yield f"bridge {node.bridge}"
+    for route in _service_routes(cluster.settings):
+        if route.network.prefixlen < 32:  # clusters share the route for the host's own address
+            yield f"route local {route.network} dev lo"
+    devices = {name for _, name in socket.if_nameindex()}
+    yield from (f"bridge {node.bridge}" for node in all_nodes if node.bridge in devices)
 
 
 def leftover_mounts(cluster: LocalCluster) -> list[Path]:

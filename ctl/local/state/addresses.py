@@ -26,6 +26,15 @@ class Route(NamedTuple):
     gateway: IPv4Address | None
 
 
+class KernelRoute(NamedTuple):
+    """An IPv4 route in any table. ``protocol`` identifies its creator, and ``payload`` is its netlink encoding."""
+
+    network: IPv4Network
+    table: int
+    protocol: int
+    payload: bytes
+
+
 def interfaces() -> dict[IPv4Interface, str]:
     """Map this host's IPv4 addresses to interface names, omitting loopback, link-local and knarr's own addresses."""
     with Netlink() as kernel:
@@ -46,25 +55,34 @@ def interface_of(address: str) -> str:
     return next((name for candidate, name in interfaces().items() if str(candidate.ip) == address), "")
 
 
-def routes() -> list[Route]:
-    """The routes of the main table, without those that knarr created."""
+def kernel_routes() -> list[KernelRoute]:
+    """The IPv4 routes of all tables."""
     with Netlink() as kernel:
         dump = Request(RTM_GETROUTE, NLM_F_DUMP, RTMSG.pack(socket.AF_INET, *[0] * 8), "list the routes")
         messages = kernel.request(dump)
-    names = dict(socket.if_nameindex())
-    other_routes = []
+    found = []
     for message in messages:
         _, length, _, _, table, protocol, *_ = RTMSG.unpack_from(message.payload)
-        parts = parse_attrs(message.payload[RTMSG.size :])
+        destination = parse_attrs(message.payload[RTMSG.size :]).get(RTA_DST, 0)
+        found.append(KernelRoute(IPv4Network((destination, length)), table, protocol, message.payload))
+    return found
+
+
+def routes() -> list[Route]:
+    """The routes of the main table, without those that knarr created."""
+    names = dict(socket.if_nameindex())
+    other_routes = []
+    for route in kernel_routes():
+        parts = parse_attrs(route.payload[RTMSG.size :])
         interface = names.get(int.from_bytes(parts.get(RTA_OIF, b""), sys.byteorder), "*")
         if (
-            table == RT_TABLE_MAIN
-            and protocol != RTPROT_PODS
+            route.table == RT_TABLE_MAIN
+            and route.protocol != RTPROT_PODS
             and interface != "lo"
             and not interface.startswith("knarr")
         ):
             gateway = IPv4Address(parts[RTA_GATEWAY]) if RTA_GATEWAY in parts else None
-            other_routes.append(Route(IPv4Network((parts.get(RTA_DST, 0), length)), interface, gateway))
+            other_routes.append(Route(route.network, interface, gateway))
     return other_routes
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from support.waiting import until
 
+from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.protos.cri import runtime_pb2 as cri
 
 pytestmark = pytest.mark.root
@@ -60,6 +61,25 @@ def test_teardown_after_a_kill_stops_pods_leaks_nothing_and_can_be_repeated(own_
     until(lambda: _host_state(own_runtime, parent) == NOTHING, f"a clean node, not {_host_state(own_runtime, parent)}")
     _teardown(own_runtime)
     assert _host_state(own_runtime, parent) == NOTHING
+    own_runtime.start()  # the fixture's own check of its daemon
+
+
+def test_a_daemon_tears_down_on_exit_only_if_it_was_asked_to_while_it_ran(own_runtime: Any) -> None:
+    request = own_runtime.base / "state" / TEARDOWN_REQUEST
+    container = own_runtime.run(own_runtime.run_sandbox(), "sleep", "1000")
+    pid = _pid(own_runtime, container)
+    own_runtime.kill()
+    request.touch()
+    own_runtime.start()
+    assert own_runtime.stop() == 0
+    assert Path(f"/proc/{pid}").exists() and _host_state(own_runtime, "none")["bridge"]
+
+    own_runtime.start()
+    request.touch()
+    assert own_runtime.stop() == 0
+
+    assert not request.exists() and not Path(f"/proc/{pid}").exists()
+    until(lambda: _host_state(own_runtime, "none") == NOTHING, "a clean node")
     own_runtime.start()  # the fixture's own check of its daemon
 
 

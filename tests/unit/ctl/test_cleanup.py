@@ -19,6 +19,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
+from knarr.linux.constants import RTPROT_PODS
+from knarr.network import tunnels
 
 pytestmark = [
     pytest.mark.root,
@@ -49,6 +51,23 @@ def test_the_proxys_routes_are_found_and_removed(routes: list[str], tmp_path: Pa
     cleanup.remove_routes(SETTINGS)
     assert not list(cleanup.leftovers(LocalCluster(layout, SETTINGS)))
     cleanup.remove_routes(SETTINGS)
+
+
+@pytest.mark.needs("ip")
+def test_only_this_clusters_routes_and_tunnel_to_other_hosts_are_removed() -> None:
+    ours, theirs = (Settings("node", "127.0.0.1", network=network) for network in (8, 7))
+    subnets = [ours.node_range(1), ours.node_range(2), theirs.node_range(1)]
+    tunnel, _ = tunnels.devices_of(f"{ours.service_cidr},{ours.load_balancer_cidr}")
+    script = f"""
+        ip link set lo up; ip link add eth0 up type veth peer name eth1; ip link add {tunnel} type veth
+        ip route add {subnets[0]} via 192.0.2.9 dev eth0 onlink proto {RTPROT_PODS}
+        ip route add {subnets[1]} dev eth0
+        ip route add {subnets[2]} dev eth0 proto {RTPROT_PODS}
+        {sys.executable} -c "$0"; ip route | cut -d' ' -f1; ls /proc/sys/net/ipv4/conf
+    """
+    remove = "from knarr.ctl.local.host.cleanup import *; remove_routes(Settings('node', '127.0.0.1', network=8))"
+    left = subprocess.check_output(["unshare", "--net", "sh", "-ec", script, remove], text=True).split()
+    assert sorted(left) == sorted([*subnets[1:], "all", "default", "eth0", "eth1", "lo"])
 
 
 def test_a_purge_removes_only_the_logs_of_its_own_pods(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,8 +8,8 @@ from itertools import combinations
 import pytest
 
 from knarr.containers.kind import REAL_KIND, differences
-from knarr.ctl.admin.kind import docker_wrapper, lifecycle
-from knarr.ctl.admin.kind.lifecycle import delete
+from knarr.ctl.admin.kind import deletion, docker_wrapper, lifecycle
+from knarr.ctl.admin.kind.deletion import delete
 from knarr.ctl.admin.kind.node_containers import print_list
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
@@ -45,6 +45,21 @@ def test_a_name_deletes_only_the_cluster_that_was_created_with_it(parent, tmp_pa
     assert delete(name, str(tmp_path / "kubeconfig")) is None
     assert named_clusters.find_all() == []
     assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.parametrize(
+    ("failure", "words"),
+    [(LocalClusterError("a mount is left"), "^a mount is left$"), (KeyError("bug"), "(?s)Traceback.*KeyError")],
+)
+def test_a_failed_deletion_reports_its_cause_and_keeps_the_cluster(parent, monkeypatch, tmp_path, failure, words):
+    def fail(*_):
+        raise failure
+
+    store(parent / "kind", "kind")
+    monkeypatch.setattr(deletion, "run_command", fail)
+    with pytest.raises(CtlError, match=words):
+        delete("kind", str(tmp_path / "kubeconfig"))
+    assert named_clusters.find("kind")
 
 
 def test_long_names_have_short_directories_of_their_own(parent):
@@ -111,7 +126,7 @@ def test_an_existing_cluster_keeps_its_ranges_and_its_nodes(changes):
 @pytest.mark.parametrize("line", ["-n other delete cluster", "delete -nother cluster", "--name=other delete cluster"])
 def test_a_name_may_precede_the_command(monkeypatch, line):
     deleted = []
-    monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: deleted.append(name))
+    monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: deleted.append(name))
     run(["kind", *line.split()])
     assert deleted == ["other"]
 
@@ -120,7 +135,7 @@ def test_deleting_all_clusters_spares_those_without_a_name(parent, monkeypatch):
     store(parent / "named", "named")
     store(parent / "unnamed", "")
     deleted = []
-    monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: deleted.append(name))
+    monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: deleted.append(name))
     run(["kind", "delete", "clusters", "--all"])
     assert deleted == ["named"]
 
@@ -135,7 +150,7 @@ def commands(parent, monkeypatch):
         if command.name == "up":
             raise CtlError("cannot start")
 
-    monkeypatch.setattr(lifecycle, "_run", record)
+    monkeypatch.setattr(lifecycle, "run_command", record)
     monkeypatch.setattr(lifecycle, "_place", lambda name, *_: replace(PLAIN, cluster_name=name))
     monkeypatch.setattr(lifecycle, "inside", lambda *_: nullcontext())
     return names
@@ -178,7 +193,7 @@ def test_a_host_path_that_cannot_be_created_is_named_before_anything_starts(comm
 def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, capsys):
     store(parent / "kind", "kind")
     differences.record(parent / "kind/kubelet", ["a file has no effect"] * 2)
-    monkeypatch.setattr(lifecycle, "delete", lambda name, kubeconfig: None)
+    monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: None)
     run(["kind", "delete", "cluster"])
     assert capsys.readouterr().err.splitlines()[-2:] == ["  - a file has no effect", REAL_KIND]
 

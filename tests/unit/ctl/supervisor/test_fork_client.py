@@ -72,6 +72,15 @@ def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Call
     assert status is not None and os.waitstatus_to_exitcode(status) == 7
 
 
+def test_a_program_that_ends_normally_skips_the_interpreters_shutdown_but_loses_no_output(
+    server: ForkServer, part: Callable[..., ComponentSpec], module_dir: Path
+) -> None:
+    (module_dir / "program.py").write_text("import atexit\natexit.register(print, 'shutdown')\nprint('done')\n")
+    spec = part()
+    assert server.reap(server.start(spec)) == 0
+    assert Path(spec.log).read_text() == "done\n"
+
+
 def test_new_code_or_another_environment_needs_a_new_interpreter(
     server: ForkServer, part: Callable[..., ComponentSpec], module_dir: Path
 ) -> None:
