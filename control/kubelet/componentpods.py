@@ -71,7 +71,10 @@ class ComponentPods:
                 await self._changed.wait()
                 self._changed.clear()
                 if not await self._sync():
-                    await asyncio.sleep(RETRY_S)
+                    # Most writes fail because the cached pod is outdated. Its update then ends the wait early.
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(RETRY_S):
+                            await self._changed.wait()
                     self.wake()
 
     async def _sync(self) -> bool:

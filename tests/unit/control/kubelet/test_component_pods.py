@@ -5,14 +5,18 @@ import time
 from datetime import UTC, datetime
 
 import pytest
+from support.memory_client import MemoryClient
 
 from knarr.containers.component_records import ComponentRecord
 from knarr.control.api import meta
 from knarr.control.api.defaults import set_defaults
 from knarr.control.api.validation import validate
+from knarr.control.kubelet import componentpods
 from knarr.control.kubelet.decisions.components import Run, component_of, static_pod, with_status
+from knarr.control.kubelet.decisions.cri_inputs import Node
 from knarr.control.kubelet.logs.component_log import read_component_log, to_entries
 from knarr.control.kubelet.logs.reader import Position, Query
+from knarr.protos.k8s import core_v1_pb2 as core
 
 RECORD = ComponentRecord("store", ["python", "-m", "store"], "127.0.0.1:1", "/pid", "/log", "etcd", "node")
 
@@ -67,3 +71,27 @@ async def test_a_followed_log_has_whole_lines_also_after_a_rotation(tmp_path):
         log.write_bytes(b"new\n")
         assert await anext(chunks) == b"new\n"
     await chunks.aclose()
+
+
+async def test_a_write_that_failed_is_retried_as_soon_as_the_pod_changes(monkeypatch):
+    monkeypatch.setattr(componentpods, "RETRY_S", 3600)
+    client = MemoryClient()  # the mirror pod cannot be created until the node exists
+    pods = componentpods.ComponentPods(client, Node("node"), [RECORD], list)
+    attempts = asyncio.Queue()
+    sync = pods._sync
+
+    async def recorded_sync():
+        attempts.put_nowait(is_complete := await sync())
+        return is_complete
+
+    monkeypatch.setattr(pods, "_sync", recorded_sync)
+    task = asyncio.create_task(pods.run())
+    try:
+        assert not await attempts.get()
+        await client.create(core.Node(metadata={"name": "node"}))
+        pods.wake()
+        assert await asyncio.wait_for(attempts.get(), 30)
+        assert [pod.metadata.name for pod in client.all(core.Pod)] == ["etcd-node"]
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
