@@ -7,7 +7,7 @@ import sys
 import time
 from pathlib import Path
 
-from bench.cluster import CTL, Cluster, cluster, pods_manifest
+from bench.cluster import Cluster, cluster, pods_manifest
 from bench.processes import version
 from bench.report import Row, Section, Skip, median
 
@@ -59,7 +59,7 @@ def run(rounds: int, seconds: float) -> Section:
         theirs = [kubectl, f"--kubeconfig={running.state / 'kubeconfig'}", f"--cache-dir={running.state / 'cache'}"]
         for label, line in COMMANDS.items():
             words = line.replace("MANIFEST", str(running.state / "bench.json")).split()
-            ours = [CTL, f"--state-dir={running.state}", *words]  # with --config too, a write would compare the two
+            ours = running.command(*words)
             environment = os.environ | ({warm.VARIABLE: "no"} if label == WITHOUT_BACKGROUND else {})
             pairs = [
                 [_median_ms(command, environment) for command in (ours, [*theirs, *words])] for _ in range(rounds + 1)

@@ -18,7 +18,7 @@ NAME = "kind"
 NODE_IMAGE = "KNARR_BENCH_NODE_IMAGE"
 """Names the file that ``docker save`` has written of a node image."""
 APP = "bench.invalid/app:1"
-SETTLE_S, IDLE_S = 15, 10
+SETTLE_S, IDLE_S = 30, 10
 MEASURES = {
     "time to create a cluster with a ready node": "s",
     "time to load an image and run a pod from it": "s",
@@ -72,11 +72,9 @@ def run(rounds: int, seconds: float) -> Section:
         "Each cluster has one node and uses kind's default configuration. `ctl kind` is knarr's replacement "
         "for kind. It runs knarr's own control plane, and loads the application's image from dockerd. "
         "kind's node image is already loaded, and contains the Kubernetes images. The published run used a "
-        "[substitute node image](conformance.md#nested-clusters) with etcd 3.5 and CoreDNS 1.8, in which "
-        f"CoreDNS runs but never becomes ready. Memory and CPU time are measured {SETTLE_S} s after the pod is ready. "
-        "They cover the processes that the cluster added, and exclude the Docker engine. The image is loaded "
-        "without waiting for kind's system pods to become ready, so the ratio for loading an image "
-        "overstates knarr's advantage."
+        "[substitute node image](conformance.md#nested-clusters). The application's image is loaded after all "
+        f"system pods, including CoreDNS, are ready. Memory and CPU time are measured {SETTLE_S} s after the "
+        "application's pod is ready. They cover the processes that the cluster added, and exclude the Docker engine."
     )
     return Section(NAME, "kind", rows, facts=facts)
 
@@ -111,6 +109,7 @@ def _one_cluster(contender: Contender) -> tuple[float, ...]:
     try:
         create_s = contender.time(f"{contender.kind} create cluster --wait 5m {contender.create_flags}")
         wait_until(lambda: contender.sh("kubectl get serviceaccounts -o name"), "the default service account")
+        _wait_for_system_pods(contender)
         load_s = contender.time(
             f"{contender.kind} load docker-image {APP}; "
             f"kubectl run app --image={APP} --image-pull-policy=Never --command -- busybox httpd -f; "
@@ -125,6 +124,13 @@ def _one_cluster(contender: Contender) -> tuple[float, ...]:
     finally:
         delete_s = contender.time(f"{contender.kind} delete cluster")
     return create_s, load_s, delete_s, memory_mib, idle_ms
+
+
+def _wait_for_system_pods(contender: Contender) -> None:
+    """Wait until the cluster has finished starting, so that this work does not count for the next measurement."""
+    # 'kubectl wait' ignores pods that do not exist yet, and CoreDNS's pods are the last to be created.
+    contender.sh("kubectl -n kube-system rollout status deployment/coredns --timeout=5m")
+    contender.sh("kubectl wait pods --all --all-namespaces --for=condition=Ready --timeout=5m")
 
 
 def _pids() -> set[int]:
