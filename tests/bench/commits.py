@@ -16,9 +16,6 @@ from bench.report import Row, Section, median, number
 from support import dockerd
 from support.releases import PACKAGES, PROJECT, unpack
 
-WORSE = 0.9
-"""A row whose median ratio is below this gets a note."""
-
 
 def exists(commit: str) -> bool:
     """Whether the project's history has this commit."""
@@ -81,20 +78,22 @@ def _run_round(tree: Path, name: str, seconds: float) -> Section:
 def side_by_side(ours: Sequence[Section], theirs: Sequence[Section], commit: str) -> list[Row]:
     """One row for each measure, with knarr's figures of the commit as the peer's. Pure."""
     rows = []
+    tolerance = ours[0].tolerance
     for key, first in _by_measure(ours[0]).items():
         new, old = ([row for run in runs if (row := _by_measure(run).get(key))] for runs in (ours, theirs))
         figures = [[median(row.ours) for row in side] for side in (new, old)]
         row = replace(first, ours=figures[0], peer=figures[1], peer_name=commit)
-        rows.append(replace(row, note=_describe_loss(new, old) if row.ratios and median(row.ratios) < WORSE else ""))
+        is_worse = row.ratios and median(row.ratios) < 1 - tolerance
+        rows.append(replace(row, note=_describe_loss(new, old, tolerance) if is_worse else ""))
     return rows
 
 
-def _describe_loss(new: Sequence[Row], old: Sequence[Row]) -> str:
+def _describe_loss(new: Sequence[Row], old: Sequence[Row], tolerance: float) -> str:
     """The speed of a shared host drifts between rounds. The usual peer ran in each of them, and shows by how much."""
     ratios = [[ratio for row in side for ratio in row.ratios] for side in (new, old)]
-    if all(ratios) and (relative := median(ratios[0]) / median(ratios[1])) >= WORSE:
+    if all(ratios) and (relative := median(ratios[0]) / median(ratios[1])) >= 1 - tolerance:
         return f"{new[0].peer_name} was also worse in these rounds; relative to it, {number(relative)}"
-    return "more than a tenth worse"
+    return f"more than {tolerance:.0%} worse"
 
 
 def _by_measure(section: Section) -> dict[tuple[str, str], Row]:

@@ -40,6 +40,7 @@ class Section:
     rows: list[Row] = field(default_factory=list)
     skipped: str = ""
     facts: str = ""  # the method, with the settings of both sides
+    tolerance: float = 0.1  # --against marks a row that is worse than the commit by more than this share
 
 
 class Skip(Exception):

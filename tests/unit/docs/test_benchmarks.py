@@ -97,13 +97,19 @@ def test_the_readme_agrees_with_the_page() -> None:
 
 def test_a_row_that_is_a_tenth_worse_than_a_commits_is_marked() -> None:
     (slower,) = commits.side_by_side([ingress(800), ingress(900)], [ingress(1000)] * 2, "v1")
-    assert (slower.ratios, slower.peer_name, slower.note) == ([0.8, 0.9], "v1", "more than a tenth worse")
+    assert (slower.ratios, slower.peer_name, slower.note) == ([0.8, 0.9], "v1", "more than 10% worse")
     on_a_slow_host = Section("ingress", "Ingress", [replace(ingress(800).rows[0], peer=[1600])])
     (drifted,) = commits.side_by_side([on_a_slow_host], [ingress(1000)], "v1")
     assert (drifted.ratios, drifted.note) == ([0.8], "haproxy was also worse in these rounds; relative to it, 1.0")
     larger = Section("memory", "Memory", [Row("Memory used by the control plane", "MiB", [40], [], "", False)])
     (smaller,) = commits.side_by_side([MEMORY], [larger], "v1")
     assert (smaller.ratios, smaller.note) == ([2], "")
+
+
+@pytest.mark.parametrize(("tolerance", "note"), [(0.1, ""), (0.03, "more than 3% worse")])
+def test_a_section_with_steady_figures_marks_a_smaller_loss(tolerance, note) -> None:
+    (row,) = commits.side_by_side([replace(ingress(950), tolerance=tolerance)], [ingress(1000)], "v1")
+    assert row.note == note
 
 
 @pytest.mark.slow
