@@ -76,16 +76,16 @@ def cluster_command(
     return decorate
 
 
-def run_in_loop(context: Context, work: Callable[[Client], Awaitable[None]]) -> None:
-    """Run ``work`` on an event loop, with a client that supports concurrent calls."""
+def run_in_loop(context: Context, work: Callable[[Client], Awaitable[T]]) -> T:
+    """Run ``work`` on an event loop, with a client that supports concurrent calls, and return its result."""
     import asyncio
 
-    asyncio.run(_with_client(context, False, work))
+    return asyncio.run(_with_client(context, False, work))
 
 
-async def _with_client(context: Context, blocking: bool, work: Callable[[Client], Awaitable[None]]) -> None:
+async def _with_client(context: Context, blocking: bool, work: Callable[[Client], Awaitable[T]]) -> T:
     async with context.client(blocking) as client:
-        await work(client)
+        return await work(client)
 
 
 async def for_each(objects: Iterable[T], work: Callable[[T], Awaitable[None]]) -> None:

@@ -10,12 +10,13 @@ from os import fsencode
 from os.path import abspath
 from pathlib import Path
 
+from knarr.ctl.client.command import resolve_files
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.first_run.cluster import needs_start, start_cluster
 from knarr.ctl.dev.first_run.interview import Interview
-from knarr.ctl.dev.flags import Flags, to_selection
+from knarr.ctl.dev.flags import Flags, check_flags
 from knarr.ctl.dev.plan.needs import API, find_needs
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.choice import Selection
@@ -156,19 +157,23 @@ def dev(
         ctl dev --reset db
         ctl dev --down
     """
-    flags = Flags(
-        services=services,
-        files=files,
-        kustomization=kustomization,
+    has_command = exec_service is not None or local is not None
+    selection = Selection(
+        services=() if has_command else services,
+        files=resolve_files(files, kustomization),
         values=values,
         settings=settings,
         release=release,
         images=images,
         profiles=profiles,
         modules=modules,
+    )
+    flags = Flags(
+        services=services,
+        selection=selection,
         logs=logs,
         no_logs=no_logs,
-        run_on=run_on,
+        run_on=run_on or "",
         exec_service=exec_service,
         local=local,
         host_ports=host_ports,
@@ -186,12 +191,15 @@ def dev(
 
 
 def _run(context: Context, flags: Flags) -> None:
-    typed = to_selection(flags)
-    run_on = flags.run_on or ""
-    interview = Interview(typed, context.namespace, flags.ask, run_on, _namespace_of(context))
+    check_flags(flags)
+    typed = flags.selection
+    namespace = _namespace_of(context)
+    interview = Interview(typed, context.namespace, flags.ask, flags.run_on, namespace)
     if flags.dry_run:
+        from knarr.ctl.dev.display.dry_run import print_plan
+
         interview.complete(is_final=True)
-        _print_plan(context, interview.selection, run_on, as_json=bool(flags.output))
+        print_plan(interview.selection, namespace, bool(context.namespace), flags.run_on, as_json=bool(flags.output))
         interview.remember(are_builds_ready=False)
         return
     if not flags.down and flags.exec_service is None and flags.reset is None:
@@ -205,37 +213,37 @@ def _run(context: Context, flags: Flags) -> None:
         origin = Origin(Path.cwd(), context.current_namespace())
         arguments = [*interview.arguments(typed), "--down"] if flags.down else interview.arguments(interview.selection)
         objects = Objects(client, project_id(*origin), origin, arguments)
-        _run_action(context, flags, interview, objects, origin)
+        _run_action(context, flags, interview, objects)
     finally:
         run_blocking(client.aclose())
 
 
-def _run_action(context: Context, flags: Flags, interview: Interview, objects: Objects, origin: Origin) -> None:
+def _run_action(context: Context, flags: Flags, interview: Interview, objects: Objects) -> None:
     """Run ``--exec``, ``--reset`` or ``--down``, or else the edit loop."""
     selection = interview.selection
+    origin = objects.origin
     if flags.exec_service is not None:
         from knarr.ctl.dev.targets.existing import run_in_service
 
-        _settle_ownership(context, objects, origin, None, deploys=False)
-        command = flags.services
-        run_in_service(context, objects.client, origin, selection, flags.exec_service, command)
+        _settle_ownership(context, objects, None, deploys=False)
+        run_in_service(context, objects, selection, flags.exec_service, command=flags.services)
     elif flags.reset is not None:
         from knarr.ctl.dev.reset.command import reset_service
 
-        _settle_ownership(context, objects, origin, None, deploys=False)
-        reset_service(context, objects, origin, selection, flags.reset, is_confirmed=flags.yes)
+        _settle_ownership(context, objects, None, deploys=False)
+        reset_service(context, objects, selection, flags.reset, is_confirmed=flags.yes)
     elif flags.down:
         from knarr.ctl.dev.display.web_status import WebStatus
         from knarr.ctl.dev.targets.down import require_same_project, take_down
 
-        _settle_ownership(context, objects, origin, flags.take_over, deploys=False)
-        if flags.files or flags.kustomization:
+        _settle_ownership(context, objects, flags.take_over, deploys=False)
+        if flags.selection.files:
             require_same_project(context, objects, origin, selection)
         WebStatus(objects.client, objects.project, origin.namespace).delete()  # a killed command leaves it behind
         take_down(context, objects, origin, selection, flags.volumes, flags.run_on)
     else:
         with _exclusive(context.layout.state_dir, objects.project):
-            _settle_ownership(context, objects, origin, flags.take_over, deploys=True)
+            _settle_ownership(context, objects, flags.take_over, deploys=True)
             _develop(context, flags, interview, objects)
 
 
@@ -267,27 +275,16 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
 
     Some questions arise only at this stage, for example after a chart's dependencies have been fetched.
     """
-    from knarr.ctl.dev.session import Display, Local, develop
+    from knarr.ctl.dev.session import develop
 
     has_node_files = read_settings(context.layout).node_files
     interview.ask_for_values(lambda plan: run_blocking(check_needs(objects, has_node_files, plan)))
-    logs = flags.logs if flags.logs or flags.no_logs else None
-    display = Display(logs, flags.verbose)
-    local = None if flags.local is None else Local(flags.local, flags.services, flags.host_ports)
-    run_on = flags.run_on or ""
     while True:
         try:
-            develop(context, objects, interview.selection, run_on, display, interview.remember, local)
+            develop(context, objects, interview.selection, flags, interview.remember)
             return
         except UnansweredError as err:
             interview.answer(err)
-
-
-def _print_plan(context: Context, selection: Selection, run_on: str, as_json: bool) -> None:
-    from knarr.ctl.dev.display.dry_run import print_plan
-
-    namespace = _namespace_of(context)
-    print_plan(selection, namespace, bool(context.namespace), run_on, as_json)
 
 
 def _namespace_of(context: Context) -> str:
@@ -298,10 +295,11 @@ def _namespace_of(context: Context) -> str:
         return "default"
 
 
-def _settle_ownership(context: Context, objects: Objects, origin: Origin, take_over: str | None, deploys: bool) -> None:
+def _settle_ownership(context: Context, objects: Objects, take_over: str | None, deploys: bool) -> None:
     from knarr.ctl.dev.targets.existing import find_engine
     from knarr.ctl.dev.targets.takeover import settle_ownership
 
+    origin = objects.origin
     # Links are not resolved, since the recorded path may now be one.
     requested = Path(abspath(take_over)) if take_over else None  # noqa: PTH100
     with ExitStack() as stack:

@@ -4,7 +4,6 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from knarr.ctl.client.command import resolve_files
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.prompts import has_terminal
 from knarr.ctl.lib.errors import fail
@@ -17,17 +16,11 @@ class Flags:
 
     services: Sequence[str]
     """The positional arguments. They are service names, or the command to run for ``--exec`` and ``--local``."""
-    files: Sequence[str]
-    kustomization: str
-    values: Sequence[str]
-    settings: Sequence[str]
-    release: str
-    images: Sequence[str]
-    profiles: Sequence[str]
-    modules: Sequence[str]
+    selection: Selection
+    """The flags that select the application, without the remembered answers."""
     logs: Sequence[str]
     no_logs: bool
-    run_on: str | None
+    run_on: str
     exec_service: str | None
     local: str | None
     host_ports: Sequence[int]
@@ -42,35 +35,23 @@ class Flags:
     take_over: str | None
 
 
-def to_selection(flags: Flags) -> Selection:
-    """Check the flags, and return those that select the application. Raises CtlError."""
+def check_flags(flags: Flags) -> None:
+    """Raise CtlError if the flags cannot be used together."""
     _check_actions(flags)
     if flags.ask:
         _refuse(flags, "--ask", ["--down", "--exec", "--reset"])
     if flags.no_logs:
         _refuse(flags, "--no-logs", ["--logs"])
-    if "-" in flags.files:
+    if "-" in flags.selection.files:
         fail("stdin cannot be watched: specify a file with -f")
     if flags.host_ports and flags.local is None:
         fail("--host-port needs --local")
     if flags.output and not flags.dry_run:
         fail("-o needs --dry-run")
-    files = resolve_files(flags.files, flags.kustomization)
     if flags.dry_run:
         _refuse(flags, "--dry-run", ["--down", "--exec", "--take-over"])
     if flags.ask and not has_terminal():
         fail("--ask needs a terminal")
-    has_command = flags.exec_service is not None or flags.local is not None
-    return Selection(
-        files=files,
-        images=flags.images,
-        profiles=flags.profiles,
-        services=() if has_command else flags.services,
-        values=flags.values,
-        settings=flags.settings,
-        release=flags.release,
-        modules=flags.modules,
-    )
 
 
 def _check_actions(flags: Flags) -> None:
@@ -79,7 +60,7 @@ def _check_actions(flags: Flags) -> None:
         fail("--volumes needs --down")
     if flags.down:
         _refuse(flags, "--down", ["SERVICE", "--logs", "--no-logs"])
-    if flags.down and not flags.files and not flags.kustomization:
+    if flags.down and not flags.selection.files:
         _refuse(flags, "--down", ["--image", "--profile", "--values", "--set", "--release", "--module"])
     if flags.exec_service is not None:
         _refuse(flags, "--exec", ["--down", "--run-on", "--logs", "--no-logs", "--take-over"])
@@ -104,12 +85,12 @@ def _refuse(flags: Flags, flag: str, others: Sequence[str]) -> None:
     """Raise CtlError if any flag in ``others`` is set, because it conflicts with ``flag``."""
     values = {
         "SERVICE": flags.services,
-        "--values": flags.values,
-        "--set": flags.settings,
-        "--release": flags.release,
-        "--image": flags.images,
-        "--profile": flags.profiles,
-        "--module": flags.modules,
+        "--values": flags.selection.values,
+        "--set": flags.selection.settings,
+        "--release": flags.selection.release,
+        "--image": flags.selection.images,
+        "--profile": flags.selection.profiles,
+        "--module": flags.selection.modules,
         "--logs": flags.logs,
         "--no-logs": flags.no_logs,
         "--run-on": flags.run_on,

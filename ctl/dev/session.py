@@ -1,11 +1,9 @@
 """Sets up and runs a ``ctl dev`` session, connecting the deployment target, the edit loop and the dashboard."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from typing import NamedTuple
 
 from knarr.control.client import Client
 from knarr.ctl.client.context import Context
@@ -14,6 +12,7 @@ from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.display.dashboard import Dashboard
 from knarr.ctl.dev.display.web_status import WebStatus
+from knarr.ctl.dev.flags import Flags
 from knarr.ctl.dev.local import LocalService
 from knarr.ctl.dev.plan.placement import ENGINE, PODS, Placement, choose_placement
 from knarr.ctl.dev.plan.plan import Request
@@ -34,49 +33,33 @@ from knarr.ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
 
 
-class Display(NamedTuple):
-    """Output options. ``logs`` lists the services whose logs are shown initially, or is None for all services."""
-
-    logs: Sequence[str] | None
-    is_verbose: bool
-
-
-class Local(NamedTuple):
-    """The arguments of ``--local``."""
-
-    service: str
-    command: Sequence[str]
-    host_ports: Sequence[int] = ()
-
-
 def develop(
-    context: Context,
-    objects: Objects,
-    selection: Selection,
-    run_on: str,
-    display: Display,
-    on_deployed: Callable[[bool], None],
-    local: Local | None = None,
+    context: Context, objects: Objects, selection: Selection, flags: Flags, on_deployed: Callable[[bool], None]
 ) -> None:
     """Run the edit loop until KeyboardInterrupt. Raises CtlError, ApiError.
 
     ``on_deployed`` is called repeatedly. Its argument is True if all locally built services are ready.
     """
     client = objects.client
-    origin = Origin(Path.cwd(), context.current_namespace())
+    origin = objects.origin
     owner = image_owner(objects.project)
     release = Release(context.layout.kubeconfig, origin.namespace)
     find_own = partial(own_annotations, client, objects.project)
     with KindDiscovery(context):
         selection, _ = settle_files(selection, origin.directory, release, find_own)
     project = load_compose_project(selection, origin.directory, set())
-    placement = _place(context, client, origin, project, run_on)
-    about = _describe_project(origin, placement)
-    loop = Loop(context, is_quiet=not display.is_verbose, owner=owner)
+    placement = _place(context, client, origin, project, flags.run_on)
+    about = {
+        "name": origin.directory.name,
+        "directory": str(origin.directory),
+        "runsOn": placement.runs_on,
+        "runsOnReason": placement.reason,
+    }
+    loop = Loop(context, is_quiet=not flags.verbose, owner=owner)
     request = Request(selection, origin.directory, placement, release, context.namespace)
     local_service = None
-    if local:
-        local_service = LocalService(context, loop, owner, local.service, local.command, local.host_ports)
+    if flags.local is not None:
+        local_service = LocalService(context, loop, owner, flags.local, flags.services, flags.host_ports)
         request = replace(request, adapt=local_service.adapt)
     target: Target
     if project and placement.runs_on == ENGINE:
@@ -92,24 +75,14 @@ def develop(
     loop.on_prune = target.remove_unused_images
     web = WebStatus(client, objects.project, origin.namespace)
     web.begin_edit()  # an undo must not revert the takeover that may have come before
-    dashboard = Dashboard(web, about, loop, target, on_deployed, owns_terminal=not local)
+    dashboard = Dashboard(web, about, loop, target, on_deployed, owns_terminal=flags.local is None)
     with _leave_on_interrupt(context, loop, target), ExitStack() as stack:
         stack.enter_context(loop.images.protected(owner))
-        stack.enter_context(dashboard.attached(display.is_verbose, display.logs))
+        stack.enter_context(dashboard.attached(flags.verbose, flags.logs, is_muted=flags.no_logs))
         if local_service:
             stack.enter_context(local_service.attached())
             loop.on_change = partial(_poll_local, local_service, target, dashboard)
         loop.run(target)
-
-
-def _describe_project(origin: Origin, placement: Placement) -> dict[str, str]:
-    """Return the project details to show in the web UI."""
-    return {
-        "name": origin.directory.name,
-        "directory": str(origin.directory),
-        "runsOn": placement.runs_on,
-        "runsOnReason": placement.reason,
-    }
 
 
 def _choose_name(resources: Resources, project: Project) -> str:

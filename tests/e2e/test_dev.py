@@ -198,7 +198,9 @@ def manifests(replicas: int = 1, **container: object) -> str:
     labels = {"app": "web"}
     port = {"port": 8100, "targetPort": 8000}
     container = {"name": "web", "image": "registry.example/web:1.0", **container}
-    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
+    # A server that is deleted while it starts has no handler for SIGTERM yet, and --down waits for it.
+    pod = {"containers": [container], "terminationGracePeriodSeconds": 5}
+    template = {"metadata": {"labels": labels}, "spec": pod}
     deployment = {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}
     service = {"type": "NodePort", "selector": labels, "ports": [port]}
     return "\n---\n".join(

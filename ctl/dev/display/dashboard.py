@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 from knarr.ctl.dev.display.screen import Screen, is_interactive
@@ -65,15 +66,15 @@ class Dashboard:
         """The name of the service that runs on the host through ``--local``, or an empty string."""
 
     @contextmanager
-    def attached(self, is_verbose: bool, logs: Collection[str] | None) -> Iterator[None]:
+    def attached(self, is_verbose: bool, logs: Collection[str], is_muted: bool) -> Iterator[None]:
         """Keep the dashboard connected to the edit loop for the duration of the context.
 
-        ``logs`` lists the services whose logs are shown initially, or is None for all services.
+        ``logs`` lists the services whose logs are shown initially, or is empty for all services.
         """
         self._loop.on_change = self.refresh
         self._loop.on_edit = self._begin_edit
-        self._logs.shown = {object_name(name) for name in logs or ()}
-        self._logs.is_muted = logs is not None and not logs
+        self._logs.shown = {object_name(name) for name in logs}
+        self._logs.is_muted = is_muted
         with ExitStack() as stack:
             stack.callback(self._web.delete)
             if self._screen is not None:
@@ -150,13 +151,8 @@ class Dashboard:
         if any(status.has_build for status in selected):
             report_progress(f"Rebuilding {name or 'the application'}")
         self._target.retry([status.name for status in selected if not status.has_build])
-        if not name:
-            self._loop.rebuild(None)
-            return
-        images: list[str] = []
-        for status in selected:
-            images += status.images
-        self._loop.rebuild(images)
+        images = [image for status in selected for image in status.images]
+        self._loop.rebuild(images if name else None)
 
     def _on_key(self, key: str) -> None:
         """Handle a key press. This runs in the keyboard thread, so cluster changes are queued for the edit loop."""
@@ -197,12 +193,8 @@ class Dashboard:
 
     def _select_next(self, names: list[str]) -> None:
         """Select the next service, or all services after the last one."""
-        choices = [*names, ""]
-        if self._selected not in choices:
-            self._select("")
-            return
-        index = choices.index(self._selected) + 1
-        self._select(choices[index % len(choices)])
+        following = dict(pairwise(["", *names, ""]))
+        self._select(following.get(self._selected, ""))
 
     def _select(self, name: str) -> None:
         self._selected = name

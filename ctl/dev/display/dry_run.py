@@ -173,12 +173,7 @@ def _lines(items: list[Step], template: str) -> list[str]:
 
 
 def _fill_template(template: str, item: Step) -> str:
-    fields = {}
-    for key, value in item.items():
-        fields[key] = ", ".join(value) if isinstance(value, list) else value
+    fields = {key: ", ".join(value) if isinstance(value, list) else value for key, value in item.items()}
     empty_fields = [f"{{{key}}}" for key, value in fields.items() if not value]
-    parts = []
-    for part in template.split("|"):
-        if not any(field in part for field in empty_fields):
-            parts.append(part)
+    parts = [part for part in template.split("|") if not any(field in part for field in empty_fields)]
     return "".join(parts).format_map(fields)

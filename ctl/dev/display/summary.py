@@ -11,6 +11,8 @@ from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
 
 ERROR_LINES = 3
+_BUILD_PREFIX = re.compile(r'(?<=^error: )(service "[^"]*": )?(/[^:]*/(?=[^/:]+:\d)|/\S*/)?')
+"""Matches the service and the Dockerfile's directory, which would push the cause of a build error out of sight."""
 
 
 def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -> list[str]:
@@ -89,13 +91,10 @@ def table(statuses: Sequence[ServiceStatus], now: float) -> str:
     rows = []
     for number, status in enumerate(statuses, 1):
         last_build = _last_build(status.build, now)
-        rows.append([str(number), status.name, status.state, last_build, _problem_or_urls(status)])
+        details = _cause(status) or " ".join(status.urls)
+        rows.append([str(number), status.name, status.state, last_build, details])
     headers = ["KEY", "SERVICE", "STATE", "LAST BUILD", "URL OR PROBLEM"]
     return render(headers, rows).rstrip("\n")
-
-
-def _problem_or_urls(status: ServiceStatus) -> str:
-    return _cause(status) or " ".join(status.urls)
 
 
 def _cause(status: ServiceStatus) -> str:
@@ -104,7 +103,7 @@ def _cause(status: ServiceStatus) -> str:
         return find_cause(status.error)
     lines = status.error.splitlines()
     line = find_error_line(lines) or lines[-1]
-    return re.sub(r"^error: /\S*/", "error: ", line)
+    return _BUILD_PREFIX.sub("", line)
 
 
 def _last_build(build: Build, now: float) -> str:

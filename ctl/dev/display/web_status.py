@@ -49,7 +49,8 @@ class WebStatus:
             try:
                 self._patch({"status": document})
             except errors.NotFound:
-                self._create(document)
+                metadata = {"name": self._name, "namespace": self._namespace, "labels": {STATUS_LABEL: self._project}}
+                run_blocking(self._client.create(ConfigMap(metadata=metadata, data={"status": document})))
             self._published = document
 
     def begin_edit(self) -> None:
@@ -83,12 +84,6 @@ class WebStatus:
         """Remove the project from the web UI."""
         with suppress(errors.ApiError):
             run_blocking(self._client.delete(ConfigMap, self._name, self._namespace))
-
-    def _create(self, document: str) -> None:
-        labels = {STATUS_LABEL: self._project}
-        metadata = {"name": self._name, "namespace": self._namespace, "labels": labels}
-        config_map = ConfigMap(metadata=metadata, data={"status": document})
-        run_blocking(self._client.create(config_map))
 
     def _patch(self, data: dict[str, str | None]) -> None:
         run_blocking(self._client.patch(ConfigMap, self._name, {"data": data}, self._namespace))

@@ -15,16 +15,9 @@ from knarr.ctl.projects.progress import details_hidden, report_progress
 from knarr.rpc.blocking_client import run_blocking
 
 
-def reset_service(
-    context: Context,
-    objects: Objects,
-    origin: Origin,
-    selection: Selection,
-    name: str,
-    is_confirmed: bool,
-) -> None:
+def reset_service(context: Context, objects: Objects, selection: Selection, name: str, is_confirmed: bool) -> None:
     """Reset a service of the project. Raises CtlError, ApiError."""
-    service = _find(context, objects, origin, selection, name)
+    service = _find_containers(context, objects.origin, selection, name) or _find_workload(objects, name)
     reset(service, name, is_confirmed)
 
 
@@ -48,20 +41,18 @@ def reset(service: EngineService | PodService, name: str, is_confirmed: bool) ->
     report_progress(f"Deleted {question}. The service starts again; run your migrations, if it needs them.")
 
 
-def _find(
-    context: Context, objects: Objects, origin: Origin, selection: Selection, name: str
-) -> EngineService | PodService:
+def _find_containers(context: Context, origin: Origin, selection: Selection, name: str) -> EngineService | None:
     engine = find_engine(context, origin)
-    if engine:
-        containers = [container for container in engine.containers() if not container.is_one_off]
-        if containers:
-            name = find_service(name, {container.service for container in containers})
-            replicas = [container for container in containers if container.service == name]
-            return EngineService(engine, replicas, find_project(selection))
-    return _find_workload(objects, origin, name)
+    containers = [item for item in engine.containers() if not item.is_one_off] if engine else []
+    if not engine or not containers:
+        return None
+    name = find_service(name, {container.service for container in containers})
+    replicas = [container for container in containers if container.service == name]
+    return EngineService(engine, replicas, find_project(selection))
 
 
-def _find_workload(objects: Objects, origin: Origin, name: str) -> PodService:
+def _find_workload(objects: Objects, name: str) -> PodService:
+    origin = objects.origin
     marked = run_blocking(objects.find_marked())
     own = [obj for obj, mark in marked if mark.project == objects.project]
     workloads = [obj for obj in own if isinstance(obj, RESETTABLE)]

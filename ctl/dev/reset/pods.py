@@ -6,6 +6,7 @@ from typing import Any
 
 from knarr.control.api import errors, meta
 from knarr.control.api.storage.claims import used_by
+from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.reset.decisions import Volume
 from knarr.ctl.dev.targets.pods.objects.claims import is_named_by
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
@@ -39,9 +40,7 @@ class PodService:
 
     def find_volumes(self) -> list[Volume]:
         """Return the workload's PersistentVolumeClaims and hostPath volumes."""
-        everything = []
-        for kind in KINDS_WITH_PODS:
-            everything += self._list(kind)
+        everything = [obj for kind in KINDS_WITH_PODS for obj in self._list(kind)]
         own = owned_by(self._workload, everything)
         others = [obj for obj in everything if obj.metadata.uid not in own]
         volumes = []
@@ -72,7 +71,7 @@ class PodService:
             if pod.metadata.uid in own:
                 run_blocking(self._objects.delete(pod))
         for claim in claims:
-            run_blocking(self._objects.wait_until_gone(claim, key_of_object(claim)))
+            run_blocking(self._objects.wait_until_gone(claim))
             with suppress(errors.AlreadyExists):  # a StatefulSet may have been faster
                 run_blocking(self._objects.client.create(empty_copy(claim)))
 
@@ -82,12 +81,9 @@ class PodService:
         return list(response.items)
 
     def _is_retained(self, claim: PersistentVolumeClaim) -> bool:
-        if not claim.spec.volumeName:
-            return False
-        with suppress(errors.NotFound):
-            volume = run_blocking(self._objects.client.get(PersistentVolume, claim.spec.volumeName))
-            return bool(volume.spec.persistentVolumeReclaimPolicy != "Delete")
-        return False
+        key = Key("PersistentVolume", "", claim.spec.volumeName)
+        volume = run_blocking(self._objects.find_by_key(PersistentVolume, key))
+        return volume is not None and volume.spec.persistentVolumeReclaimPolicy != "Delete"
 
 
 def owned_by(workload: Any, objects: Sequence[Any]) -> set[str]:
@@ -128,12 +124,7 @@ def empty_copy(claim: PersistentVolumeClaim) -> PersistentVolumeClaim:
 
 def _top_level(objects: Sequence[Any]) -> list[Any]:
     uids = {obj.metadata.uid for obj in objects}
-    top_level = []
-    for obj in objects:
-        owners = {owner.uid for owner in obj.metadata.ownerReferences}
-        if owners.isdisjoint(uids):
-            top_level.append(obj)
-    return top_level
+    return [obj for obj in objects if uids.isdisjoint(owner.uid for owner in obj.metadata.ownerReferences)]
 
 
 def _pod_spec(obj: Any) -> PodSpec:

@@ -1,7 +1,8 @@
 """Implements ``ctl dev --down``."""
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+import time
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -20,21 +21,23 @@ from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
 from knarr.ctl.dev.targets.pods.objects.objects import PART_OF, Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, has_data, key_of_object
 from knarr.ctl.dev.targets.pods.tracker import workload_name
-from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.markers import STATUS_PREFIX
 from knarr.ctl.projects.names import object_name
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import Images
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import run_blocking
 
 WORKLOADS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob", "Pod")
+WAIT_S = 60
+"""How long ``--down`` waits in total, which is twice the default grace period of a pod."""
 
 
 def take_down(
-    context: Context, objects: Objects, origin: Origin, selection: Selection, with_claims: bool, place: str | None
+    context: Context, objects: Objects, origin: Origin, selection: Selection, with_claims: bool, place: str
 ) -> None:
-    """Delete the project from pods or from the Compose engine, or from both if ``place`` is None."""
+    """Delete the project from pods or from the Compose engine, or from both if ``place`` is empty."""
     client = objects.client
     engine = find_engine(context, origin)
     was_on_engine = False
@@ -55,18 +58,26 @@ def take_down(
         used = used | engine.images_in_use()
     Images(context).remove_pinned(used, image_owner(objects.project))
     if place != ENGINE:
-        run_blocking(_wait_for_deletion(objects, {key_of_object(obj).name for obj in on_pods}))
+        run_blocking(_wait_for_deletion(objects, on_pods))
 
 
-async def _wait_for_deletion(objects: Objects, deleted: Collection[str]) -> None:
-    """Wait until the pods of the ``deleted`` workloads are gone, and then the claims that they kept in use."""
+async def _wait_for_deletion(objects: Objects, found: Iterable[ApiObject]) -> None:
+    """Wait for the pods of the deleted workloads among ``found``, and then for the claims that they kept in use."""
+    remaining = await objects.own_objects()
+    gone = set(map(key_of_object, found)) - {key_of_object(obj) for obj in remaining if not is_deleting(obj)}
+    workloads = {(key.namespace, key.name) for key in gone if key.kind in WORKLOADS}
     pods = (await objects.client.list(Pod, label_selector=f"{PROJECT}={objects.project}")).items
-    left: list[ApiObject] = [pod for pod in pods if is_deleting(pod) or workload_name(pod) in deleted]
+    # The garbage collector may not have reached the pods of a deleted workload yet.
+    stopping = [pod for pod in pods if is_deleting(pod) or (pod.metadata.namespace, workload_name(pod)) in workloads]
+    left = {key_of_object(obj): obj for obj in (*stopping, *filter(is_deleting, remaining))}
     if left:
-        report_progress("Waiting for the pods to stop. They also stop if you press Ctrl-C.")
-    left += filter(is_deleting, await objects.own_objects())
-    for obj in left:
-        await objects.wait_until_gone(obj, key_of_object(obj))
+        report_progress(f"Waiting up to {WAIT_S} seconds for {', '.join(map(str, left))}. Ctrl-C ends only the wait.")
+    deadline = time.monotonic() + WAIT_S
+    for obj in left.values():
+        try:
+            await objects.wait_until_gone(obj, deadline - time.monotonic())
+        except CtlError as err:  # the cluster completes the deletion without this command
+            warn(str(err))
 
 
 def require_same_project(context: Context, objects: Objects, origin: Origin, selection: Selection) -> None:

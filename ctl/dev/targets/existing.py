@@ -7,6 +7,7 @@ from contextlib import redirect_stderr, suppress
 from pathlib import Path
 from typing import Any
 
+from knarr.control.api.meta import is_deleting
 from knarr.control.client import Client
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
@@ -18,13 +19,15 @@ from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection, has_default_compose_file
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
-from knarr.ctl.dev.project.documents import PROJECT, containers_of, key_of, template_of
+from knarr.ctl.dev.project.documents import PROJECT, containers_in, key_of
 from knarr.ctl.dev.project.startup import settle_files
 from knarr.ctl.dev.targets.copy_back.containers import in_pod, on_engine
 from knarr.ctl.dev.targets.copy_back.paths import SyncedPath, find_synced_paths
 from knarr.ctl.dev.targets.copy_back.transfer import copying_back
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.origin import Origin, project_id
+from knarr.ctl.dev.targets.pods.objects.objects import PART_OF, Objects
+from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.tracker import main_container, workload_name
 from knarr.ctl.lib.console.streams import exec_in
 from knarr.ctl.lib.errors import CtlError, Failure, fail
@@ -36,8 +39,6 @@ from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
-
-PART_OF = "app.kubernetes.io/part-of"
 
 
 def find_engine(context: Context, origin: Origin) -> Resources | None:
@@ -71,7 +72,7 @@ def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presen
 
     def find(kind: Any) -> list[Any]:
         objects = run_blocking(client.list(kind, origin.namespace)).items
-        return [obj for obj in objects if is_own(obj) and not _is_deleted(obj)]
+        return [obj for obj in objects if is_own(obj) and not is_deleting(obj)]
 
     workloads = [*find(Deployment), *find(Job)]
     if any(PROJECT in obj.metadata.labels for obj in workloads):
@@ -79,23 +80,16 @@ def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presen
     return Presence.DATA if workloads or find(PersistentVolumeClaim) else Presence.NOTHING
 
 
-def run_in_service(
-    context: Context,
-    client: Client,
-    origin: Origin,
-    selection: Selection,
-    name: str,
-    command: Sequence[str],
-) -> None:
+def run_in_service(context: Context, objects: Objects, selection: Selection, name: str, command: Sequence[str]) -> None:
     """Run a command in a service's container, attached to ctl's standard streams.
 
     Files that the command generates in synced directories are copied to the host. Raises Failure with the command's
     exit code.
     """
     tty = os.isatty(0) and os.isatty(1)
-    selector = f"{PROJECT}={project_id(*origin)}"
-    listed = run_blocking(client.list(Pod, label_selector=selector))
-    pods = [pod for pod in listed.items if not _is_deleted(pod)]
+    origin = objects.origin
+    listed = run_blocking(objects.client.list(Pod, label_selector=f"{PROJECT}={objects.project}"))
+    pods = [pod for pod in listed.items if not is_deleting(pod)]
     engine = find_engine(context, origin)
     project = find_project(selection)
     containers = engine.containers() if engine else []
@@ -117,7 +111,7 @@ def run_in_service(
     pod = _newest_running_pod(pods, name)
     paths = _synced_paths(selection, project, name, main_container(pod))
     with copying_back(in_pod(context, pod), paths):
-        code = _run_in_pod(context, pod, command, tty)
+        code = run_in_loop(context, lambda client: exec_in(client, pod, main_container(pod), [*command], True, tty))
     raise Failure(code)
 
 
@@ -132,22 +126,10 @@ def _service_names(containers: Sequence[Container], pods: Sequence[Pod], project
 
 def _newest_running_pod(pods: Sequence[Pod], name: str) -> Pod:
     """Return a workload's newest running pod, since older pods may run outdated code. Raises CtlError."""
-    running = [pod for pod in pods if workload_name(pod) == name and _is_running(pod)]
+    running = [pod for pod in pods if workload_name(pod) == name and main_container(pod) in running_ids(pod)]
     if not running:
         fail(f"the service {name} has no running container: 'ctl dev' starts it, or shows why it cannot")
     return max(running, key=lambda pod: pod.metadata.creationTimestamp.seconds)
-
-
-def _run_in_pod(context: Context, pod: Pod, command: Sequence[str], tty: bool) -> int:
-    """Run a command in the main container, and return its exit code."""
-    codes: list[int] = []
-
-    async def run(client: Client) -> None:
-        code = await exec_in(client, pod, main_container(pod), [*command], True, tty)
-        codes.append(code)
-
-    run_in_loop(context, run)
-    return codes[0]
 
 
 def _synced_paths(selection: Selection, project: Project | None, name: str, container: str = "") -> list[SyncedPath]:
@@ -171,28 +153,7 @@ def _synced_paths(selection: Selection, project: Project | None, name: str, cont
 
 
 def _synced_paths_of_container(application: Application, workload: str, container: str) -> list[SyncedPath]:
-    paths: list[SyncedPath] = []
-    for document in application.documents:
-        if key_of(document).name != workload:
-            continue
-        template = template_of(document)
-        if not template:
-            continue
-        for spec in containers_of(template):
-            if spec.get("name") != container:
-                continue
-            service = application.service_of(spec)
-            if service:
-                paths += find_synced_paths(application, service)
-    return paths
-
-
-def _is_running(pod: Pod) -> bool:
-    for status in pod.status.containerStatuses:
-        if status.name == main_container(pod) and status.state.HasField("running"):
-            return True
-    return False
-
-
-def _is_deleted(obj: Any) -> bool:
-    return bool(obj.metadata.HasField("deletionTimestamp"))
+    documents = [document for document in application.documents if key_of(document).name == workload]
+    specs = [spec for document in documents for spec in containers_in(document) if spec.get("name") == container]
+    services = filter(None, map(application.service_of, specs))
+    return [path for service in services for path in find_synced_paths(application, service)]

@@ -139,19 +139,16 @@ class _ServiceWriter:
         return Origin(Path.cwd(), self._context.current_namespace())
 
     @cached_property
-    def _project(self) -> str:
+    def project(self) -> str:
         return project_id(*self._origin)
 
     def alias_key(self, service: str) -> Key:
         """Return the key of the ExternalName Service that points to a Compose service's container."""
-        name = f"{object_name(service)[:54]}-{image_owner(self._project)}"
+        name = f"{object_name(service)[:54]}-{image_owner(self.project)}"
         return Key("Service", self._origin.namespace, name)
 
     def owns(self, service: Service) -> bool:
-        return service.metadata.labels.get(PROJECT) == self._project
-
-    async def delete_aliases_except(self, kept: Collection[str]) -> None:
-        await delete_aliases(self._client, self._project, kept)
+        return service.metadata.labels.get(PROJECT) == self.project
 
     async def write_all(self, desired: Mapping[Key, _Desired]) -> dict[Key, Service]:
         """Write the hostnames until the chosen domain stops changing, and return all Services in the cluster.
@@ -185,7 +182,7 @@ class _ServiceWriter:
                 taken |= domains
         for ingress in ingress_list.items:
             taken |= {rule.host.lower().partition(".")[2] for rule in ingress.spec.rules}
-        suffix = image_owner(self._project)
+        suffix = image_owner(self.project)
         domain = choose_domain(self._origin.directory, self._origin.namespace, suffix, own, taken)
         return _Observed(services, domain)
 
@@ -221,7 +218,7 @@ class _ServiceWriter:
         metadata = {
             "name": key.name,
             "namespace": key.namespace,
-            "labels": {PROJECT: self._project},
+            "labels": {PROJECT: self.project},
             "annotations": {ORIGIN: self._origin.annotation(), ANNOTATION: format_names(names)},
         }
         spec = {"type": "ExternalName", "externalName": address}
@@ -235,6 +232,7 @@ class HttpsNames:
     """
 
     def __init__(self, context: Context, client: Client) -> None:
+        self._client = client
         self._writer = _ServiceWriter(context, client)
         self._printer = _UrlPrinter(context)
         self._timer = _RetryTimer()
@@ -264,7 +262,7 @@ class HttpsNames:
         self._desired = {key: value for key, value in self._desired.items() if key.name in kept}
         self._unwritten = {*self._desired}
         with suppress(errors.ApiError):  # the engine works without the cluster
-            run_blocking(self._writer.delete_aliases_except(kept))
+            run_blocking(delete_aliases(self._client, self._writer.project, kept))
 
     def add_urls(self, status: ServiceStatus, plain: Sequence[str], keys: Collection[Key]) -> None:
         """Set ``status.urls`` to the ``plain`` URLs plus the HTTPS URLs of the Services in ``keys``.

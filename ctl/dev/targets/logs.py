@@ -3,7 +3,6 @@
 import threading
 from collections import defaultdict, deque
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
 from knarr.ctl.projects.names import object_name
@@ -13,11 +12,6 @@ OLD_LINES = 5
 """The number of earlier log lines to show for a container that was already running."""
 HISTORY_LINES = 100
 HISTORY_LINE_BYTES = 4096
-
-
-class _Line(NamedTuple):
-    source: str
-    text: bytes
 
 
 class ServiceLogs(PrefixedLines):
@@ -31,14 +25,15 @@ class ServiceLogs(PrefixedLines):
         self.shown: set[str] = set()
         """The Kubernetes names of the services whose logs are shown. An empty set shows all services."""
         self.is_muted = False
-        self._history: dict[str, deque[_Line]] = defaultdict(lambda: deque(maxlen=HISTORY_LINES))
+        self._history: dict[str, deque[tuple[str, bytes]]] = defaultdict(lambda: deque(maxlen=HISTORY_LINES))
+        """The last lines of each service, each with the name of its source."""
         self._history_lock = threading.Lock()
 
     def write(self, name: str, lines: Sequence[bytes]) -> None:
         """Add log lines to the history, and print them if their service is selected."""
         service = object_name(name.partition("/")[0])
         with self._history_lock:
-            self._history[service].extend(_Line(name, line[:HISTORY_LINE_BYTES]) for line in lines)
+            self._history[service].extend((name, line[:HISTORY_LINE_BYTES]) for line in lines)
             is_selected = not self.shown or service in self.shown
             if lines and is_selected and not self.is_muted:
                 super().write(name, lines)
@@ -50,5 +45,5 @@ class ServiceLogs(PrefixedLines):
             self.is_muted = False
             report_progress(f"--- Logs of {service or 'all services'} ---")
             if service:
-                for line in self._history[object_name(service)]:
-                    super().write(line.source, [line.text])
+                for source, line in self._history[object_name(service)]:
+                    super().write(source, [line])

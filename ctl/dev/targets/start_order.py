@@ -41,9 +41,7 @@ def find_waiting(
     """
     services = project.services
     waiting = dict(blocked or {})
-    graph = {}
-    for name, service in services.items():
-        graph[name] = service.get("depends_on", {}).keys() & services.keys()
+    graph = {name: service.get("depends_on", {}).keys() & services.keys() for name, service in services.items()}
     for name in TopologicalSorter(graph).static_order():
         unmet = []
         for other, use in services[name].get("depends_on", {}).items():
@@ -93,7 +91,7 @@ def has_failed(pods: Sequence[Pod], service: Service) -> bool:
 
 def _pod_meets(pod: Pod, condition: str) -> bool:
     if condition == HEALTHY:
-        return meta.condition_is(pod.status.conditions, "Ready")
+        return meta.pod_is_ready(pod)
     if condition == COMPLETED:
         return pod.status.phase == "Succeeded"
     return any(status.containerID for status in pod.status.containerStatuses)

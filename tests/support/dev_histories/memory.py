@@ -130,7 +130,7 @@ class MemoryDriver:
     @command
     def reset(self, project: Project) -> None:
         objects, _ = self._settle(project, False)
-        reset(_find_workload(objects, Origin(project.path, project.namespace), project.name), project.name, True)
+        reset(_find_workload(objects, project.name), project.name, True)
 
     @command
     def undo(self) -> None:

@@ -23,7 +23,7 @@ from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.reach import Shell, Unreachable
 from knarr.ctl.dev.plan.https_names import SchemePort, label_ports
 from knarr.ctl.dev.project.documents import Key
-from knarr.ctl.dev.targets.engine.service import EngineService
+from knarr.ctl.dev.targets.engine.service import EngineService, has_succeeded
 from knarr.ctl.dev.targets.https import HttpsNames
 from knarr.ctl.dev.targets.remedies import advise_on_crash
 from knarr.ctl.dev.targets.status import (
@@ -43,6 +43,7 @@ from knarr.ctl.projects.progress import report_progress, warn
 FIRST_RUN_S = 1.0
 """How long a container must run to count as ready when no health check or port can be checked."""
 UNCHECKED = " (nothing was checked: it has no healthcheck or port)"
+UNKNOWN_PORTS = " (nothing was checked: it has no healthcheck, and its ports cannot be seen from this host)"
 _WORST_FIRST = (State.FAILED, State.STARTING, State.READY, State.COMPLETED)
 
 
@@ -55,9 +56,8 @@ def state_of(
     expected to listen if it publishes none.
     """
     health = container.health
-    has_succeeded = container.state["Status"] == "exited" and not container.state["ExitCode"]
     # A container that publishes a port is a server, for which even the exit code 0 is a failure.
-    if has_succeeded and (is_task or not container.published):
+    if has_succeeded(container) and (is_task or not container.published):
         return State.COMPLETED
     if container.is_running and container.is_intercepted:
         return _state_of_program(container)
@@ -72,11 +72,8 @@ def state_of(
         return State.STARTING
     if not container.published or container.sockets is None:
         is_checked = health or any(_listens(container, port) for port in exposed)
-        return (
-            State.READY
-            if is_checked or container.uptime_s >= (EXPOSED_S if exposed else FIRST_RUN_S)
-            else State.STARTING
-        )
+        wait_s = EXPOSED_S if exposed else FIRST_RUN_S
+        return State.READY if is_checked or container.uptime_s >= wait_s else State.STARTING
     if any(_listens(container, port) for _, port in container.published):
         return State.READY
     return State.FAILED if container.uptime_s > STARTUP_S else State.STARTING
@@ -107,17 +104,18 @@ def _listens(container: Inspected, port: int) -> bool:
 
 def _caveat(containers: Sequence[Inspected], exposed: Collection[int]) -> str:
     """Return what the "is ready" message must add about checks that were not possible or have not passed."""
-    if any(item.health or item.published or any(_listens(item, port) for port in exposed) for item in containers):
+    visible = [item for item in containers if item.sockets is not None]
+    is_listening = any(_listens(item, port) for item in visible for port in exposed)
+    if is_listening or any(item.health or item.published for item in containers):
         return ""
-    return f", but does not listen on port {format_ports(exposed)} yet" if exposed else UNCHECKED
+    if not exposed:
+        return UNCHECKED
+    return f", but does not listen on port {format_ports(exposed)} yet" if visible else UNKNOWN_PORTS
 
 
 def _first_address(container: Inspected) -> str:
     networks = container.details["NetworkSettings"]["Networks"] or {}
-    for network in networks.values():
-        if network["IPAddress"]:
-            return network["IPAddress"]
-    return ""
+    return next((network["IPAddress"] for network in networks.values() if network["IPAddress"]), "")
 
 
 def report_failure(service: EngineService, problem: str, advice: str = "") -> None:
@@ -181,10 +179,8 @@ class Reporter:
         else:
             service.settle(worst, _caveat(service.inspected, exposed))
             service.lacks_service = False
-            if states and not is_outdated:
-                outcome = service.announce()
-                if outcome:
-                    report_progress(f"service {service.name} {outcome}")
+            if states and not is_outdated and (outcome := service.announce()):
+                report_progress(f"service {service.name} {outcome}")
 
     def _explain(self, service: EngineService, container: Inspected) -> None:
         """Report why a container failed. If its logs mention a service that had not started yet, show it as waiting."""
@@ -211,10 +207,8 @@ class Reporter:
             report_failure(service, response.summary, advice)
 
     def _announce_urls(self, service: EngineService) -> None:
-        urls: list[str] = []
-        for container in service.inspected:
-            if container.is_running:
-                urls += self._find_urls(service, container)
+        running = [container for container in service.inspected if container.is_running]
+        urls = [url for container in running for url in self._find_urls(service, container)]
         announced = self._plain_urls.get(service.name, ())
         for url in urls:
             if url not in announced:
@@ -239,10 +233,7 @@ class Reporter:
     def _name_container(self, service: EngineService) -> None:
         """Point the service's HTTPS hostnames at its first running container."""
         container = next((item for item in service.inspected if item.is_running), None)
-        if container is None:
-            return
-        address = _first_address(container)
-        if not address:
+        if container is None or not (address := _first_address(container)):
             return
         targets = published_targets(container.details)
         schemes = [SchemePort(port, target.scheme, target.is_http) for port, target in targets.items()]

@@ -83,7 +83,7 @@ class EngineService(ServiceStatus):
             # It has no replicas, or else its container was removed.
             return self.state is State.COMPLETED
         if condition == COMPLETED:
-            return all(_has_succeeded(container) for container in self.inspected)
+            return all(has_succeeded(container) for container in self.inspected)
         if condition == HEALTHY:
             return all(_is_healthy(container, definition) for container in self.inspected)
         return True
@@ -146,7 +146,8 @@ class EngineService(ServiceStatus):
         self.awaits_dependency = False
 
 
-def _has_succeeded(container: Container) -> bool:
+def has_succeeded(container: Container) -> bool:
+    """Whether a container has exited with the code 0."""
     return container.state["Status"] == "exited" and not container.state["ExitCode"]
 
 

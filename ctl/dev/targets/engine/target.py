@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
@@ -36,14 +35,6 @@ from knarr.ctl.projects.watch.loop import Loop, Overlays
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import has_sync_rules
 from knarr.rpc.blocking_client import run_blocking
-
-
-class _Inputs(NamedTuple):
-    """The inputs of a service's deployment, which are compared to detect changes."""
-
-    settings: Service
-    resources: Sequence[object]
-    image_id: str | None
 
 
 class _Step(threading.Thread):
@@ -235,7 +226,7 @@ class Engine(Containers):
         image = self._loop.pinned.get(full_name(reference)) or self._loop.images.find(reference)
         image_id = image.id if image else None
         previous = service.inputs
-        service.inputs = _Inputs(project.services[name], resources, image_id)
+        service.inputs = (project.services[name], resources, image_id)
         if previous != service.inputs or not service.has_started:
             return True
         return has_sync_rules(project, name) or not service.is_settled
@@ -284,8 +275,7 @@ class Engine(Containers):
             _abort(service, str(err))
             return
         if reason:
-            is_new = service.wait_for_dependency(reason)
-            if is_new:
+            if service.wait_for_dependency(reason):
                 report_detail(f"service {name} is {reason}")
             return
         steps = LabeledUp(self._resources, project, self._loop.pinned)
@@ -377,12 +367,5 @@ def _abort(service: EngineService, problem: str) -> None:
 
 def _mounted_inodes(service: Service) -> dict[str, int]:
     """The inodes of the single files that a service mounts from the host."""
-    inodes = {}
-    for mount in service.get("volumes", ()):
-        if mount["type"] != "bind":
-            continue
-        path = mount.get("source", "")
-        inode = file_inode(path)
-        if inode:
-            inodes[path] = inode
-    return inodes
+    paths = [mount.get("source", "") for mount in service.get("volumes", ()) if mount["type"] == "bind"]
+    return {path: inode for path in paths if (inode := file_inode(path))}

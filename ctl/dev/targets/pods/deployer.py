@@ -15,10 +15,9 @@ from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import (
     SKAFFOLD,
     WEBHOOK_KINDS,
-    Key,
     add_metadata,
     chart_of,
-    containers_of,
+    containers_in,
     key_of,
     name_empty_images,
     template_of,
@@ -112,7 +111,8 @@ class Deployer:
             if selects(document, held):
                 add_metadata(document, "annotations", WAITING, WAITING_FOR_BUILD)
         workloads = [workload for workload in workloads if workload.key not in kept]
-        workloads += self._applied_workloads(held_keys - in_charts)
+        if self.applied:
+            workloads += [workload for workload in self.applied.workloads if workload.key in held_keys - in_charts]
 
         run_blocking(self._applier.apply(documents, application.is_converted, self.needs_check))
         waiting = self._compose.confirm()
@@ -133,11 +133,6 @@ class Deployer:
         if self.plan is None:
             raise RuntimeError("prepare must be called first")
         return self.plan
-
-    def _applied_workloads(self, keys: Collection[Key]) -> list[Workload]:
-        if not self.applied:
-            return []
-        return [workload for workload in self.applied.workloads if workload.key in keys]
 
     def _prepare(self, documents: Sequence[Document], settings: Sequence[Document] = ()) -> list[Workload]:
         """Insert the built images and tracking metadata into ``documents``, and return their workloads.
@@ -166,13 +161,8 @@ class Deployer:
     def _prefer_local_images(self, documents: Sequence[Document]) -> None:
         """Use the IfNotPresent pull policy for locally built images, which no registry can provide."""
         for document in documents:
-            template = template_of(document)
-            if not template:
-                continue
-            for container in containers_of(template):
-                if not container.get("image"):
-                    continue
-                image = self._images.find(container["image"])
+            for container in containers_in(document):
+                image = self._images.find(container["image"]) if container.get("image") else None
                 if image and image.is_local and container.get("imagePullPolicy") != "Never":
                     container["imagePullPolicy"] = "IfNotPresent"
 
@@ -202,12 +192,7 @@ def objects_of(application: Application, services: Collection[str]) -> list[Docu
     """The objects that need the image of one of ``services``."""
     if not services:
         return []
-    found = []
-    for document in application.documents:
-        needed = providers(application, [document])
-        if not needed.isdisjoint(services):
-            found.append(document)
-    return found
+    return [item for item in application.documents if not providers(application, [item]).isdisjoint(services)]
 
 
 def _has_webhook(documents: Sequence[Document]) -> bool:

@@ -2,20 +2,12 @@
 
 import time
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from knarr.control.api import meta
 from knarr.control.api.pods import crash_loops
 from knarr.control.api.pods.waiting import start_failure
 from knarr.ctl.dev.targets.status import STABLE_S
 from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStatus, Pod
-
-
-class Run(NamedTuple):
-    """A container's ID, and whether the container is running."""
-
-    container_id: str
-    is_running: bool
 
 
 def is_initializing(pod: Pod) -> bool:
@@ -27,12 +19,8 @@ def is_initializing(pod: Pod) -> bool:
 
 def probe_delay_s(pods: Sequence[Pod]) -> int:
     """Return the longest initial delay among the readiness probes of the running pods."""
-    delays = []
-    for pod in pods:
-        if pod.status.phase == "Running":
-            for container in pod.spec.containers:
-                delays.append(container.readinessProbe.initialDelaySeconds)
-    return max(delays, default=0)
+    containers = [container for pod in pods if pod.status.phase == "Running" for container in pod.spec.containers]
+    return max((container.readinessProbe.initialDelaySeconds for container in containers), default=0)
 
 
 def is_ready(pod: Pod) -> bool:
@@ -42,7 +30,7 @@ def is_ready(pod: Pod) -> bool:
     """
     if pod.status.phase == "Succeeded":
         return True
-    return meta.condition_is(pod.status.conditions, "Ready") and not is_crashing(pod)
+    return meta.pod_is_ready(pod) and not is_crashing(pod)
 
 
 def is_crashing(pod: Pod) -> bool:
@@ -63,18 +51,12 @@ def _may_crash(pod: Pod, status: ContainerStatus, now: float) -> bool:
 
 def has_probe(pod: Pod) -> bool:
     """Return whether any container has a readiness or startup probe."""
-    for container in pod.spec.containers:
-        if container.HasField("readinessProbe") or container.HasField("startupProbe"):
-            return True
-    return False
+    return any(item.HasField("readinessProbe") or item.HasField("startupProbe") for item in pod.spec.containers)
 
 
 def tcp_ports(pod: Pod) -> list[ContainerPort]:
     """Return the TCP ports that a pod's containers declare."""
-    ports = []
-    for container in pod.spec.containers:
-        ports += [port for port in container.ports if port.protocol == "TCP"]
-    return ports
+    return [port for container in pod.spec.containers for port in container.ports if port.protocol == "TCP"]
 
 
 def has_completed(pod: Pod) -> bool:
@@ -99,11 +81,17 @@ def all_statuses(pod: Pod) -> list[ContainerStatus]:
     return [*pod.status.initContainerStatuses, *pod.status.containerStatuses]
 
 
-def runs_of(pod: Pod) -> list[Run]:
+def running_ids(pod: Pod) -> dict[str, str]:
+    """Map the name of each running container to its ID. Init containers are not included."""
+    statuses = pod.status.containerStatuses
+    return {status.name: status.containerID for status in statuses if status.state.HasField("running")}
+
+
+def runs_of(pod: Pod) -> list[tuple[str, bool]]:
     """The ID of each container, and whether it runs.
 
     Whole statuses cannot be compared, because Kubernetes' API server includes empty fields in some
     encodings and omits them in others.
     """
     statuses = pod.status.containerStatuses
-    return [Run(status.containerID, status.state.HasField("running")) for status in statuses]
+    return [(status.containerID, status.state.HasField("running")) for status in statuses]

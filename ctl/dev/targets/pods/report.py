@@ -116,9 +116,7 @@ class Reporter:
         failing = {service.key for service in known.values() if service.is_suspect}
         self._services = {}
         for workload in workloads:
-            service = known.get(workload.revision)
-            if service is None:
-                service = self._new_service(workload, failing)
+            service = known.get(workload.revision) or self._new_service(workload, failing)
             if workload.replicas > service.desired.replicas:
                 service.unsettle()
             service.desired = workload
@@ -167,9 +165,7 @@ class Reporter:
     def _assess_health(self, is_outdated: bool) -> Health:
         services = self._services.values()
         ready = [service for service in services if service.is_settled]
-        ready_pods = []
-        for service in ready:
-            ready_pods += self._pods.of_revision(service.desired.revision)
+        ready_pods = [pod for service in ready for pod in self._pods.of_revision(service.desired.revision)]
         is_failing = any(service.state is State.FAILED or service.is_lingering for service in services)
         servers = [service for service in services if not service.desired.is_task]
         starting = [service for service in servers if service.state is State.STARTING and not service.is_lingering]
@@ -191,10 +187,7 @@ class Reporter:
             self._verify(service, pods)
         if service.is_settled:
             service.unready_since = time.monotonic()
-        if not pods or is_outdated:
-            return
-        outcome = service.announce()
-        if outcome:
+        if pods and not is_outdated and (outcome := service.announce()):
             report_progress(f"{workload.key} {outcome}")
 
     def _verify(self, service: PodService, pods: Sequence[Pod]) -> None:
@@ -276,23 +269,15 @@ class Reporter:
         service.next_check = time.monotonic() + CHECK_S
         # Always the same pod is chosen, or one problem would be reported for each replica in turn.
         pod = min(failed or unready, key=lambda pod: pod.metadata.name, default=None)
-        if pod is None:
-            key = service.key
-            api_version = service.desired.api_version
-        else:
-            key = Key("Pod", service.key.namespace, pod.metadata.name)
-            api_version = "v1"
+        key = service.key if pod is None else Key("Pod", service.key.namespace, pod.metadata.name)
+        api_version = service.desired.api_version if pod is None else "v1"
+        reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         with suppress(errors.NotFound):
-            response = self._explain(key, api_version)
+            response = run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
             if pod is None or self._is_current(pod):
                 self._report_problem(service, key, response)
             else:
                 service.next_check = 0
-
-    def _explain(self, key: Key, api_version: str) -> pb.WhyResponse:
-        reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
-        request = pb.WhyRequest(object=reference)
-        return run_blocking(explain_object(self._client, request))
 
     def _is_overdue(self, service: PodService, pods: Sequence[Pod]) -> bool:
         """Return whether a workload is taking too long to start."""
@@ -310,11 +295,8 @@ class Reporter:
 
     def _has_other_unready_pod(self) -> bool:
         """Return whether any current pod is unready for a reason other than a running init container."""
-        for revision in self._services:
-            for pod in self._pods.of_revision(revision):
-                if not is_ready(pod) and not is_initializing(pod):
-                    return True
-        return False
+        pods = [pod for revision in self._services for pod in self._pods.of_revision(revision)]
+        return any(not is_ready(pod) and not is_initializing(pod) for pod in pods)
 
     def _has_job_completed(self, key: Key) -> bool:
         try:
@@ -341,8 +323,7 @@ class Reporter:
             details.append(f"  - {reason.text}")
         text = "\n".join([response.summary, *details])
         summary_without_name = response.summary.replace(key.name, "")
-        is_new = service.fail(text, summary_without_name)
-        if not is_new:
+        if not service.fail(text, summary_without_name):
             return
         lines = [f"{service.key} is not ready: {response.summary}", *details]
         if self._serves_old_code(service.desired):

@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.templates import Slot, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.projects.compose.model import Hook
@@ -23,13 +24,6 @@ class Replica(NamedTuple):
     id: str
 
 
-class _Step(NamedTuple):
-    """A command to run in a container."""
-
-    command: Sequence[str]
-    stdin: bytes | None = None
-
-
 class Syncer:
     """Keeps the synced files in a project's containers up to date."""
 
@@ -46,7 +40,7 @@ class Syncer:
             slots = [slot for slot in workload.slots if slot.service == name]
             for slot in slots:
                 for pod in self._pods.of_revision(workload.revision):
-                    yield Replica(pod, slot, _running_id(pod, slot.container))
+                    yield Replica(pod, slot, running_ids(pod).get(slot.container, ""))
 
     def is_new(self, replica: Replica) -> bool:
         """Return whether a running container has not been synced yet."""
@@ -54,16 +48,11 @@ class Syncer:
 
     def synced_paths(self, replicas: Sequence[Replica]) -> set[str]:
         """The paths in these containers that may differ from their image."""
-        paths: set[str] = set()
-        for replica in replicas:
-            paths.update(self._present.get(replica.id, ()))
-        return paths
+        return {path for replica in replicas for path in self._present.get(replica.id, ())}
 
     def forget_removed(self) -> None:
         """Drop what is recorded about the containers that no longer exist."""
-        existing: set[str] = set()
-        for pod in self._pods.all():
-            existing.update(status.containerID for status in pod.status.containerStatuses)
+        existing = {status.containerID for pod in self._pods.all() for status in pod.status.containerStatuses}
         for container_id in self._present.keys() - existing:
             del self._present[container_id]
 
@@ -110,10 +99,10 @@ class Syncer:
 
     def _copy(self, replica: Replica, entries: Entries) -> str:
         """Copy and delete files in a running container. Return an error message or an empty string."""
-        steps = [_Step(command) for command in removal_commands(entries)]
+        steps: list[tuple[Sequence[str], bytes | None]] = [(command, None) for command in removal_commands(entries)]
         sources = {target: entry.source for target, entry in copied(entries).items()}
         if sources:
-            steps.append(_Step(UNPACK, archive(sources)))
+            steps.append((UNPACK, archive(sources)))
         for command, stdin in steps:
             result = self._pods.execute(replica.pod, replica.slot.container, command, stdin)
             program = command[0]
@@ -137,25 +126,13 @@ class Syncer:
                 )
 
 
-def _running_id(pod: Pod, container: str) -> str:
-    """Return a container's ID, or an empty string if the container is not running."""
-    for status in pod.status.containerStatuses:
-        if status.name == container:
-            return status.containerID if status.state.HasField("running") else ""
-    return ""
-
-
 def _outside(entries: Entries, mounts: Sequence[str]) -> Entries:
     return {target: entry for target, entry in entries.items() if not is_below(target, mounts)}
 
 
 def _any_fits_in_image(entries: Entries, slot: Slot) -> bool:
     """Return whether any of the file changes could be delivered through a new image, outside the volumes."""
-    for target, entry in entries.items():
-        changes_image = entry.stamp or entry.is_in_image
-        if changes_image and not is_below(target, slot.mounts):
-            return True
-    return False
+    return any(entry.stamp or entry.is_in_image for entry in _outside(entries, slot.mounts).values())
 
 
 def _command_of(hook: Hook) -> list[str]:
@@ -163,10 +140,7 @@ def _command_of(hook: Hook) -> list[str]:
 
     The pod exec API cannot set either.
     """
-    steps = []
-    for name, value in hook.get("environment", {}).items():
-        if value is not None:
-            steps.append(["export", f"{name}={value}"])
+    steps = [["export", f"{name}={value}"] for name, value in hook.get("environment", {}).items() if value is not None]
     if "working_dir" in hook:
         steps.append(["cd", hook["working_dir"]])
     command = hook.get("command") or []

@@ -25,6 +25,7 @@ from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.deployer import Deployer, admit, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.skaffold.steps import SkaffoldSteps
 from knarr.ctl.dev.targets.pods.supplies import add_missing_password, can_supply, check_needs, report_apis
@@ -178,7 +179,8 @@ class PodTarget:
                 services += [slot.service for slot in workload.slots]
             elif workload.key.kind not in ("Pod", "Job"):  # their pods would not come back
                 report_progress(f"Restarting {workload.key.name}")
-                self._delete_pods(workload.revision)
+                for pod in self._pods.of_revision(workload.revision):
+                    run_blocking(self._objects.client.delete(Pod, pod.metadata.name, pod.metadata.namespace))
         for service in dict.fromkeys(services):
             self._replace_pods(service, overlays[service])
 
@@ -194,10 +196,8 @@ class PodTarget:
     def leave(self, overlays: Overlays) -> None:
         """Stop Helm, and warn about synced files that a pod restart would lose."""
         self._deployer.releases.close()
-        names = []
-        for name in self._versions.current():
-            if overlays[name].missing_from(self._versions.snapshot_of(name)):
-                names.append(name)
+        versions = self._versions
+        names = [name for name in versions.current() if overlays[name].missing_from(versions.snapshot_of(name))]
         if names:
             report_progress(f"Synced files of {', '.join(names)} are not in the image: a restarted pod will lose them.")
 
@@ -212,12 +212,7 @@ class PodTarget:
         if service:
             running = [replica for replica in self._replicas(service) if replica.id]
             return [PodContainer(replica.pod, replica.slot.container) for replica in running]
-        containers = []
-        for pod in self._pods.all():
-            for status in pod.status.containerStatuses:
-                if status.state.HasField("running"):
-                    containers.append(PodContainer(pod, status.name))
-        return containers
+        return [PodContainer(pod, name) for pod in self._pods.all() for name in running_ids(pod)]
 
     def _make_plan(self, sources: set[Path]) -> Plan:
         while True:
@@ -261,11 +256,6 @@ class PodTarget:
             return True
         return any(image in self._deployer.held for image in images)
 
-    def _delete_pods(self, revision: str) -> None:
-        client = self._objects.client
-        for pod in self._pods.of_revision(revision):
-            run_blocking(client.delete(Pod, pod.metadata.name, pod.metadata.namespace))
-
     def _replicas(self, name: str) -> list[Replica]:
         return [*self._syncer.find_replicas(self._deployer.workloads, name)]
 
@@ -299,10 +289,7 @@ class PodTarget:
 
     def _apply(self) -> None:
         """Apply the current plan, unless a newer plan is about to be deployed anyway."""
-        if self._deployer.plan is not self._plan:
-            return
-        has_applied = self._deployer.apply()
-        if has_applied:
+        if self._deployer.plan is self._plan and self._deployer.apply():
             self._update_reporter()
 
     def _poll_deployer(self) -> None:

@@ -68,16 +68,6 @@ class Workload:
     """Whether the workload is expected to run to completion instead of becoming ready."""
 
 
-@dataclass
-class _BuiltContainers:
-    """The containers in a pod template whose images are built or synced by ``ctl dev``."""
-
-    tokens: list[str] = field(default_factory=list)
-    """One string per container, which changes when the container must be restarted."""
-    slots: list[Slot] = field(default_factory=list)
-    """The regular containers, excluding init containers."""
-
-
 def insert_references(
     documents: Sequence[Document], builders: Mapping[str, str], versions: Mapping[str, Version]
 ) -> None:
@@ -120,15 +110,15 @@ def prepare(
         if not template:
             continue
         key = key_of(document)
-        built = _insert_images(document, template, service_of, versions)
-        if built.tokens and document["apiVersion"] == "apps/v1" and key.kind != "ReplicaSet":
+        tokens, slots = _insert_images(document, template, service_of, versions)
+        if tokens and document["apiVersion"] == "apps/v1" and key.kind != "ReplicaSet":
             # Old revisions would keep their images in use.
             document["spec"].setdefault("revisionHistoryLimit", 0)
         if not accepts_metadata(document):  # its pods can be neither recognized nor replaced
             continue
         references = settings_in(template["spec"], key.namespace)
         used = [settings.get(setting) for setting, _, _ in references]
-        content = json.dumps([project_id, key, template, built.tokens, used], sort_keys=True)
+        content = json.dumps([project_id, key, template, tokens, used], sort_keys=True)
         revision = sha256(content.encode()).hexdigest()[:16]
         add_metadata(template, "labels", PROJECT, project_id)
         add_metadata(template, "annotations", REVISION, revision)
@@ -137,7 +127,7 @@ def prepare(
             api_version=document["apiVersion"],
             revision=revision,
             replicas=_replicas_of(document),
-            slots=built.slots,
+            slots=slots,
             is_parallel_job=_is_parallel_job(document),
             is_task=key.kind in ("Job", "CronJob") or _is_task(template),
         )
@@ -150,9 +140,13 @@ def _insert_images(
     template: Document,
     service_of: Callable[[Document], str | None],
     versions: Mapping[str, Version],
-) -> _BuiltContainers:
-    """Replace the container images in a pod template with their current builds, in place."""
-    built = _BuiltContainers()
+) -> tuple[list[str], list[Slot]]:
+    """Replace the container images in a pod template with their current builds, in place.
+
+    Return the version token of each changed container, and a slot for each one that is not an init container.
+    """
+    tokens = []
+    slots = []
     for container in containers_of(template):
         if "name" not in container or "image" not in container:
             continue
@@ -166,10 +160,10 @@ def _insert_images(
         container.update(image=image, imagePullPolicy="IfNotPresent")
         if image.startswith(f"{PLACEHOLDER}/"):
             _run_placeholder(template, container)
-        built.tokens.append(version.token)
+        tokens.append(version.token)
         if container in template["spec"]["containers"]:
-            built.slots.append(_slot(template, container, service))
-    return built
+            slots.append(_slot(template, container, service))
+    return tokens, slots
 
 
 def _run_placeholder(template: Document, container: Document) -> None:
@@ -211,11 +205,7 @@ def _is_task(template: Document) -> bool:
 def _slot(template: Document, container: Document, service: str) -> Slot:
     volumes = template["spec"].get("volumes") or ()
     host_volumes = {volume.get("name") for volume in volumes if "hostPath" in volume}
-    mounts = []
-    host_mounts = []
-    for mount in container.get("volumeMounts") or ():
-        path = mount.get("mountPath", "")
-        mounts.append(path)
-        if mount.get("name") in host_volumes:
-            host_mounts.append(path)
-    return Slot(container["name"], service, tuple(mounts), tuple(host_mounts))
+    mounts = container.get("volumeMounts") or ()
+    paths = tuple(mount.get("mountPath", "") for mount in mounts)
+    host_paths = tuple(mount.get("mountPath", "") for mount in mounts if mount.get("name") in host_volumes)
+    return Slot(container["name"], service, paths, host_paths)

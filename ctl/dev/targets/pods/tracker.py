@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-from knarr.control.api.meta import is_deleting
+from knarr.control.api.meta import controller_of, is_deleting
 from knarr.control.client import Client, WatchEvent, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.project.documents import PROJECT
@@ -43,10 +43,9 @@ class ExecResult(NamedTuple):
 
 def workload_name(pod: Pod) -> str:
     """Return the name of the workload that a pod belongs to, or the pod's own name if it has no controller."""
-    controllers = [owner for owner in pod.metadata.ownerReferences if owner.controller]
-    if not controllers:
+    owner = controller_of(pod)
+    if owner is None:
         return pod.metadata.name
-    owner = controllers[0]
     if owner.kind == "Job":  # a CronJob adds the minute of the run
         return re.sub(r"-\d{8}$", "", owner.name)
     # A Deployment's ReplicaSets have its name and a hash.
@@ -197,8 +196,5 @@ class Pods:
         self.lines.write(name, [rest] if rest else [])
 
     def _is_running(self, uid: str, container_id: str) -> bool:
-        pod = self._pods.get(uid, Pod())
-        for status in all_statuses(pod):
-            if status.containerID == container_id and status.state.HasField("running"):
-                return True
-        return False
+        statuses = all_statuses(self._pods.get(uid, Pod()))
+        return any(status.containerID == container_id and status.state.HasField("running") for status in statuses)

@@ -14,7 +14,7 @@ from knarr.ctl.client.urls.lookup import object_urls
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Url
 from knarr.ctl.dev.plan.exposure import ROUTES, exposed_objects, local_alias
 from knarr.ctl.dev.plan.https_names import web_ports
-from knarr.ctl.dev.project.documents import Key, key_of
+from knarr.ctl.dev.project.documents import Key, key_of, value_at
 from knarr.ctl.dev.targets.https import HttpsNames
 from knarr.ctl.dev.targets.remedies import explain_unserved
 from knarr.ctl.dev.targets.status import CHECK_S, URL_TIMEOUT_S, ServiceStatus
@@ -69,12 +69,9 @@ class Urls:
     def expect(self, documents: Sequence[Document]) -> None:
         """Start tracking the URLs of the objects that were just applied."""
         exposed = {key_of(document): document for document in exposed_objects(documents)}
-        unannounced: dict[Key, float | None] = {}
-        for key, document in exposed.items():
-            if key in self._unannounced or document != self._exposed.get(key):
-                unannounced[key] = None
+        due = [key for key in exposed if key in self._unannounced or exposed[key] != self._exposed.get(key)]
         self._exposed = exposed
-        self._unannounced = unannounced
+        self._unannounced = dict.fromkeys(due)
         ports = web_ports(documents)
         self._services = {key_of(item): item for item in documents if key_of(item) in ports}
         self._https.expect(ports)
@@ -89,12 +86,9 @@ class Urls:
 
     def announce_https(self, ready_pods: Sequence[Pod]) -> None:
         """Print newly working HTTPS URLs. A Service's plain HTTP URL is printed first."""
-        due = {}
-        for key in _find_services(self._services, ready_pods):
-            awaits_plain_url = key in self._unannounced and self._unannounced[key] != math.inf
-            if not awaits_plain_url:
-                due[key] = str(key)
-        self._https.poll(due)
+        awaiting_plain_url = {key for key, deadline in self._unannounced.items() if deadline != math.inf}
+        services = _find_services(self._services, ready_pods)
+        self._https.poll({key: str(key) for key in services if key not in awaiting_plain_url})
 
     def announce(self, health: Health) -> None:
         """Print the URLs that have begun to work."""
@@ -178,10 +172,7 @@ def _find_services(documents: Mapping[Key, Document], pods: Sequence[Pod]) -> li
 
 def _serves(document: Document, pods: Sequence[Pod]) -> bool:
     """Whether the document is a Service for one of the pods."""
-    if document["kind"] != "Service":
-        return False
-    spec = document.get("spec") or {}
-    selector = spec.get("selector")
-    if not selector:
+    selector = value_at(document, "spec", "selector")
+    if document["kind"] != "Service" or not selector:
         return False
     return any(selector.items() <= dict(pod.metadata.labels).items() for pod in pods)

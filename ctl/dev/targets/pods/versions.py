@@ -4,7 +4,6 @@ import os
 from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.targets.origin import image_owner
@@ -27,13 +26,6 @@ class _Service:
     restarts: int = 0
 
 
-class _Image(NamedTuple):
-    """An image name, and the synced file changes that the image contains."""
-
-    name: str
-    entries: Entries
-
-
 class Versions:
     """Tracks the current image and restart count of each built or synced service."""
 
@@ -47,11 +39,7 @@ class Versions:
 
     def current(self) -> dict[str, Version]:
         """Return the current version of each deployed service, keyed by name."""
-        versions = {}
-        for name, service in self._services.items():
-            if service.version:
-                versions[name] = service.version
-        return versions
+        return {name: service.version for name, service in self._services.items() if service.version}
 
     def snapshot_of(self, name: str) -> Entries:
         """Return the synced file changes that a service's image already contains."""
@@ -69,11 +57,11 @@ class Versions:
 
     def update(self, project: Project, name: str, overlay: Overlay, is_synced: bool) -> None:
         """Switch a service to its latest build plus the synced files in ``overlay``. Raises CtlError and OSError."""
-        image = self._build_image(project, name, overlay)
+        image, entries = self._build_image(project, name, overlay)
         service = self._services[name]
         run_id = self._run_id if is_synced else ""  # pods may have the files of an earlier run
-        service.version = Version(image.name, f"{run_id} {service.restarts}")
-        service.snapshot = image.entries
+        service.version = Version(image, f"{run_id} {service.restarts}")
+        service.snapshot = entries
 
     def update_synced_image(self, project: Project, name: str, overlay: Overlay) -> None:
         """Give a service's version an image with its synced files, without replacing its pods.
@@ -82,8 +70,8 @@ class Versions:
         """
         service = self._services[name]
         if service.version:
-            image = self._build_image(project, name, overlay)
-            service.version = service.version._replace(synced_image=image.name)
+            image, _ = self._build_image(project, name, overlay)
+            service.version = service.version._replace(synced_image=image)
 
     def remove_unused_images(self, used: Collection[str]) -> None:
         """Remove the images of earlier builds, unless they are ``used`` or still to be deployed."""
@@ -93,21 +81,17 @@ class Versions:
             kept += [image for image in (version.image, version.synced_image) if image]
         self._images.remove_pinned(kept)
 
-    def _build_image(self, project: Project, name: str, overlay: Overlay) -> _Image:
-        """Return a service's latest image, adding layers for the synced files in ``overlay`` if necessary."""
+    def _build_image(self, project: Project, name: str, overlay: Overlay) -> tuple[str, Entries]:
+        """Add the synced files to a service's latest image if necessary. Return its name and the changes in it."""
         reference = project.image_of(name)
         pinned = self._pinned.get(full_name(reference))
-        entries = {}
-        for target, entry in overlay.entries.items():
-            if entry.stamp or entry.is_added:
-                entries[target] = entry
+        entries = {target: entry for target, entry in overlay.entries.items() if entry.stamp or entry.is_added}
         if not copied(entries):
-            return _Image(pinned.name if pinned else reference, entries)
+            return (pinned.name if pinned else reference), entries
         image = pinned or self._images.find(reference)
         base = image.name if image else reference
         user = image.user if image else ""
         # Without the suffix, this could be the draft name of the service's own build, which may be running.
         draft = draft_name(f"{object_name(project.name)}-{object_name(name)}-synced", self._owner)
         build_snapshot(self._context, base, user, entries, draft)
-        snapshot = self._images.pin(draft)
-        return _Image(snapshot.name, entries)
+        return self._images.pin(draft).name, entries

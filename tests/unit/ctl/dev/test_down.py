@@ -1,5 +1,6 @@
 """``ctl dev --down -f FILE`` deletes only the application that the file defines, and ``--down`` waits for its pods."""
 
+import re
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +15,7 @@ from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation
 from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods.objects.objects import PART_OF
 from knarr.ctl.lib.errors import CtlError
-from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
 
@@ -72,14 +73,39 @@ def test_the_file_must_define_what_is_deleted(tmp_path, monkeypatch, file, on_po
         assert down.require_same_project(*arguments) is None
 
 
-def test_down_waits_for_the_pods_and_claims_that_it_has_deleted():
-    def replica(workload):
-        owner = {"kind": "StatefulSet", "name": workload, "controller": True}
-        return Pod(metadata={"name": f"{workload}-0", "ownerReferences": [owner]})
+def replica(workload, namespace=""):
+    owner = {"kind": "StatefulSet", "name": workload, "controller": True}
+    return Pod(metadata={"name": f"{workload}-0", "namespace": namespace, "ownerReferences": [owner]})
 
-    deleted = PersistentVolumeClaim(metadata={"name": "deleted", "deletionTimestamp": {"seconds": 1}})
+
+def cluster_with(pods, remaining):
     objects = AsyncMock(project="shop")
-    objects.client.list.return_value = SimpleNamespace(items=[replica("db"), replica("unmanaged")])
-    objects.own_objects.return_value = [deleted, DATA]
-    run_blocking(down._wait_for_deletion(objects, {"db"}))
-    assert [call.args[1].name for call in objects.wait_until_gone.call_args_list] == ["db-0", "deleted"]
+    objects.client.list.return_value = SimpleNamespace(items=pods)
+    objects.own_objects.return_value = remaining
+    return objects
+
+
+def test_down_waits_only_for_the_pods_and_claims_that_it_has_deleted(capsys):
+    claim = PersistentVolumeClaim(metadata={"name": "old", "deletionTimestamp": {"seconds": 1}})
+    db, kept = (StatefulSet(metadata={"name": name}) for name in ("db", "kept"))
+    namesake = ConfigMap(metadata={"name": "unmanaged"})
+    pods = [replica("db"), replica("db", "elsewhere"), replica("kept"), replica("unmanaged")]
+    objects = cluster_with(pods, [claim, DATA, kept])
+    run_blocking(down._wait_for_deletion(objects, [db, kept, namesake, claim, DATA]))
+    assert [call.args[0] for call in objects.wait_until_gone.call_args_list] == [pods[0], claim]
+    assert "for pod/db-0, persistentvolumeclaim/old." in capsys.readouterr().err
+
+
+def test_down_has_one_deadline_and_names_all_that_is_left(monkeypatch, capsys):
+    waits = []
+
+    async def time_out(obj, timeout_s):
+        waits.append(max(timeout_s, 0))
+        raise CtlError(f"{obj.metadata.name} is still being deleted")
+
+    monkeypatch.setattr(down, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
+    objects = cluster_with([replica("slow"), replica("stuck")], [])
+    objects.wait_until_gone = time_out
+    run_blocking(down._wait_for_deletion(objects, [StatefulSet(metadata={"name": name}) for name in ("slow", "stuck")]))
+    assert waits == [down.WAIT_S, 0]
+    assert re.findall(r"Warning: (\S+) is still", capsys.readouterr().err) == ["slow-0", "stuck-0"]

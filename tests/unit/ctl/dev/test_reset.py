@@ -26,7 +26,7 @@ class Client(MemoryClient):
 
 
 class ImmediateObjects(Objects):
-    async def wait_until_gone(self, obj, key):
+    async def wait_until_gone(self, obj):
         pass
 
 

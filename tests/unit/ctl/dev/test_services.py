@@ -6,7 +6,7 @@ import pytest
 
 from knarr.control.insight.docker_subject import Container
 from knarr.ctl.dev.plan.placement import Presence, choose_placement
-from knarr.ctl.dev.targets.engine.report import Reporter, state_of
+from knarr.ctl.dev.targets.engine.report import Reporter, _caveat, state_of
 from knarr.ctl.dev.targets.engine.service import EngineService, Phase
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
@@ -116,6 +116,12 @@ def test_a_container_waits_briefly_for_an_exposed_port():
     assert state_of(container(), exposed={5432}) == "starting"
     assert state_of(container(sockets=[("0.0.0.0", 5432)], uptime_s=0), exposed={5432}) == "ready"
     assert state_of(container(uptime_s=20), exposed={5432}) == "ready"
+
+
+def test_an_exposed_port_counts_as_checked_only_if_the_sockets_are_visible():
+    assert _caveat([container(sockets=[("0.0.0.0", 5432)])], {5432}) == ""
+    assert "does not listen on port 5432" in _caveat([container()], {5432})
+    assert "nothing was checked" in _caveat([container(sockets=None)], {5432})
 
 
 def test_a_task_on_the_engine_is_never_ready():

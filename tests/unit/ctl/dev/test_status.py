@@ -5,6 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support.dev_plans import pod
 
 from knarr.ctl.dev.display.summary import error_lines, summary_lines
 from knarr.ctl.dev.project.application import Selection, load_application
@@ -38,6 +39,14 @@ READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready"
 )
 def test_each_service_has_one_line(workloads, builds, delays, text):
     assert " ".join(summary_lines(with_builds(workloads, builds, delays), 80, 10)).split() == text.split()
+
+
+@pytest.mark.parametrize("prefix", ["", 'service "api": '])
+@pytest.mark.parametrize("directory", ["/home/" + "a" * 80, "/home/my projects/shop"])
+def test_the_line_of_a_failed_build_starts_with_its_cause(prefix, directory):
+    cause = "Dockerfile:3: COPY /src/missing: no such file"
+    statuses = with_builds(READY[:1], {"app": Build(error=f"output\nerror: {prefix}{directory}/{cause}")}, {})
+    assert summary_lines(statuses, 80, 1) == [f"1 api  failed     error: {cause}"]
 
 
 def test_the_cause_of_an_error_is_not_cut_off_behind_a_path():
@@ -121,3 +130,11 @@ def test_a_service_is_selected_with_its_dependencies_and_nothing_else_is_built(a
 def test_an_unknown_service_is_an_error_that_lists_the_others(application):
     with pytest.raises(CtlError, match="no service wbe: the application has db, my-api, web"):
         select_services(application, ["wbe"])
+
+
+@pytest.mark.parametrize("name", ["2048", "api.v2"])
+def test_a_workload_can_be_selected_by_any_valid_name(name, tmp_path, monkeypatch):
+    (tmp_path / "app.yaml").write_text(f"{pod(name, 'redis')}\n---\n{pod('db', 'redis')}")
+    monkeypatch.chdir(tmp_path)
+    selected = select_services(load_application(Selection(), tmp_path, set()), [name])
+    assert [item["metadata"]["name"] for item in selected.documents] == [name]

@@ -26,10 +26,7 @@ def unnamed_volumes(service: Service, workload: Document, image: Document) -> li
     mounts = _container(workload).get("volumeMounts", ())
     mounted = {mount["mountPath"] for mount in mounts}
     config = image.get("config") or {}
-    declared = set()
-    for path in config.get("Volumes") or ():
-        absolute_path = "/" + path.lstrip("/")
-        declared.add(posixpath.normpath(absolute_path))
+    declared = {posixpath.normpath("/" + path.lstrip("/")) for path in config.get("Volumes") or ()}
     paths = declared - mounted
     for mount in service.get("volumes", ()):
         if mount["type"] == "volume" and not mount.get("source"):
@@ -96,11 +93,7 @@ def hidden_copies(workload: Document, image: Document) -> list[str]:
     claims = {volume["name"] for volume in volumes if "persistentVolumeClaim" in volume}
     mounts = _container(workload).get("volumeMounts", ())
     claim_paths = [mount["mountPath"] for mount in mounts if mount["name"] in claims]
-    hidden = []
-    for path in claim_paths:
-        if any(is_below(target, [path]) for target in _copy_targets(image)):
-            hidden.append(path)
-    return hidden
+    return [path for path in claim_paths if any(is_below(target, [path]) for target in _copy_targets(image))]
 
 
 def _claim_name(workload: Document, path: str) -> str:

@@ -156,11 +156,7 @@ class ComposeDeployment:
                 f"cannot mount {paths[0]}, because the nodes of this cluster have their own files: "
                 "use a cluster of 'ctl up' without --node-files"
             )
-        inodes = {}
-        for path in paths:
-            inode = file_inode(path)
-            if inode:
-                inodes[path] = inode
+        inodes = {path: inode for path in paths if (inode := file_inode(path))}
         if inodes:
             text = " ".join(str(inode) for inode in inodes.values())
             add_metadata(template, "annotations", MOUNTED_FILES, text)

@@ -29,7 +29,7 @@ from knarr.ctl.projects.compose import labels
 from knarr.linux.host_access import LOWEST_PORT, shift_port
 from knarr.linux.port_holder import find_holder, servers
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
-from knarr.protos.k8s.core_v1_pb2 import Pod, PodSpec
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 
@@ -58,16 +58,6 @@ class PortRequest(NamedTuple):
 
     workload: str
     port: HostPort
-
-
-class _PortUser(NamedTuple):
-    """A Deployment or Pod, and the host ports that it uses."""
-
-    obj: Deployment | Pod
-    ports: list[HostPort]
-
-    def holds(self, port: HostPort) -> bool:
-        return any(port.collides(own) for own in self.ports)
 
 
 Taken = dict[PortRequest, str]
@@ -119,31 +109,24 @@ def _host_port(port: Document) -> HostPort:
     return HostPort(port["protocol"], port.get("hostIP", ""), port["hostPort"])
 
 
-def _ports_of(spec: PodSpec) -> list[HostPort]:
-    ports = []
-    for container in spec.containers:
-        for port in container.ports:
-            ports.append(HostPort(port.protocol or "TCP", port.hostIP, port.hostPort))
-    return ports
+def _ports_of(obj: Deployment | Pod) -> list[HostPort]:
+    spec = obj.spec if isinstance(obj, Pod) else obj.spec.template.spec
+    ports = [port for container in spec.containers for port in container.ports]
+    return [HostPort(port.protocol or "TCP", port.hostIP, port.hostPort) for port in ports]
 
 
-async def _list_users(client: Client, node: str) -> list[_PortUser]:
-    """List the host ports used by all ``ctl dev`` Deployments and by the pods on ``node``."""
-    users = []
+async def _list_users(client: Client, node: str) -> list[Deployment | Pod]:
+    """List the objects that may use host ports, which are all ``ctl dev`` Deployments and the pods on ``node``."""
     deployments = await client.list(Deployment, "", label_selector=PROJECT)
-    for deployment in deployments.items:
-        if deployment.spec.replicas:  # it keeps its ports while it has no pod
-            users.append(_PortUser(deployment, _ports_of(deployment.spec.template.spec)))
     pods = await client.list(Pod, "", field_selector=f"spec.nodeName={node}")
-    for pod in pods.items:
-        if pod.status.phase not in ("Succeeded", "Failed"):
-            users.append(_PortUser(pod, _ports_of(pod.spec)))
-    return users
+    # A Deployment keeps its ports while it has no pod.
+    users: list[Deployment | Pod] = [deployment for deployment in deployments.items if deployment.spec.replicas]
+    return users + [pod for pod in pods.items if not meta.pod_is_finished(pod)]
 
 
-def _find_other_holder(context: Context, port: HostPort, users: Sequence[_PortUser], project: str) -> str:
+def _find_other_holder(context: Context, port: HostPort, users: Sequence[Deployment | Pod], project: str) -> str:
     """Return the reason why the project cannot use a host port, or an empty string if it can."""
-    holders = [user.obj for user in users if user.holds(port)]
+    holders = [user for user in users if any(map(port.collides, _ports_of(user)))]
     for obj in holders:
         if obj.metadata.labels.get(PROJECT) != project and not meta.is_deleting(obj):
             return _describe_object(obj)
@@ -213,13 +196,8 @@ def _find_container(context: Context, port: HostPort) -> str:
 
 
 def _publishes(container: ContainerSummary, port: HostPort) -> bool:
-    for entry in container["Ports"] or ():
-        if not entry.get("PublicPort"):
-            continue
-        published = HostPort(entry["Type"].upper(), entry["IP"], entry["PublicPort"])
-        if port.collides(published):
-            return True
-    return False
+    entries = [entry for entry in container["Ports"] or () if entry.get("PublicPort")]
+    return any(port.collides(HostPort(entry["Type"].upper(), entry["IP"], entry["PublicPort"])) for entry in entries)
 
 
 def _describe_container(container: ContainerSummary) -> str:

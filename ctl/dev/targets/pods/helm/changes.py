@@ -8,7 +8,6 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
-from pathlib import Path
 from typing import NamedTuple
 
 from knarr.control.api.serialization.documents import Document
@@ -30,18 +29,12 @@ class Leaf(NamedTuple):
 def hash_sources(release: Release) -> str:
     """A hash of a release's flags, and of the files that are watched for it."""
     digest = sha256(repr(release).encode(errors="backslashreplace"))
-    for path in sorted(_watched_files(release)):
+    watched = {path for rule in reload_rules(sources_of(release)) for path in Index(rule).stamps}
+    for path in sorted(watched):
         with suppress(OSError):  # a directory, or a file that was removed meanwhile
             content_digest = sha256(path.read_bytes()).digest()
             digest.update(os.fsencode(path) + content_digest)
     return digest.hexdigest()
-
-
-def _watched_files(release: Release) -> set[Path]:
-    files: set[Path] = set()
-    for rule in reload_rules(sources_of(release)):
-        files.update(Index(rule).stamps)
-    return files
 
 
 def renders_the_same(
@@ -67,11 +60,7 @@ def renders_the_same(
 
 
 def _leaves(documents: Sequence[Document]) -> set[Leaf]:
-    leaves: set[Leaf] = set()
-    for document in documents:
-        encoded = with_encoded_data(document)
-        leaves.update(_walk(encoded, path=(key_of(document),)))
-    return leaves
+    return {leaf for item in documents for leaf in _walk(with_encoded_data(item), path=(key_of(item),))}
 
 
 def _walk(value: object, path: tuple[object, ...]) -> Iterator[Leaf]:

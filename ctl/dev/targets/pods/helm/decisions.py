@@ -96,11 +96,8 @@ def hooks_that_ran(record: Record) -> set[Key]:
 
     A failed hook counts only if it is a Job or Pod, because it may have failed on a name conflict.
     """
-    keys: set[Key] = set()
-    for hook in record.get("hooks") or ():
-        if _has_created_object(hook):
-            keys |= _keys_of_hook(record, hook)
-    return keys
+    hooks = filter(_has_created_object, record.get("hooks") or ())
+    return {key for hook in hooks for key in _keys_of_hook(record, hook)}
 
 
 def without(record: Record, spared: Collection[Key]) -> Record:

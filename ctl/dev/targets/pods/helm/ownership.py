@@ -128,10 +128,7 @@ def owner_check(history: History, objects: Objects) -> Callable[[Any], bool]:
 
     @cache
     def find_hooks() -> set[Key]:
-        hooks: set[Key] = set()
-        for revision in history.revisions:
-            hooks |= decisions.hooks_that_ran(record_of(revision))
-        return hooks
+        return {key for revision in history.revisions for key in decisions.hooks_that_ran(record_of(revision))}
 
     def is_own(live: Any) -> bool:
         is_unlabeled = live is not None and PROJECT not in live.metadata.labels

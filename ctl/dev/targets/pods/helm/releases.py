@@ -201,11 +201,10 @@ class Releases:
 
     def failed(self) -> set[str]:
         """Return the names of the workloads whose release failed and will not be retried until the next change."""
-        names: set[str] = set()
-        for state in self._states:
-            if not (state.is_deployed or state.is_due or self._is_running(state)):
-                names.update(workload.key.name for workload in state.workloads)
-        return names
+        stopped = [
+            state for state in self._states if not (state.is_deployed or state.is_due or self._is_running(state))
+        ]
+        return {workload.key.name for state in stopped for workload in state.workloads}
 
     def progress(self) -> Progress:
         """Return the deployment progress of all releases. A hook is included only while it has pods."""
@@ -289,10 +288,7 @@ class Releases:
         deployed = old.deployed.revision.documents
         if not renders_the_same(before.previews, after.previews, deployed, render):
             return False
-        return all(self._exists(document) for document in old.documents)
-
-    def _exists(self, document: Document) -> bool:
-        return run_blocking(self._objects.find(document)) is not None
+        return all(run_blocking(self._objects.find(document)) is not None for document in old.documents)
 
     def _start(self, state: _State, inputs: _Inputs) -> str:
         """Start helm for a release. Returns the error to report, if there is one."""

@@ -58,13 +58,6 @@ class Revision(NamedTuple):
     hooks: list[Workload]
 
 
-class _Prepared(NamedTuple):
-    """A Helm revision's regular workloads, and the hook workloads that will run."""
-
-    workloads: list[Workload]
-    hooks: list[Workload]
-
-
 @dataclass(frozen=True)
 class _Observed:
     """The current state of a Helm release in the cluster."""
@@ -95,7 +88,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request) -
         rendered = result.documents
         random = result.random
     documents = [item for item in rendered if key_of(item) not in request.skipped]
-    prepared = _prepare_workloads(documents, request, is_upgrade)
+    workloads, hooks = _prepare_workloads(documents, request, is_upgrade)
     has_claims = any(map(generated.stores_data, rendered))
     for document in documents:
         key = key_of(document)
@@ -116,7 +109,7 @@ async def prepare_revision(client: Client, objects: Objects, request: Request) -
         await ownership.disown(history, history.deployed, spared)
     else:
         await history.forget()
-    return Revision(record, documents, is_upgrade, prepared.workloads, prepared.hooks)
+    return Revision(record, documents, is_upgrade, workloads, hooks)
 
 
 def _render(request: Request, is_upgrade: bool) -> Record:
@@ -144,8 +137,7 @@ async def _repair_history(client: Client, objects: Objects, request: Request) ->
     await ownership.adopt_objects(history, objects, request.previews, request.others)
     if history.deployed:
         return history
-    has_recorded = await ownership.record_applied(history, objects, release, request.previews)
-    if has_recorded:
+    if await ownership.record_applied(history, objects, release, request.previews):
         return await History.read(client, release.namespace, release.name)
     return history
 
@@ -194,8 +186,10 @@ def _find_spared(documents: Sequence[Document], request: Request, observed: _Obs
     return spared
 
 
-def _prepare_workloads(documents: Sequence[Document], request: Request, is_upgrade: bool) -> _Prepared:
-    """Insert the built images and tracking metadata into ``documents``, and return their workloads."""
+def _prepare_workloads(
+    documents: Sequence[Document], request: Request, is_upgrade: bool
+) -> tuple[list[Workload], list[Workload]]:
+    """Insert the built images and tracking metadata. Return the regular workloads, and the hooks that will run."""
     for document in documents:
         add_metadata(document, "annotations", CHART, request.number)
         template = template_of(document)
@@ -206,19 +200,17 @@ def _prepare_workloads(documents: Sequence[Document], request: Request, is_upgra
     workloads = request.prepare(relevant)
     events_by_key = {key_of(document): hook_events(document) for document in documents}
     current_events = UPGRADE_EVENTS if is_upgrade else INSTALL_EVENTS
-    prepared = _Prepared(workloads=[], hooks=[])
+    hooks = []
     for workload in workloads:
         events = events_by_key[workload.key]
-        if not events:
-            prepared.workloads.append(workload)
-        elif events & current_events:
-            prepared.hooks.append(workload)
+        if events & current_events:
+            hooks.append(workload)
         elif is_upgrade and workload.slots and events & INSTALL_EVENTS:
             warn(
                 f"{workload.key} is only an install hook: "
                 "to run it with new code, add pre-upgrade or post-upgrade to it"
             )
-    return prepared
+    return [workload for workload in workloads if not events_by_key[workload.key]], hooks
 
 
 async def _apply_policies(objects: Objects, documents: Sequence[Document], observed: _Observed) -> list[Document]:

@@ -142,7 +142,7 @@ class Applier:
                 if key.kind == "Service" and self._objects.owns(live) and not has_policy:
                     # It keeps its node port and its address until it is gone, and a new Service
                     # may need them.
-                    await self._objects.wait_until_gone(live, key)
+                    await self._objects.wait_until_gone(live)
             del self._applied[key]
 
     async def _delete_other_kind(self, key: Key) -> None:
@@ -177,7 +177,7 @@ class Applier:
             await require_creatable(self._objects, document, [live])
             await self._objects.delete(live)
         if is_replaced or (live is not None and is_deleting(live)):
-            await self._objects.wait_until_gone(live, key)
+            await self._objects.wait_until_gone(live)
             live = None
         try:
             outcome = await apply_any_size(self._objects.client, manifest, live)
@@ -197,7 +197,7 @@ class Applier:
     async def _replace(self, document: Document, live: Any) -> None:
         key = key_of(document)
         await self._objects.delete(live)
-        await self._objects.wait_until_gone(live, key)
+        await self._objects.wait_until_gone(live)
         manifest = self._objects.to_manifest(document, None)
         await apply_any_size(self._objects.client, manifest, None)
         report_progress(f"{key} replaced, because the change cannot be applied in place")

@@ -8,6 +8,7 @@ import json
 from typing import Any, NamedTuple
 
 from knarr.control.api.codec import to_json
+from knarr.control.api.meta import copy_of
 from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client
 from knarr.control.commands.apply import LAST_APPLIED, applied_text, apply_one, create_patch
@@ -67,8 +68,7 @@ def last_applied(live: Any) -> Document:
 
 def patch_between(last: Document, document: Document, live: Any) -> Patch:
     """Return the three-way patch from ``last`` to ``document``, without updating the last-applied annotation."""
-    current = type(live)()
-    current.CopyFrom(live)
+    current = copy_of(live)
     current.metadata.annotations[LAST_APPLIED] = json.dumps(last)
     body, patch_type = create_patch(Manifest(live, document), current)
     metadata = body.setdefault("metadata", {})

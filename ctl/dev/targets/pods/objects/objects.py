@@ -75,9 +75,9 @@ class Objects:
         self.client = client
         self.project = project
         self.arguments = arguments
-        self._origin = origin or Origin(Path.cwd(), "default")
-        self._annotation = self._origin.annotation()
-        self.purge_command = self._origin.purge_command
+        self.origin = origin or Origin(Path.cwd(), "default")
+        self._annotation = self.origin.annotation()
+        self.purge_command = self.origin.purge_command
 
     async def ensure_namespace(self, name: str) -> None:
         """Create a namespace if it is missing."""
@@ -114,7 +114,7 @@ class Objects:
                     await self._mark(pod)
         # The marks with an identity go last, because after an interruption they prove who owns the
         # others.
-        namespace = self._origin.namespace
+        namespace = self.origin.namespace
         ordered = sorted(found, key=lambda marked: marked.mark.has_identity(namespace))
         current = Mark(self.project, self._annotation)
         for obj, mark in ordered:
@@ -267,15 +267,15 @@ class Objects:
         if mark.project:
             place = mark.directory if mark.origin else mark.project
             problem = f"{subject} belongs to 'ctl dev' in another directory or namespace ({place})"
-        if mark.has_identity(self._origin.namespace):
-            if namespace == self._origin.namespace:
-                return f"{problem}.{format_choice(mark, self._origin, self.arguments)}"
+        if mark.has_identity(self.origin.namespace):
+            if namespace == self.origin.namespace:
+                return f"{problem}.{format_choice(mark, self.origin, self.arguments)}"
             remedy = f"If this is the same project, take it over:\n  {format_take_over(mark, self.arguments)}"
         elif mark.project and not mark.origin:
             remedy += "\nIf this project was moved, add --take-over with its previous directory."
-        if namespace != self._origin.namespace:  # -n would not move the object
+        if namespace != self.origin.namespace:  # -n would not move the object
             return f"{problem}. {remedy}\nTo keep both, rename it in this project."
-        apart = format_apart(self._origin, self.arguments)
+        apart = format_apart(self.origin, self.arguments)
         return f"{problem}. {remedy}\nTo start apart from it, in another namespace:\n  {apart}"
 
     def to_manifest(self, document: Document, live: Any) -> Manifest:
@@ -300,12 +300,12 @@ class Objects:
                 result = claims.with_marked_claims(result, live, self.project, self._annotation)
         return with_encoded_data(result)
 
-    async def wait_until_gone(self, obj: ApiObject, key: Key) -> None:
+    async def wait_until_gone(self, obj: ApiObject, timeout_s: float = DELETION_S) -> None:
         """Wait until a deleted object no longer exists."""
+        key = key_of_object(obj)
         target = Target(by_message(obj), key.name, key.namespace)
-        deadline = time.monotonic() + DELETION_S
         try:
-            await wait_until_gone(self.client, target, obj.metadata.uid, deadline)
+            await wait_until_gone(self.client, target, obj.metadata.uid, time.monotonic() + timeout_s)
         except TimeoutError:
             fail(f"{key} is still being deleted: see 'ctl why {key.qualified}'")
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from knarr.control.api.kinds import by_message
+from knarr.control.api.meta import is_deleting
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import errors
@@ -58,8 +59,8 @@ async def _make_way_for(objects: Objects, document: Document, last: Document | N
     live = await objects.find(document)
     if not objects.owns(live):
         return
-    if live.metadata.HasField("deletionTimestamp"):
-        await objects.wait_until_gone(live, key)
+    if is_deleting(live):
+        await objects.wait_until_gone(live)
         return
     if document == last and not is_overlooked:
         return
@@ -78,7 +79,7 @@ async def _make_way_for(objects: Objects, document: Document, last: Document | N
             return  # the upgrade may fix its webhook
         report_progress(f"{key} replaced, because the change cannot be applied in place")
     await objects.delete(live)
-    await objects.wait_until_gone(live, key)
+    await objects.wait_until_gone(live)
 
 
 async def require_updatable(objects: Objects, document: Document, live: Any, kinds: set[str]) -> None:
@@ -86,7 +87,7 @@ async def require_updatable(objects: Objects, document: Document, live: Any, kin
 
     ``kinds`` are the kinds of all objects in the project.
     """
-    if not objects.owns(live) or not has_data(live) or live.metadata.HasField("deletionTimestamp"):
+    if not objects.owns(live) or not has_data(live) or is_deleting(live):
         return
     with suppress(errors.ApiError):  # the deployment reports any other error, unless it also fixes the cause
         try:
@@ -137,7 +138,7 @@ async def free_allocations(objects: Objects, lives: Iterable[Any], documents: Se
             await require_creatable(objects, document, blockers)
     for live in blockers:
         await objects.delete(live)
-        await objects.wait_until_gone(live, key_of_object(live))
+        await objects.wait_until_gone(live)
     return keys
 
 

@@ -99,11 +99,8 @@ def with_encoded_data(document: Document) -> Document:
     texts = result.pop("stringData", None)
     if not texts:
         return result
-    data = dict(result.get("data") or {})
-    for name, text in texts.items():
-        content = (text or "").encode()
-        data[name] = b64encode(content).decode()
-    result["data"] = data
+    encoded = {name: b64encode((text or "").encode()).decode() for name, text in texts.items()}
+    result["data"] = {**(result.get("data") or {}), **encoded}
     return result
 
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import grpc
 
+from knarr.control.api.meta import is_deleting
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
 from knarr.ctl.client.objects.pods import resolve_pod
@@ -107,7 +108,7 @@ async def _running_pod(client: Client, forward: Forward) -> Pod:
     while time.monotonic() < deadline:
         with suppress(CtlError, errors.NotFound):
             pod = await resolve_pod(client, forward.resource, forward.namespace)
-            if pod.status.phase == "Running" and not pod.metadata.HasField("deletionTimestamp"):
+            if pod.status.phase == "Running" and not is_deleting(pod):
                 return pod
         await asyncio.sleep(RETRY_S)
     fail(f"it has no running pod in namespace {forward.namespace}")

@@ -21,7 +21,7 @@ from pathlib import Path
 from knarr.containers.image_names import repository_of
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.discovery.files import is_skaffold_file
-from knarr.ctl.dev.project.documents import containers_of, template_of
+from knarr.ctl.dev.project.documents import containers_in
 from knarr.ctl.dev.project.references import replace_references
 from knarr.ctl.dev.project.skaffold.artifacts import builders_of
 from knarr.ctl.dev.project.skaffold.pipeline import Hook, Pipeline
@@ -48,9 +48,9 @@ class _Run:
 class HostHooks:
     """Runs Skaffold hooks on the host and records when they ran. ``run`` may be called from build threads."""
 
-    def __init__(self) -> None:
+    def __init__(self, processes: Processes) -> None:
         self._runs: dict[Hook, deque[_Run]] = {}
-        self._processes = Processes()
+        self._processes = processes
 
     def run(
         self,
@@ -94,10 +94,6 @@ class HostHooks:
                     return True
         return False
 
-    def close(self) -> None:
-        """Terminate the hooks that are still running."""
-        self._processes.close()
-
 
 def format_manifests(documents: Sequence[Document], pipeline: Pipeline) -> str:
     """Return the manifests as YAML for an after-render hook, with the image names that the builds will use."""
@@ -106,9 +102,7 @@ def format_manifests(documents: Sequence[Document], pipeline: Pipeline) -> str:
     texts = []
     for document in deepcopy(documents):
         replace_references(document, images.get)
-        template = template_of(document)
-        containers = containers_of(template) if template else []
-        for container in containers:
+        for container in containers_in(document):
             image = str(container.get("image"))
             if "@" not in image and repository_of(image) in images:
                 container["image"] = images[repository_of(image)]

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.context import Context
@@ -54,13 +54,6 @@ _OVERRIDES = (
 """Prefixes of the variables that would send a hook's commands to another cluster or engine."""
 
 
-class _LocatedForward(NamedTuple):
-    """A port forward with its namespace resolved, and the names of its target workloads."""
-
-    forward: Forward
-    workloads: list[str]
-
-
 class Workloads(Protocol):
     """The interface through which Skaffold hooks inspect the deployed workloads."""
 
@@ -83,13 +76,13 @@ class SkaffoldSteps(Extension):
         self._pods = pods
         self._workloads = workloads
         self._pipeline = _EMPTY
-        self._hooks = HostHooks()
+        self._processes = Processes()
+        self._hooks = HostHooks(self._processes)
         self._forwarder = Forwarder()
-        self._builders = Processes()
         self._workdirs: dict[str, str] = {}
         self._served: dict[Forward, list[str]] = {}
         """The names of the target workloads of each port forward."""
-        self._unopened: list[_LocatedForward] = []
+        self._unopened: dict[Forward, list[str]] = {}
         """The automatic port forwards that will be opened once their workloads are ready."""
         self._due: set[str] = set()
         """The phases, such as "before build", whose project-wide hooks still have to run."""
@@ -100,11 +93,10 @@ class SkaffoldSteps(Extension):
         self._application = application
         self._pipeline = application.pipeline or _EMPTY
         self._due = {"before build"}
-        located = [self._locate(forward) for forward in self._pipeline.forwards]
-        defaults = [self._locate(forward) for forward in default_forwards(application)]
-        located += [item for item in defaults if item.forward in self._served]
-        self._unopened = [item for item in defaults if item.forward not in self._served]
-        self._served = {item.forward: item.workloads for item in located}
+        defaults = dict(map(self._locate, default_forwards(application)))
+        opened = {forward: names for forward, names in defaults.items() if forward in self._served}
+        self._unopened = {forward: names for forward, names in defaults.items() if forward not in opened}
+        self._served = dict(map(self._locate, self._pipeline.forwards)) | opened
         self._pods.call(partial(self._forwarder.update, self._served))
 
     def has_sync_rules(self, name: str) -> bool:
@@ -153,7 +145,7 @@ class SkaffoldSteps(Extension):
             path.write_text(text, encoding="utf-8")
         environment = self._environment(pipeline, name) | command.variables
         print(shlex.join(command.arguments))
-        result = self._builders.run(command.arguments, command.directory, environment, print)
+        result = self._processes.run(command.arguments, command.directory, environment, print)
         program = Path(command.arguments[0]).name
         if result.exit_code:
             fail(f"{program} exited with code {result.exit_code}")
@@ -202,8 +194,7 @@ class SkaffoldSteps(Extension):
 
     def close(self) -> None:
         """Terminate running hooks and builders, and close the port forwards."""
-        self._hooks.close()
-        self._builders.close()
+        self._processes.close()
         self._pods.call(partial(self._forwarder.update, ()))
 
     def run_render_hooks(self, pipeline: Pipeline, phase: str, modules: Sequence[Sequence[Document]]) -> None:
@@ -214,10 +205,9 @@ class SkaffoldSteps(Extension):
 
     def _open_forwards(self) -> None:
         ready = {status.name for status in self._workloads.statuses() if status.is_settled}
-        due = [item for item in self._unopened if ready.issuperset(item.workloads)]
+        due = [forward for forward, names in self._unopened.items() if ready.issuperset(names)]
         if due:
-            self._unopened = [item for item in self._unopened if item not in due]
-            self._served |= {item.forward: item.workloads for item in due}
+            self._served |= {forward: self._unopened.pop(forward) for forward in due}
             self._pods.call(partial(self._forwarder.update, self._served))
 
     def _record_workdir(self, name: str, image: str) -> None:
@@ -268,9 +258,7 @@ class SkaffoldSteps(Extension):
     def _run_in_containers(self, hook: Hook) -> None:
         for container in self._workloads.running_containers(hook.service):
             pod_name = container.pod.metadata.name
-            if not fnmatchcase(pod_name, hook.pod_pattern):
-                continue
-            if not fnmatchcase(container.name, hook.container_pattern):
+            if not fnmatchcase(pod_name, hook.pod_pattern) or not fnmatchcase(container.name, hook.container_pattern):
                 continue
             result = self._pods.execute(container.pod, container.name, hook.command)
             if result.output:
@@ -319,18 +307,15 @@ class SkaffoldSteps(Extension):
         rules = self._pipeline.artifacts[service].data.get("sync", {})
         return sync_targets(name, rules, inputs, self._workdirs[service])
 
-    def _locate(self, forward: Forward) -> _LocatedForward:
+    def _locate(self, forward: Forward) -> tuple[Forward, list[str]]:
+        """Return a port forward with its namespace resolved, and the names of its target workloads."""
         documents = self._application.documents
         named = [item for item in documents if str(key_of(item)) == forward.resource]
         if forward.namespace and not self._context.namespace:  # -n moves the whole application
             named = [item for item in named if key_of(item).namespace == forward.namespace]
         if not named:
             namespace = forward.namespace or self._context.current_namespace()
-            return _LocatedForward(forward._replace(namespace=namespace), [])
+            return forward._replace(namespace=namespace), []
         target = named[0]
-        workloads = []
-        for document in filter(template_of, documents):
-            if document is target or selects(target, [document]):
-                workloads.append(key_of(document).name)
-        namespace = key_of(target).namespace
-        return _LocatedForward(forward._replace(namespace=namespace), workloads)
+        workloads = [item for item in filter(template_of, documents) if item is target or selects(target, [item])]
+        return forward._replace(namespace=key_of(target).namespace), [key_of(item).name for item in workloads]
