@@ -86,7 +86,7 @@ provision:
 
     # The file is gone after a shutdown. So if a step above fails, Lima cannot copy it, and reports an error.
     umask 077
-    ctl config view --context=knarr --minify --flatten --raw >"$XDG_RUNTIME_DIR/kubeconfig.new"
+    ctl config view --config ~/.local/share/knarr/kubeconfig --raw --flatten >"$XDG_RUNTIME_DIR/kubeconfig.new"
     mv "$XDG_RUNTIME_DIR/kubeconfig.new" "$XDG_RUNTIME_DIR/kubeconfig"
 
 # TCP and UDP ports need no rule, because Lima forwards them to the host's 127.0.0.1 by default.
