@@ -372,9 +372,9 @@ def _enter_value(need: DataNeed, name: str) -> str:
 
 
 def create_file(question: CreateFile) -> None:
-    """Create a missing file, either empty or copied from its example. An existing file is kept. Raises CtlError."""
+    """Create a missing file from its example or its text. An existing file is kept. Raises CtlError."""
     try:
-        content = b""
+        content = question.text.encode()
         mode = 0o666
         if question.example:
             content = question.example.read_bytes()

@@ -12,12 +12,12 @@ from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
 from knarr.ctl.dev.project.builds import find_builds
 from knarr.ctl.dev.project.charts import Objects, read_releases
-from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, has_default_compose_file, suggest_compose_file
+from knarr.ctl.dev.project.choice import Choice, Selection, choose_files, has_default_compose_file
 from knarr.ctl.dev.project.compose_files import ComposeFiles
 from knarr.ctl.dev.project.discovery.candidates import Format, find_candidates
 from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, image_flag, rank_pairs
 from knarr.ctl.dev.project.documents import chart_of, images_of, name_empty_images
-from knarr.ctl.dev.project.examples import ask_to_create, find_example, find_missing_file
+from knarr.ctl.dev.project.examples import ask_to_create, find_example, find_missing_file, offer_compose_file
 from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder, set_flag
 from knarr.ctl.dev.project.questions import (
     Choose,
@@ -205,8 +205,8 @@ def _suggest_without_chart(directory: Path) -> str:
     for candidate in find_candidates(directory):
         if candidate.format is not Format.CHART and candidate.is_suitable and not candidate.flaw:
             return f"\nTo run the project without the chart:\n  {candidate.option.label}"
-    command = "" if has_default_compose_file(directory) else suggest_compose_file(directory)
-    return command and f"\nTo run only the Dockerfile, without the chart:\n  {command} && ctl dev"
+    offer = None if has_default_compose_file(directory) else offer_compose_file(directory)
+    return f"\nTo run only the Dockerfile, without the chart:\n  {offer.command} && ctl dev" if offer else ""
 
 
 # -- Skaffold -------------------------------------------------------------------------------------

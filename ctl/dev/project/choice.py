@@ -21,12 +21,11 @@ from knarr.ctl.dev.project.discovery.candidates import (
 from knarr.ctl.dev.project.discovery.checkout import NO_BUILD, images_in, judge_manifests
 from knarr.ctl.dev.project.discovery.dockerfiles import base_name, find_dockerfiles, is_public, name_of
 from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file, peek_mapping
-from knarr.ctl.dev.project.questions import Flag, Option, format_options, option_for, require_choice
+from knarr.ctl.dev.project.examples import offer_compose_file
+from knarr.ctl.dev.project.questions import Flag, Option, UnansweredError, format_options, option_for, require_choice
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
 from knarr.ctl.dev.project.sources import MANIFEST_DIRECTORIES, find_charts, find_manifests
-from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.loader import NAMES, first_file
 from knarr.ctl.projects.progress import warn
 
@@ -293,26 +292,13 @@ def _choose_candidate(best: Candidate, reason: str, alternatives: Sequence[Optio
     return replace(_classify(best.files, reason), note=note, is_searched=True)
 
 
-def suggest_compose_file(directory: Path) -> str:
-    """Return a command that creates a Compose file for the directory's Dockerfile, or "" if there is no Dockerfile."""
-    dockerfile = find_dockerfile(directory, None)
-    if not dockerfile.is_file():
-        return ""
-    ports = re.findall(r"^EXPOSE +(\d+)", read_text(dockerfile), re.MULTILINE | re.IGNORECASE)
-    port = ports[-1] if ports else "8080"
-    host_port = port if int(port) >= 1024 else "8080"  # lower ports need root
-    return f"""echo 'services: {{app: {{build: ., ports: ["{host_port}:{port}"]}}}}' > compose.yaml"""
-
-
 def _fail_without_application(directory: Path) -> NoReturn:
-    remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
-    if command := suggest_compose_file(directory):
-        remedy = (
-            "specify manifests or a Helm chart with -f or -k. "
-            f"To run only its Dockerfile, create a compose.yaml with your port:\n  {command}"
-        )
-    places = ", ".join(MANIFEST_DIRECTORIES)
-    fail(f"{directory} has no compose.yaml, and no manifests in it or in {places}: {remedy}")
+    if question := offer_compose_file(directory):
+        raise UnansweredError([question])
+    fail(
+        f"{directory} has no compose.yaml, and no manifests in it or in {', '.join(MANIFEST_DIRECTORIES)}: "
+        "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
+    )
 
 
 def _suits(kind: Format, selection: Selection) -> bool:

@@ -1,17 +1,22 @@
-"""Finds the template for a missing file that the user is expected to create, such as .env.example for .env."""
+"""Proposes the content of a missing file, such as .env.example for .env, or a Compose file for a lone Dockerfile."""
 
 import errno
+import json
 import os
 import re
 import shlex
+from collections.abc import Sequence
 from contextlib import suppress
+from itertools import product
 from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.ctl.dev.project.discovery.dockerfiles import context_of, find_dockerfiles
 from knarr.ctl.dev.project.discovery.files import words_of
 from knarr.ctl.dev.project.questions import CreateFile
-from knarr.ctl.lib.errors import causes
+from knarr.ctl.lib.console.text_files import read_text
+from knarr.ctl.lib.errors import CtlError, causes
 
 MARKERS = (
     "example",
@@ -28,6 +33,9 @@ MARKERS = (
 """The words in a file name that identify an example file, in order of preference."""
 _DEVELOPMENT = ("dev", "development", "local", "docker", "compose")
 _SUFFIXES = {"txt", "file", "in"}
+DEFAULT_PORT = 8080
+_PORTS = (r"(?im)^EXPOSE +(\d+)", r"(?:\s-\w*p|--publish)[ =][\d.:]+:(\d+)", r"(?:--port[=\", ]+|0\.0\.0\.0:)(\d+)")
+"""Patterns for the container's port in EXPOSE, in a ``docker run`` command, and in a server's arguments."""
 
 
 class _Rank(NamedTuple):
@@ -82,7 +90,38 @@ def ask_to_create(path: Path) -> CreateFile:
         command = shlex.join(["cp", relpath(example), name])
         remedy = f"To create it from the project's example, run: {command}"
         prompt = f"{missing} Copy {relpath(example)} to it?"
-    return CreateFile(f"{missing} {remedy}", prompt, path, example)
+    return CreateFile(f"{missing} {remedy}", prompt, path, example, command)
+
+
+def offer_compose_file(directory: Path) -> CreateFile | None:
+    """Return a question that offers a compose.yaml for the project's main or only Dockerfile, or None."""
+    dockerfiles = find_dockerfiles(directory)
+    dockerfiles = [path for path in dockerfiles if path.parent == directory] or dockerfiles
+    dockerfiles = [path for path in dockerfiles if path.name == "Dockerfile"] or dockerfiles
+    if len(dockerfiles) != 1:
+        return None
+    [dockerfile] = dockerfiles
+    context = context_of(dockerfile, directory)
+    build = json.dumps(relpath(context, directory)).replace('"."', ".")
+    if dockerfile != context / "Dockerfile":
+        build = f"{{context: {build}, dockerfile: {json.dumps(relpath(dockerfile, context))}}}"
+    port = _guess_port([dockerfile, *sorted(directory.glob("[Rr][Ee][Aa][Dd][Mm][Ee]*"))])
+    host_port = port if port >= 1024 else DEFAULT_PORT  # lower ports need root
+    text = f'services: {{app: {{build: {build}, ports: ["{host_port}:{port}"]}}}}'
+    command = f"echo {shlex.quote(text)} > compose.yaml"
+    missing = f"The project has no compose.yaml, and no manifests. To run its {relpath(dockerfile, directory)},"
+    problem = f"{missing} create a compose.yaml with your port:\n  {command}"
+    prompt = f"{missing}\n'ctl dev' needs a compose.yaml, which you can edit later:\n  {text}\nCreate this file?"
+    return CreateFile(problem, prompt, directory / "compose.yaml", None, command, f"{text}\n")
+
+
+def _guess_port(files: Sequence[Path]) -> int:
+    """Return the container's port, according to the first of the files that mentions one."""
+    for file, pattern in product(files, _PORTS):
+        with suppress(CtlError, OSError):
+            if ports := re.findall(pattern, read_text(file)):
+                return int(ports[-1])
+    return DEFAULT_PORT
 
 
 def _rank(candidate: str, name: str) -> _Rank | None:

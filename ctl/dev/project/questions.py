@@ -53,10 +53,13 @@ class Choose(Question):
 
 @dataclass(frozen=True)
 class CreateFile(Question):
-    """Asks whether to create a missing file, as a copy of ``example`` or else as an empty file."""
+    """Asks whether to create a missing file, as a copy of ``example`` or else with ``text``."""
 
     path: Path
     example: Path | None
+    command: str
+    """The shell command that does the same."""
+    text: str = ""
 
 
 @dataclass(frozen=True)

@@ -188,7 +188,7 @@ def _unused(dockerfiles: Sequence[Path], found: Mapping[str, ImageSource]) -> li
 
 
 def _source(dockerfile: Path, root: Path, reason: str) -> ImageSource:
-    return ImageSource(_context_of(dockerfile, root), dockerfile, reason)
+    return ImageSource(context_of(dockerfile, root), dockerfile, reason)
 
 
 def _affix(dockerfile: Path) -> str:
@@ -337,7 +337,7 @@ def _ask_for_image(dockerfile: Path, images: Sequence[str], root: Path) -> NoRet
     require_choice(problem, options, "Which image does the Dockerfile build?", has_default)
 
 
-def _context_of(dockerfile: Path, root: Path) -> Path:
+def context_of(dockerfile: Path, root: Path) -> Path:
     """Guess the build context by choosing the directory that contains the most files that the Dockerfile copies."""
 
     def is_for_packaging(directory: Path) -> bool:

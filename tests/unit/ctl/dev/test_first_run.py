@@ -497,3 +497,36 @@ def test_the_answers_of_an_earlier_release_are_used(run, shop):
 def test_a_service_with_a_port_may_finish_unless_it_is_restarted(shop):
     write({"compose.yml": "services: {a: {image: a, ports: ['80:80']}, b: {image: b, restart: always}}"})
     assert load_application(Selection(), shop, set()).possible_one_shots() == {"a"}
+
+
+@pytest.mark.parametrize(
+    ("files", "dockerfile", "context", "ports"),
+    [
+        ({"Dockerfile": "EXPOSE 80", "README.md": "docker run -p 1:2 a", "db/Dockerfile": ""}, ".", ".", (8080, 80)),
+        ({"Dockerfile": "", "readme.md": "`docker run -dp 127.0.0.1:81:5000 a`"}, ".", ".", (5000, 5000)),
+        ({"Dockerfile": 'CMD ["uvicorn", "--port", "8001"]', "README/a": ""}, ".", ".", (8001, 8001)),
+        ({"Docker/Dockerfile": "FROM a\nCOPY a.py /", "Docker/a.py": ""}, "Docker", "Docker", (8080, 8080)),
+        ({"docker/Dockerfile": "FROM a\nCOPY a.py /\nCMD a -b 0.0.0.0:9000", "a.py": ""}, "docker", ".", (9000, 9000)),
+    ],
+)
+def test_a_lone_dockerfile_gets_a_compose_file(run, shop, files, dockerfile, context, ports):
+    write(files)
+    service = load_compose_project(run([""]), shop, set()).services["app"]
+    build = service["build"]
+    assert Path(build["context"]) == shop / context
+    assert Path(build["context"], build.get("dockerfile", "Dockerfile")) == shop / dockerfile / "Dockerfile"
+    assert [(int(port["published"]), port["target"]) for port in service["ports"]] == [ports]
+
+
+@pytest.mark.parametrize("lines", [None, ["n"]])
+def test_a_compose_file_is_not_created_without_consent(run, shop, lines):
+    write({"Dockerfile": "EXPOSE 3000"})
+    with pytest.raises(CtlError, match=r"echo 'services: .*3000:3000.*' > compose.yaml"):
+        run(lines)
+    assert not (shop / "compose.yaml").exists()
+
+
+def test_no_compose_file_is_offered_for_one_of_several_dockerfiles(run, shop):
+    write({"api/Dockerfile": "", "web/Dockerfile": ""})
+    with pytest.raises(CtlError, match="specify its manifests"):
+        run([])
