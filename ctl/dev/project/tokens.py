@@ -30,6 +30,7 @@ _VARIABLE = re.compile(rf"(?<!\$)\$(?:\{{{_NAME}(?::?[-=?][^{{}}]*)?\}}|\((?=[\w
 _CREDENTIAL = re.compile(rf"""(?i:password|secret|token|key|authorization)["']? *[:=] *["']?(?:\w+ )?({_BRACES})""")
 _TEMPLATE_KEY = re.compile(r"(?i)format|template|pattern|legend|regex|query|expr|script|prompt|^ps1$")
 _FILE_KEY = re.compile(r".*\.(json|ya?ml|toml|xml|html?|conf|cfg|ini|properties|sh|py|js|sql|te?mpl|tpl|txt|rules)")
+_SERVICE_VARIABLE = re.compile(r"_SERVICE_(HOST$|PORT)|_PORT_\d+_(TCP|UDP)")
 _COMMAND_KEYS = ("command", "args")
 
 
@@ -65,8 +66,9 @@ def _in_plain_value(document: Document, text: str, variables: Collection[str]) -
     tokens = []
     for token in _VARIABLE.findall(text):
         name = re.split(r"[:=?]", token.strip("${}()"))[0]
-        # Kubernetes itself expands $(NAME), even if the variable comes from an object outside the project.
-        may_be_imported = token.startswith("$(") and name.isupper() and "envFrom" in str(document)
+        # Kubernetes itself expands $(NAME), even if the variable comes from envFrom or describes a Service.
+        has_source = "envFrom" in str(document) or _SERVICE_VARIABLE.search(name)
+        may_be_imported = token.startswith("$(") and name.isupper() and has_source
         is_for_operator = is_custom(document["apiVersion"]) and not name.isupper()
         if not (name in variables or may_be_imported or is_for_operator):
             tokens.append(token)

@@ -68,6 +68,7 @@ def test_a_token_is_found_inside_a_text(document, token):
         workload(command=["sh", "-c"], args=["echo ${HOME} $(cat A)"]),
         workload(env=[{"name": "HOST", "valueFrom": {}}, {"name": "URL", "value": "http://$(HOST)"}]),
         workload(envFrom=[{"secretRef": {"name": "a"}}], args=["--host=$(HOST)"]),
+        workload(args=["$(DB_SERVICE_HOST)", "$(DB_SERVICE_PORT_SQL)", "$(MY_DB_PORT_5432_TCP_ADDR)"]),
         workload(command=["sh", "-c", "sed -i s/__PORT__/80/ a"], env=[{"name": "A", "value": "__PORT__"}]),
     ],
 )
