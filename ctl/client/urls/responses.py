@@ -34,7 +34,7 @@ class NoStatus(Enum):
     """The reasons why a request got no HTTP status."""
 
     REFUSED = auto()
-    """The connection ended before the request was sent."""
+    """The connection ended before the request was sent, or would have ended without it."""
     CLOSED = auto()
     """The server closed the connection after the request."""
     NOT_HTTP = auto()
@@ -46,6 +46,7 @@ def request_status(url: str) -> int | NoStatus:
     parts = urlsplit(url)
     host = parts.hostname or ""
     address = LOCALHOST if host.rpartition(".")[2] == "localhost" else host
+    started = time.monotonic()
     with ExitStack() as stack:
         try:
             port = parts.port or DEFAULT_PORTS[parts.scheme]
@@ -67,9 +68,20 @@ def request_status(url: str) -> int | NoStatus:
         except TimeoutError:
             return NoStatus.TIMEOUT
         except ConnectionError:
-            return NoStatus.CLOSED
+            # On a busy host, a port forward may need longer than GREETING_S to find that nothing listens.
+            wait_s = min(3 * (time.monotonic() - started), RESPONSE_S)
+            return NoStatus.REFUSED if _closes_unasked(address, port, wait_s) else NoStatus.CLOSED
         except (OSError, http.client.HTTPException):
             return NoStatus.NOT_HTTP
+
+
+def _closes_unasked(address: str, port: int, wait_s: float) -> bool:
+    """Whether a new connection on which nothing is sent ends within ``wait_s``."""
+    try:
+        with socket.create_connection((address, port), wait_s) as peer:
+            return not peer.recv(1)
+    except OSError as err:
+        return not isinstance(err, TimeoutError)
 
 
 def _unverified_tls() -> ssl.SSLContext:

@@ -164,6 +164,21 @@ def test_a_server_that_speaks_first_gets_no_request(monkeypatch):
     assert received == [b""]
 
 
+@pytest.mark.parametrize(("has_backend", "expected"), [(False, NoStatus.REFUSED), (True, NoStatus.CLOSED)])
+def test_a_slow_proxy_without_a_backend_is_not_taken_for_another_protocol(monkeypatch, has_backend, expected):
+    def serve():
+        with server.accept()[0] as first:
+            first.recv(999)
+        with server.accept()[0] as second:
+            if has_backend:
+                second.recv(1)
+
+    monkeypatch.setattr(responses, "GREETING_S", 0.2 if has_backend else 1)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        assert request_status(f"http://localhost:{server.getsockname()[1]}") is expected
+
+
 @pytest.mark.parametrize(
     ("scheme", "listeners", "expected"),
     [
