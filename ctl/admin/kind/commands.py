@@ -17,6 +17,7 @@ from typing import Any
 
 from knarr.ctl.admin.clusters import is_running
 from knarr.ctl.client.context import Context
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
@@ -185,7 +186,7 @@ def _delete(name: str, kubeconfig: str | None) -> None:
     with _failing_as(f'failed to delete cluster "{name}"'):
         # A script that fails often deletes its cluster, and with it the events that explain the failure.
         if (existing := named_clusters.find(name)) and (texts := differences_of(existing)):
-            _info(differences.warning(texts))
+            _info(differences.warning(texts, is_rootless=bool(rootless_user())))
         if cluster := delete(name, kubeconfig):
             _info(f"Deleted nodes: {_quoted([node.name for node in nodes(cluster.settings)])}")
 

@@ -22,6 +22,7 @@ from knarr.ctl.admin.kind.in_process import run_command
 from knarr.ctl.admin.kind.translate import Host, Plan, translate
 from knarr.ctl.admin.up import up
 from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
@@ -81,7 +82,7 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
                 output.warn(warning)
         flags = [*plan.flags, *choose_control_plane(plan, output.info, output.warn), "--rest", "--no-kubeconfig"]
         if plan.breaking:
-            output.info(differences.warning(plan.breaking))
+            output.info(differences.warning(plan.breaking, is_rootless=bool(rootless_user())))
         settings = _place(name, layout, plan, docker_socket)
         _describe_network(LocalCluster(layout, settings), output)
         with docker_cli.creating_network(output.warn), inside(layout, "ctl kind create cluster"):

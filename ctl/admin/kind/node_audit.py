@@ -26,7 +26,7 @@ KUBEADM_FILES = ("*.conf", "pki/*ca.*", "pki/sa.*", "pki/apiserver*")
 def report(cluster: LocalCluster, node: Node, texts: Iterable[str]) -> None:
     """Warn about incompatibilities with real kind, and record them for ``ctl why``."""
     if found := list(texts):
-        cli.echo(differences.warning(found), err=True)
+        cli.echo(differences.warning(found, is_rootless=bool(rootless_user())), err=True)
         with suppress(OSError):  # the user has seen the warning
             differences.record(node.files(cluster.layout).kubelet, found)
 

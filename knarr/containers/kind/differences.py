@@ -20,6 +20,10 @@ UNREAD_ANNOTATION = "knarr.dev/unread-data"
 """An annotation for placeholder ConfigMaps. It holds a digest of the original data, so that edits can be detected."""
 COUNT_MAX = 50
 LENGTH_MAX = 500
+ROOTLESS_LIMITS = (
+    "Without root, the real kind needs cgroup v2 and subordinate IDs ('ctl doctor' checks both), and this host cannot "
+    "reach the addresses of its nodes either."
+)
 
 
 def record(kubelet: Path, texts: Iterable[str]) -> None:
@@ -41,10 +45,11 @@ def read(kubelet: Path) -> list[str]:
     return []
 
 
-def warning(texts: Iterable[str]) -> str:
+def warning(texts: Iterable[str], is_rootless: bool) -> str:
     """Format a warning that lists incompatibilities and explains how to run real kind."""
     items = (f"  - {text}" for text in dict.fromkeys(texts))
-    return "\n".join(["WARNING: this script probably needs the real kind:", *items, REAL_KIND])
+    advice = [REAL_KIND, ROOTLESS_LIMITS] if is_rootless else [REAL_KIND]
+    return "\n".join(["WARNING: this script probably needs the real kind:", *items, *advice])
 
 
 def digest_of(data: Mapping[str, str]) -> str:

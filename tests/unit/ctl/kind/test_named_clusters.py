@@ -190,12 +190,16 @@ def test_a_host_path_that_cannot_be_created_is_named_before_anything_starts(comm
     assert commands == []
 
 
-def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, capsys):
+@pytest.mark.parametrize("user", [0, 1000])
+def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, capsys, user):
+    monkeypatch.setattr("knarr.ctl.admin.kind.commands.rootless_user", lambda: user)
     store(parent / "kind", "kind")
     differences.record(parent / "kind/kubelet", ["a file has no effect"] * 2)
     monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: None)
     run(["kind", "delete", "cluster"])
-    assert capsys.readouterr().err.splitlines()[-2:] == ["  - a file has no effect", REAL_KIND]
+    warning = capsys.readouterr().err.partition("needs the real kind:\n")[2]
+    assert warning.startswith(f"  - a file has no effect\n{REAL_KIND}\n")
+    assert ("Without root, the real kind needs cgroup v2" in warning) == bool(user)
 
 
 @pytest.mark.parametrize(("flags", "level"), [([], "Note"), (["-f", "name=^vm$"], "WARNING"), (["-f", "name=db"], "")])
