@@ -107,10 +107,6 @@ class Interview:
             may_copy_examples=self._may_copy_examples,
         )
 
-    @property
-    def _has_answers(self) -> bool:
-        return bool(self._choices.flags or self._choices.chart_values or self._answers.variables)
-
     def complete(self, is_final: bool, check_plan: Callable[[Plan], None] | None = None) -> None:
         """Ask all open questions. If there is no terminal, print the suggestions instead. Raises CtlError.
 
@@ -121,9 +117,7 @@ class Interview:
         for name, note in OTHER_TOOLS.items():
             if not self._typed.files and Path(name).is_file():
                 report_progress(note)
-        if self._has_answers:
-            command = self._equivalent_command()
-            report_progress(f"Using your earlier answers, which --ask replaces: {command}")
+        self._print_command("Using your earlier answers, which --ask replaces")
         asked_before = len(self._asked)
         while True:
             try:
@@ -155,10 +149,8 @@ class Interview:
         A new ``--image`` choice is saved only if ``are_builds_ready`` is set, because only a ready service shows that
         the right Dockerfile was chosen.
         """
-        proven = []
-        for flag in self._choices.flags:
-            if are_builds_ready or flag[0] != "--image" or flag in self._stored.flags:
-                proven.append(flag)
+        flags = self._choices.flags
+        proven = [flag for flag in flags if are_builds_ready or flag[0] != "--image" or flag in self._stored.flags]
         if proven != self._stored.flags:
             self._stored.flags = proven
             write_answers(self._directory, self._answers)
@@ -191,11 +183,14 @@ class Interview:
             choice = choose_files(self.selection, directory, set())
             try:
                 selection, choice = settle_files(self.selection, directory, release)
-                application = self._load(selection, directory, release)
+                if project := load_compose_project(selection, directory, set()):
+                    application = Application(project, [], is_converted=True)
+                else:
+                    application = load_application(selection, directory, set(), release, self._namespace)
                 request = Request(selection, directory, Placement(PODS), release, self._namespace)
                 with suppress(CtlError):  # other files would not fix the flags
                     self._plan = plan_for_pods(application, request)
-                return find_offers(application, choice, self.selection, directory)
+                return find_offers(link_references(application), choice, self.selection, directory)
             except UnansweredError:
                 raise
             except (ChartError, HelmError):  # the chart may lack only the cluster
@@ -206,14 +201,6 @@ class Interview:
                 return offer_alternatives(
                     f"error: {err}\nThere is an error in", choice, proven, directory, self._broken
                 )
-
-    def _load(self, selection: Selection, directory: Path, release: Release) -> Application:
-        project = load_compose_project(selection, directory, set())
-        if project:
-            application = Application(project, [], is_converted=True)
-        else:
-            application = load_application(selection, directory, set(), release, self._namespace)
-        return link_references(application)
 
     def _ask(self, questions: Sequence[Question], is_offer: bool = False) -> bool:
         """Ask the questions in order, and return whether anything changed.
@@ -233,8 +220,7 @@ class Interview:
                 self._choices.refused.append(question.prompt)
             write_answers(self._directory, self._answers)
             after = self.selection
-            if is_accepted or after != before:
-                has_changed = True
+            has_changed |= is_accepted or after != before
             has_other_sources = after.files != before.files or after.profiles != before.profiles
             if has_other_sources or isinstance(question, CreateFile):
                 return True
@@ -319,16 +305,12 @@ class Interview:
         run_on = ["--run-on", self._run_on] if self._run_on else []
         return [*namespace, *selection.arguments(), *run_on]
 
-    def _print_command(self) -> None:
-        if self._has_answers:
-            command = self._equivalent_command()
-            report_progress(f"The same without questions: {command}")
-
-    def _equivalent_command(self) -> str:
-        """Return a command line equivalent to the user's answers, with possibly secret values shown as "..."."""
-        settings = [("--set", f"{key}=...") for key in self._choices.chart_values]
+    def _print_command(self, heading: str = "The same without questions") -> None:
+        """Print a command line equivalent to the user's answers, if any, with possibly secret values as "..."."""
+        flags = [*self._choices.flags, *(("--set", f"{key}=...") for key in self._choices.chart_values)]
         variables = [f"{name}=..." for name in self._answers.variables]
-        return format_command([*self._choices.flags, *settings], self.arguments(self._typed), variables)
+        if flags or variables:
+            report_progress(f"{heading}: {format_command(flags, self.arguments(self._typed), variables)}")
 
     def _enter_directory(self) -> None:
         parts = [value for flag, value in self._choices.flags if flag == CHANGE_DIRECTORY]

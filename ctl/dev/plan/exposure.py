@@ -26,10 +26,14 @@ They must not be probed, because a debugger treats any connection as its client.
 
 def tcp_services(documents: Sequence[Document]) -> list[Document]:
     """Return the Services that have a TCP port, excluding admission webhook backends."""
-    services = [document for document in documents if _is_service_with_ports(document)]
     webhooks = set(_webhook_services(documents))  # only the API server calls these
-    services = [service for service in services if key_of(service) not in webhooks]
-    return [service for service in services if _has_tcp_port(service)]
+    services = [item for item in documents if item["kind"] == "Service" and key_of(item) not in webhooks]
+    return [service for service in services if tcp_ports(service.get("spec"))]
+
+
+def tcp_ports(spec: Document | None) -> list[Document]:
+    """Return the TCP ports of a container, or of a Service's spec."""
+    return [port for port in value_at(spec, "ports") or () if port.get("protocol", "TCP") == "TCP"]
 
 
 def exposed_objects(documents: Sequence[Document]) -> Iterator[Document]:
@@ -88,24 +92,10 @@ def default_forwards(application: Application) -> list[Forward]:
 
 def _http_ports(template: Document) -> Iterator[int]:
     for container in template["spec"]["containers"]:
-        for port in container.get("ports") or ():
+        for port in tcp_ports(container):
             number = port.get("containerPort")
-            is_tcp = port.get("protocol", "TCP") == "TCP"
-            if not number or not is_tcp or number in DEBUGGER_PORTS:
-                continue
-            if scheme_of(number, port.get("name") or "") == "http":
+            if number and number not in DEBUGGER_PORTS and scheme_of(number, port.get("name") or "") == "http":
                 yield number
-
-
-def _is_service_with_ports(document: Document) -> bool:
-    if document["kind"] != "Service":
-        return False
-    spec = document.get("spec") or {}
-    return bool(spec.get("ports"))
-
-
-def _has_tcp_port(service: Document) -> bool:
-    return any(port.get("protocol", "TCP") == "TCP" for port in service["spec"]["ports"])
 
 
 def _has_address(service: Document) -> bool:
@@ -115,10 +105,7 @@ def _has_address(service: Document) -> bool:
 
 def _webhook_services(documents: Sequence[Document]) -> Iterator[Key]:
     for document in documents:
-        if document["kind"] not in WEBHOOK_KINDS:
-            continue
-        for webhook in document.get("webhooks") or ():
-            client_config = webhook.get("clientConfig") or {}
-            service = client_config.get("service")
-            if service:
+        webhooks = document.get("webhooks") if document["kind"] in WEBHOOK_KINDS else None
+        for webhook in webhooks or ():
+            if service := value_at(webhook, "clientConfig", "service"):
                 yield Key("Service", service.get("namespace", ""), service.get("name", ""))

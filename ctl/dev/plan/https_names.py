@@ -11,7 +11,7 @@ from knarr.control.api.networking.dev_names import DOMAIN, DevName
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, scheme_of, speaks_http
 from knarr.ctl.client.urls.published import service_name
-from knarr.ctl.dev.plan.exposure import DEBUGGER_PORTS, tcp_services
+from knarr.ctl.dev.plan.exposure import DEBUGGER_PORTS, tcp_ports, tcp_services
 from knarr.ctl.dev.project.documents import Key, key_of
 from knarr.ctl.projects.names import object_name
 
@@ -46,10 +46,7 @@ def choose_domain(directory: Path, namespace: str, suffix: str, own: Collection[
     If that domain is in ``taken``, ``suffix`` is appended to its first label. ``own`` lists the domains that the
     project already uses, so that a project keeps its suffix after the conflict ends.
     """
-    if namespace == "default":
-        name = object_name(directory.name)
-    else:
-        name = object_name(f"{directory.name}-{namespace}")
+    name = object_name(directory.name if namespace == "default" else f"{directory.name}-{namespace}")
     short = f"{name}.{DOMAIN}"
     long = f"{_with_suffix(name, suffix)}.{DOMAIN}"
     return long if long in own or short in taken else short
@@ -83,11 +80,10 @@ def web_ports(documents: Sequence[Document]) -> Mapping[Key, list[WebPort]]:
 
 
 def _ports_of(service: Document) -> Iterable[SchemePort]:
-    for port in service["spec"]["ports"]:
+    for port in tcp_ports(service["spec"]):
         number = port.get("port")
         target = port.get("targetPort")
-        is_tcp = port.get("protocol", "TCP") == "TCP"
-        if not is_tcp or not isinstance(number, int) or target in DEBUGGER_PORTS:
+        if not isinstance(number, int) or target in DEBUGGER_PORTS:
             continue
         protocol = port.get("appProtocol") or port.get("name") or ""
         target_number = target if isinstance(target, int) else 0

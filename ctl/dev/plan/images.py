@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 from knarr.containers.image_names import repository_of
-from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import is_followed, key_of, template_of
 from knarr.ctl.dev.project.references import Certainty, find_references
@@ -20,36 +19,25 @@ def link_references(application: Application) -> Application:
     if application.is_converted:  # Compose replaces no image in a variable
         return application
     builders = _find_builders(application)
+    if not builders:
+        return application
     references: dict[tuple[str, str], set[str]] = {}
-    if builders:
-        for document in application.documents:
-            _add_references(references, application, document, builders)
-    return replace(application, builders=builders, references=references)
-
-
-def _add_references(
-    references: dict[tuple[str, str], set[str]],
-    application: Application,
-    document: Document,
-    builders: dict[str, str],
-) -> None:
-    """Record in ``references`` the services whose images ``document`` refers to."""
-    key = key_of(document)
-    if template_of(document) and not is_followed(document):
-        services = providers(application, [document])
+    for document in application.documents:
+        key = key_of(document)
+        cannot_sync = template_of(document) and not is_followed(document)
+        services = providers(application, [document]) if cannot_sync else set()
+        for reference in find_references(document):
+            service = builders.get(repository_of(reference.image))
+            if service and reference.certainty is Certainty.DOUBTFUL:
+                warn(
+                    f"{key}: {reference.image} in {reference.name} is not replaced by the build. "
+                    f"If it is that image, add a tag, as in {reference.image}:latest"
+                )
+            elif service:
+                services.add(service)
         if services:
-            references[key.kind, key.name] = services
-    for reference in find_references(document):
-        service = builders.get(repository_of(reference.image))
-        if not service:
-            continue
-        if reference.certainty is Certainty.DOUBTFUL:
-            warn(
-                f"{key}: {reference.image} in {reference.name} is not replaced by the build. "
-                f"If it is that image, add a tag, as in {reference.image}:latest"
-            )
-        else:
-            references.setdefault((key.kind, key.name), set()).add(service)
+            references.setdefault((key.kind, key.name), set()).update(services)
+    return replace(application, builders=builders, references=references)
 
 
 def _find_builders(application: Application) -> dict[str, str]:

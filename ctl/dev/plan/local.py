@@ -15,14 +15,9 @@ from knarr.containers.interception import PLACEHOLDER
 from knarr.control.api.serialization.documents import Document
 from knarr.cri_runtime.build import instructions
 from knarr.cri_runtime.build.errors import BuildError
-from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.documents import (
-    PLACEHOLDER_PROGRAM,
-    containers_in,
-    key_of,
-    template_of,
-)
+from knarr.ctl.dev.project.documents import PLACEHOLDER_PROGRAM, containers_in, key_of, template_of
+from knarr.ctl.dev.project.selection import find_service
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.build_order import full_name, plan_of
 from knarr.ctl.projects.compose.model import Service
@@ -109,9 +104,7 @@ def without_build(
         user = str(service.get("user", ""))
         if not user.replace(":", "").isdecimal():  # the placeholder has no /etc/passwd
             service.pop("user", None)
-    services = {**project.services, name: service}
-    adapted = replace(project, model={**project.model, "services": services})
-    return replace(application, project=adapted)
+    return replace(application, project=project.with_services(project.services | {name: service}))
 
 
 def placeholder_dockerfile(service: Service) -> str:

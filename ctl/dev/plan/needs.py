@@ -19,7 +19,7 @@ from knarr.control.api.networking.ingress import LEGACY_CLASS
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import is_auxiliary
 from knarr.ctl.dev.plan.plan import Plan
-from knarr.ctl.dev.project.addons import describe_migration, install_command, is_optional
+from knarr.ctl.dev.project.addons import INSTALL_COMMANDS, describe_migration, is_optional
 from knarr.ctl.dev.project.documents import (
     OMITTED,
     SETTINGS,
@@ -225,7 +225,7 @@ def _describe_api(need: ApiNeed) -> str:
     if need.omitted:
         names = ", ".join(map(str, need.omitted))
         problem = f"the application runs without {names}, because the cluster"
-        if command := install_command(group):
+        if command := INSTALL_COMMANDS.get(group):
             remedy = f"To change that, run this, and start 'ctl dev' again:\n  {command}"
             return f"{problem} lacks the CustomResourceDefinitions of {group}. {remedy}"
         remedy = f" To turn it off in the chart, add: --set {need.enabling_value}=false" if need.enabling_value else ""
@@ -244,7 +244,7 @@ def _api_remedy(need: ApiNeed) -> str:
         versions = sorted(version for version, kind in _BUILT_IN if kind == need.referrer.kind)
     elif not versions:
         group = group_of(need.api_version)
-        if command := install_command(group):
+        if command := INSTALL_COMMANDS.get(group):
             return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
         return (
             f"remove the object, or install the operator for {group}, which the project's README should name. "

@@ -80,9 +80,8 @@ def _apply_rules(requested: str, presence: Mapping[str, Presence], differences: 
         return Placement(requested, f"of --run-on {requested}", differences)
     if presence[PODS] != presence[ENGINE]:
         place = PODS if presence[PODS] > presence[ENGINE] else ENGINE
-        if presence[place] == Presence.DATA:
-            return Placement(place, "the project's volumes are there", differences)
-        return Placement(place, "the project exists there", differences)
+        reason = "the project's volumes are there" if presence[place] == Presence.DATA else "the project exists there"
+        return Placement(place, reason, differences)
     if presence[PODS]:
         fail(
             "the project has data both on pods and on the Compose engine: choose with --run-on pods or --run-on engine"

@@ -21,11 +21,10 @@ from knarr.ctl.dev.project.application import (
 )
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import UNKNOWN_KIND, value_at
-from knarr.ctl.dev.project.selection import select_services
+from knarr.ctl.dev.project.selection import find_service, select_services
 from knarr.ctl.dev.project.tokens import find_tokens
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 
 
@@ -119,13 +118,3 @@ def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
     names = [find_service(name, project.services) for name in selection.services]
     application = Application(project.choose(names), documents=[], is_converted=True)
     return Plan(request.adapt(application), defined_services={*project.services})
-
-
-def find_service(name: str, known: Collection[str]) -> str:
-    """Look up a service by its own name or its Kubernetes name (``my_db`` or ``my-db``). Raises CtlError."""
-    if name in known:
-        return name
-    for other in known:
-        if object_name(other) == object_name(name):
-            return other
-    fail(f"there is no service {name}: the application has {', '.join(sorted(known))}")

@@ -5,13 +5,14 @@ from os.path import lexists, relpath
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from knarr.containers.image_names import base_name
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.plan.exposure import default_forwards, exposed_objects
 from knarr.ctl.dev.plan.needs import HOST_PATH, DataNeed, Found, describe, find_needs, join_omissions
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
-from knarr.ctl.dev.project.discovery.dockerfiles import base_name, repository
+from knarr.ctl.dev.project.discovery.dockerfiles import repository
 from knarr.ctl.dev.project.documents import Key, containers_in, key_of
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
@@ -123,8 +124,8 @@ def list_watches(application: Application) -> Iterator[Step]:
     for rule in rules_of(application.project, warn):
         for watch in _watches_of(application, rule):
             reason = watch.reason
-            if watch.action.startswith("sync"):
-                reason += _describe_dependents(application, rule.service)
+            if watch.action.startswith("sync") and (dependents := dependents_of(application.project, rule.service)):
+                reason += f"; a rebuild if {', '.join(sorted(dependents))}, which is built on it, needs the file"
             yield {
                 "service": rule.service,
                 "path": relpath(watch.path),
@@ -165,15 +166,6 @@ def _watches_of(application: Application, rule: Rule) -> Iterator[_Watch]:
         yield _Watch(rule.path, "rebuild", "it defines the build")
 
 
-def _describe_dependents(application: Application, service: str) -> str:
-    """Return a note that images based on this service's image may be rebuilt, or "" if there are no such images."""
-    dependents = dependents_of(application.project, service)
-    if not dependents:
-        return ""
-    names = ", ".join(sorted(dependents))
-    return f"; a rebuild if {names}, which is built on it, needs the file"
-
-
 def list_forwards(application: Application) -> Iterator[Step]:
     """Yield the ports that will be reachable from the host.
 
@@ -199,9 +191,4 @@ def list_forwards(application: Application) -> Iterator[Step]:
 
 
 def _forward(resource: object, port: object, local_port: object, reason: str) -> Step:
-    return {
-        "resource": str(resource),
-        "port": str(port),
-        "localPort": str(local_port or ""),
-        "reason": reason,
-    }
+    return {"resource": str(resource), "port": str(port), "localPort": str(local_port or ""), "reason": reason}

@@ -5,67 +5,37 @@ certificates, routes, scaling or the content of a Secret. Any other kind may res
 application must not run without it. This module is pure (it does no I/O).
 """
 
-from collections.abc import Collection
-from typing import NamedTuple
-
 from knarr.control.api.groups.addons import GATEWAY_API, INSTALL_URL
 
-
-class Addon(NamedTuple):
-    """A cluster add-on, with its install command (if known) and the kinds that applications can run without."""
-
-    command: str
-    optional_kinds: Collection[str]
-
-
-def _apply_release(repository: str, file: str) -> str:
-    url = f"https://github.com/{repository}/releases/latest/download/{file}"
-    return f"ctl apply --server-side -f {url}"
-
-
-def _in_cluster(command: str) -> str:
-    """Prefix a shell command so that it targets knarr's cluster instead of the user's current context."""
-    return f'eval "$(ctl env)" && {command}'
-
-
-def _install_chart(name: str, repository: str) -> str:
-    flags = f"--repo {repository} -n {name} --create-namespace"
-    return _in_cluster(f"helm install {name} {name} {flags}")
-
-
-_ADDONS = {
-    GATEWAY_API: Addon(
-        f"ctl apply --server-side -f {INSTALL_URL}",
-        ("GatewayClass", "Gateway", "HTTPRoute", "GRPCRoute", "ReferenceGrant"),
-    ),
-    "monitoring.coreos.com": Addon(
-        _apply_release("prometheus-operator/prometheus-operator", "bundle.yaml"),
-        ("ServiceMonitor", "PodMonitor", "Probe", "PrometheusRule", "AlertmanagerConfig"),
-    ),
-    "cert-manager.io": Addon(
-        _apply_release("cert-manager/cert-manager", "cert-manager.yaml"),
-        ("Issuer", "ClusterIssuer", "Certificate"),
-    ),
-    "networking.istio.io": Addon(
-        _in_cluster("istioctl install"),
-        ("VirtualService", "DestinationRule", "Gateway", "ServiceEntry"),
-    ),
-    "security.istio.io": Addon(_in_cluster("istioctl install"), ()),
-    "traefik.io": Addon(_install_chart("traefik", "https://traefik.github.io/charts"), ("IngressRoute",)),
-    "keda.sh": Addon(
-        _install_chart("keda", "https://kedacore.github.io/charts"),
-        ("ScaledObject", "TriggerAuthentication"),
-    ),
-    "external-secrets.io": Addon(
-        _install_chart("external-secrets", "https://charts.external-secrets.io"),
-        ("ExternalSecret", "SecretStore", "ClusterSecretStore"),
-    ),
-    "bitnami.com": Addon(_apply_release("bitnami-labs/sealed-secrets", "controller.yaml"), ("SealedSecret",)),
-    "autoscaling.k8s.io": Addon("", ("VerticalPodAutoscaler",)),
-    "networking.gke.io": Addon("", ("ManagedCertificate",)),
-    "route.openshift.io": Addon("", ("Route",)),
+_OPTIONAL_KINDS = {
+    GATEWAY_API: ("GatewayClass", "Gateway", "HTTPRoute", "GRPCRoute", "ReferenceGrant"),
+    "monitoring.coreos.com": ("ServiceMonitor", "PodMonitor", "Probe", "PrometheusRule", "AlertmanagerConfig"),
+    "cert-manager.io": ("Issuer", "ClusterIssuer", "Certificate"),
+    "networking.istio.io": ("VirtualService", "DestinationRule", "Gateway", "ServiceEntry"),
+    "traefik.io": ("IngressRoute",),
+    "keda.sh": ("ScaledObject", "TriggerAuthentication"),
+    "external-secrets.io": ("ExternalSecret", "SecretStore", "ClusterSecretStore"),
+    "bitnami.com": ("SealedSecret",),
+    "autoscaling.k8s.io": ("VerticalPodAutoscaler",),
+    "networking.gke.io": ("ManagedCertificate",),
+    "route.openshift.io": ("Route",),
 }
-_UNKNOWN = Addon("", ())
+_APPLY = "ctl apply --server-side -f https://github.com/{repository}/releases/latest/download/{file}"
+# Without "ctl env", other programs would use the user's current context instead of knarr's cluster.
+_HELM = 'eval "$(ctl env)" && helm install {name} {name} --repo {url} -n {name} --create-namespace'
+_ISTIO = 'eval "$(ctl env)" && istioctl install'
+INSTALL_COMMANDS = {
+    GATEWAY_API: f"ctl apply --server-side -f {INSTALL_URL}",
+    "monitoring.coreos.com": _APPLY.format(repository="prometheus-operator/prometheus-operator", file="bundle.yaml"),
+    "cert-manager.io": _APPLY.format(repository="cert-manager/cert-manager", file="cert-manager.yaml"),
+    "networking.istio.io": _ISTIO,
+    "security.istio.io": _ISTIO,
+    "traefik.io": _HELM.format(name="traefik", url="https://traefik.github.io/charts"),
+    "keda.sh": _HELM.format(name="keda", url="https://kedacore.github.io/charts"),
+    "external-secrets.io": _HELM.format(name="external-secrets", url="https://charts.external-secrets.io"),
+    "bitnami.com": _APPLY.format(repository="bitnami-labs/sealed-secrets", file="controller.yaml"),
+}
+"""The command that installs the CRDs of each well-known API group."""
 _SELECTOR = "spec.selector.matchLabels, with the labels of its pod template"
 _WEBHOOK = "sideEffects and admissionReviewVersions in each webhook"
 _MIGRATIONS = {
@@ -86,12 +56,7 @@ _MIGRATIONS = {
 
 def is_optional(group: str, kind: str) -> bool:
     """Return whether objects of this kind can safely be left out of a deployment."""
-    return kind in _ADDONS.get(group, _UNKNOWN).optional_kinds
-
-
-def install_command(group: str) -> str:
-    """Return the command that installs an API group's CRDs, or an empty string if none is known."""
-    return _ADDONS.get(group, _UNKNOWN).command
+    return kind in _OPTIONAL_KINDS.get(group, ())
 
 
 def describe_migration(kind: str) -> str:

@@ -32,12 +32,7 @@ from knarr.ctl.dev.project.questions import (
 from knarr.ctl.dev.project.references import named_images
 from knarr.ctl.dev.project.skaffold.artifacts import builders_of, find_artifacts, model_of_artifacts
 from knarr.ctl.dev.project.skaffold.config import Config, load_config
-from knarr.ctl.dev.project.skaffold.manifests import (
-    add_rendered_releases,
-    find_releases,
-    merge_modules,
-    read_modules,
-)
+from knarr.ctl.dev.project.skaffold.manifests import add_rendered_releases, find_releases, merge_modules, read_modules
 from knarr.ctl.dev.project.skaffold.pipeline import Pipeline, pipeline_of
 from knarr.ctl.dev.project.sources import find_manifests, read_documents
 from knarr.ctl.dev.project.subcharts import DownloadError
@@ -87,10 +82,7 @@ class Application:
             return set()
         names = set()
         for name, service in self.project.services.items():
-            if replicas_of(service) != 1:
-                continue
-            policy = restart_policy_of(service)[0]
-            if policy in ("", "no", "on-failure"):
+            if replicas_of(service) == 1 and restart_policy_of(service)[0] in ("", "no", "on-failure"):
                 names.add(object_name(name))
         return names
 
@@ -221,11 +213,7 @@ def _load_pipeline(choice: Choice, selection: Selection, directory: Path, source
 
 
 def _render(
-    pipeline: Pipeline,
-    base: Release,
-    namespace: str | None,
-    sources: set[Path],
-    run_hooks: HookRunner | None,
+    pipeline: Pipeline, base: Release, namespace: str | None, sources: set[Path], run_hooks: HookRunner | None
 ) -> Objects:
     """The objects and releases of a Skaffold configuration."""
     config = pipeline.config
@@ -285,8 +273,7 @@ def _with_artifacts(pipeline: Pipeline, objects: Objects, directory: Path) -> Ap
     images = images_of(objects.documents)
     services_by_image = {}
     for image in images:
-        builder = None if "@" in image else builders.get(repository_of(image))
-        if builder:
+        if "@" not in image and (builder := builders.get(repository_of(image))):
             services_by_image[image] = [builder]
     model = model_of_artifacts(artifacts, pipeline.config)
     referenced = named_images(objects.documents)
@@ -365,9 +352,7 @@ def _check_placeholders(application: Application, selection: Selection, director
 
     Raises UnansweredError if a required placeholder has no build.
     """
-    needed = []
-    if not selection.services:
-        needed = [document for document in application.documents if not is_auxiliary(document)]
+    needed = [] if selection.services else [item for item in application.documents if not is_auxiliary(item)]
     questions: list[Question] = []
     for image in filter(is_placeholder, images_of(application.documents)):
         keys = keys_of_placeholder(image, application.releases)

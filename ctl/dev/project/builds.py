@@ -3,17 +3,15 @@
 An ``--image`` flag takes precedence, followed by the Compose file, and then by an automatically detected Dockerfile.
 """
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from os.path import relpath
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
-from knarr.containers.image_names import repository_of
+from knarr.containers.image_names import base_name, repository_of
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import is_auxiliary
 from knarr.ctl.dev.project.discovery.dockerfiles import (
     ImageSource,
-    base_name,
     dev_name,
     guess_sources,
     is_public,
@@ -43,11 +41,7 @@ class Builds:
         """Return a Compose project with these builds as its active services, based on ``compose`` if given."""
         name = object_name(directory.name)
         project = compose or Project(name, directory, [], {}, model_of({}), {})
-        known = project.services | project.inactive
-        inactive = {key: service for key, service in known.items() if key not in self.services}
-        model = project.model.copy()
-        model["services"] = self.services
-        return replace(project, model=model, inactive=inactive)
+        return project.with_services(self.services)
 
 
 def find_builds(
@@ -60,24 +54,21 @@ def find_builds(
     sources = sources_of_flags(flags, images, directory)
     builds = Builds()
     if compose:
-        _add_compose_services(builds, compose, [image for image in images if image not in sources])
+        for image in images:
+            if image not in sources and (names := _services_with_image(compose, image)):
+                builds.services_by_image[image] = names
+                builds.services |= {name: compose.services[name] for name in names}
         _add_bases(builds, compose)
     has_build = any("build" in service for service in builds.services.values())
     if not flags and not has_build:
         sources = _guess_sources(documents, referenced, builds.services_by_image, directory)
-    sources = _without_other_tags(sources, builds.services_by_image, in_containers)
-    for image, source in sources.items():
-        _add_dockerfile(builds, image, source)
-    _link_bases(builds, sources)
+    # An image that no container runs needs no build if another tag of its repository has one.
+    built = {repository_of(image) for image in (*sources, *builds.services_by_image) if image in in_containers}
+    needed = [image for image in sources if image in in_containers or repository_of(image) not in built]
+    for image in needed:
+        _add_dockerfile(builds, image, sources[image])
+    _link_bases(builds, needed)
     return builds
-
-
-def _add_compose_services(builds: Builds, project: Project, images: Sequence[str]) -> None:
-    for image in images:
-        names = _services_with_image(project, image)
-        if names:
-            builds.services_by_image[image] = names
-            builds.services |= {name: project.services[name] for name in names}
 
 
 def _services_with_image(project: Project, image: str) -> list[str]:
@@ -110,10 +101,7 @@ def _add_bases(builds: Builds, project: Project) -> None:
 
 
 def _guess_sources(
-    documents: Sequence[Document],
-    referenced: Sequence[str],
-    provided: Collection[str],
-    directory: Path,
+    documents: Sequence[Document], referenced: Sequence[str], provided: Collection[str], directory: Path
 ) -> dict[str, ImageSource]:
     """Guess a Dockerfile for each image that is not in ``provided``.
 
@@ -129,18 +117,6 @@ def _guess_sources(
     return sources | match_by_name(others, directory, sources)
 
 
-def _without_other_tags(
-    sources: Mapping[str, ImageSource], provided: Collection[str], in_containers: Collection[str]
-) -> dict[str, ImageSource]:
-    """Drop the builds of images that no container runs, if another tag of the same repository is already built."""
-    built = {repository_of(image) for image in (*sources, *provided) if image in in_containers}
-    needed = {}
-    for image, source in sources.items():
-        if image in in_containers or repository_of(image) not in built:
-            needed[image] = source
-    return needed
-
-
 def _add_dockerfile(builds: Builds, image: str, source: ImageSource) -> None:
     has_name = not is_placeholder(image)
     name = object_name(base_name(image) if has_name else source.context.name)
@@ -148,11 +124,7 @@ def _add_dockerfile(builds: Builds, image: str, source: ImageSource) -> None:
         name = object_name(name_of(source.dockerfile))
     if name in builds.services:
         name += f"-{len(builds.services)}"
-    dockerfile = relpath(source.dockerfile, source.context)
-    builds.services[name] = {
-        "image": dev_name(image if has_name else name),
-        "build": {"context": str(source.context), "dockerfile": dockerfile},
-    }
+    builds.services[name] = {"image": dev_name(image if has_name else name), "build": source.build_section()}
     builds.services_by_image[image] = [name]
     builds.reasons[name] = source.reason
 

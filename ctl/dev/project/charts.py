@@ -79,7 +79,8 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
     named = [with_name(release) for release in releases]
     documents: list[Document] = []
     for number, release in enumerate(named, 1):
-        _require_unique_name(release, later=named[number:])
+        if any((other.namespace, other.name) == (release.namespace, release.name) for other in named[number:]):
+            fail(f"two Helm releases are named {release.name}: omit --release, or give each chart its own name")
         try:
             with _with_subcharts(release) as complete:
                 definitions, objects, unknown = preview_objects(complete, str(number))
@@ -106,12 +107,6 @@ def _with_subcharts(release: Release) -> Iterator[Release]:
         return
     with completed_copy(chart) as complete:
         yield release if complete == chart else replace(release, chart=str(complete))
-
-
-def _require_unique_name(release: Release, later: Sequence[Release]) -> None:
-    for other in later:
-        if other.namespace == release.namespace and other.name == release.name:
-            fail(f"two Helm releases are named {release.name}: omit --release, or give each chart its own name")
 
 
 def preview_objects(release: Release, number: str) -> Preview:
@@ -153,14 +148,11 @@ def require_types(documents: Sequence[Document], release: Release) -> None:
 def sources_of(release: Release) -> list[Path]:
     """Return the local paths and patterns to watch for changes to a Helm release."""
     chart = Path(release.chart)
-    charts = []
-    if _is_directory(release):
-        charts = [chart, *local_subcharts(chart)]
-    elif is_chart(chart):
-        charts = [chart]
     sources = release.files()
-    for path in charts:
-        sources += _chart_sources(path)
+    if is_chart(chart):
+        subcharts = local_subcharts(chart) if _is_directory(release) else []
+        for path in (chart, *subcharts):
+            sources += _chart_sources(path)
     return sources
 
 

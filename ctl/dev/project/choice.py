@@ -8,6 +8,7 @@ from os.path import relpath
 from pathlib import Path
 from typing import Any, NoReturn
 
+from knarr.containers.image_names import base_name
 from knarr.ctl.client.objects.charts import is_chart
 from knarr.ctl.client.objects.manifests import Kustomization
 from knarr.ctl.dev.project.discovery.candidates import (
@@ -19,7 +20,7 @@ from knarr.ctl.dev.project.discovery.candidates import (
     has_favorite,
 )
 from knarr.ctl.dev.project.discovery.checkout import NO_BUILD, images_in, judge_manifests
-from knarr.ctl.dev.project.discovery.dockerfiles import base_name, find_dockerfiles, is_public, name_of
+from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, is_public, name_of
 from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file, peek_mapping
 from knarr.ctl.dev.project.examples import offer_compose_file
 from knarr.ctl.dev.project.questions import Flag, Option, UnansweredError, format_options, option_for, require_choice
@@ -39,12 +40,11 @@ OTHER_TOOLS = {
 }
 """The messages to show when a project contains a Tilt or DevSpace configuration, keyed by file name."""
 _FIELD_OF_FLAG = {
-    "-f": "files",
-    "-k": "files",
     "--image": "images",
     "--profile": "profiles",
-    "--set": "settings",
+    "--module": "modules",
     "--values": "values",
+    "--set": "settings",
 }
 
 
@@ -76,15 +76,12 @@ class Selection:
 
     def with_flags(self, flags: Iterable[Flag]) -> "Selection":
         """Return a copy with ``flags`` added. Duplicates and unrelated flags are ignored."""
-        fields: dict[str, Any] = {}
-        for name in _FIELD_OF_FLAG.values():
-            fields[name] = list(getattr(self, name))
+        field_of_flag = {"-f": "files", "-k": "files", **_FIELD_OF_FLAG}
+        fields: dict[str, Any] = {name: list(getattr(self, name)) for name in field_of_flag.values()}
         for flag, value in flags:
-            if flag not in _FIELD_OF_FLAG:
-                continue
-            values = fields[_FIELD_OF_FLAG[flag]]
-            if value not in values:
-                values.append(Kustomization(value) if flag == "-k" else value)
+            name = field_of_flag.get(flag)
+            if name and value not in fields[name]:
+                fields[name].append(Kustomization(value) if flag == "-k" else value)
         return replace(self, **fields)
 
     def arguments(self) -> list[str]:
@@ -92,15 +89,8 @@ class Selection:
         arguments = list(self.services)
         for name in self.files:
             arguments += [flag_for_file(name), name]
-        repeatable = {
-            "--image": self.images,
-            "--profile": self.profiles,
-            "--module": self.modules,
-            "--values": self.values,
-            "--set": self.settings,
-        }
-        for flag, values in repeatable.items():
-            for value in values:
+        for flag, name in _FIELD_OF_FLAG.items():
+            for value in getattr(self, name):
                 arguments += [flag, value]
         if self.release:
             arguments += ["--release", self.release]
@@ -211,24 +201,17 @@ def _classify(files: Sequence[str], reason: str) -> Choice:
 
 
 def _find_in_usual_places(selection: Selection, directory: Path, sources: set[Path]) -> Choice | None:
-    skaffold = None
-    if selection.may_use_skaffold:
-        skaffold = first_file(directory, SKAFFOLD_NAMES, warn)
-    if selection.needs_chart:
-        charts = find_charts(directory)
-        if charts:
-            return Choice("the flags are for a Helm chart", manifests=charts)
+    skaffold = first_file(directory, SKAFFOLD_NAMES, warn) if selection.may_use_skaffold else None
+    if selection.needs_chart and (charts := find_charts(directory)):
+        return Choice("the flags are for a Helm chart", manifests=charts)
     if has_default_compose_file(directory) and not selection.modules and not selection.needs_chart:
         note = ""
         if skaffold:
-            command = f"ctl dev -f {skaffold.name}"
-            note = f"The Compose file takes precedence. For Skaffold's, run: {command}"
+            note = f"The Compose file takes precedence. For Skaffold's, run: ctl dev -f {skaffold.name}"
         return Choice("Compose selects it by default", note=note)
     if skaffold:
         return Choice("Skaffold selects it by default", skaffold_file=str(skaffold))
-    if selection.needs_chart:
-        return None
-    manifests = find_manifests(directory, sources)
+    manifests = [] if selection.needs_chart else find_manifests(directory, sources)
     if not manifests:
         return None
     usual = Choice("it is in one of the usual places", manifests=manifests)

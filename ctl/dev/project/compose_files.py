@@ -8,24 +8,15 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from os.path import relpath
 from pathlib import Path
-from typing import NamedTuple
 
 from knarr.ctl.dev.project.choice import Choice, Selection, has_default_compose_file
 from knarr.ctl.dev.project.discovery.dockerfiles import dev_name, sources_of_flags
 from knarr.ctl.dev.project.examples import ask_to_create, find_example
-from knarr.ctl.dev.project.questions import (
-    Choose,
-    EnterVariable,
-    Question,
-    UnansweredError,
-    option_for,
-)
+from knarr.ctl.dev.project.questions import Choose, EnterVariable, Question, UnansweredError, option_for
 from knarr.ctl.lib.errors import CtlError, causes
 from knarr.ctl.projects.compose.interpolation import RequiredVariableError, UnsetVariableWarning
 from knarr.ctl.projects.compose.loader import Options, load
-from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
@@ -54,10 +45,7 @@ class _Trial:
     @property
     def required_variable(self) -> RequiredVariableError | None:
         """The error for the required variable that made loading fail, or None."""
-        for cause in causes(self.error):
-            if isinstance(cause, RequiredVariableError):
-                return cause
-        return None
+        return next((cause for cause in causes(self.error) if isinstance(cause, RequiredVariableError)), None)
 
     @property
     def has_services(self) -> bool:
@@ -67,14 +55,6 @@ class _Trial:
     def lacks_variables(self) -> bool:
         """Whether a variable is unset or no service is active. A .env file could fix either problem."""
         return bool(self.unset_variables) or not self.has_services
-
-
-class _Completion(NamedTuple):
-    """The result of loading the Compose files with dummy values for missing variables."""
-
-    trial: _Trial
-    variables: dict[str, str]
-    """Maps each variable that needed a dummy value to its error message from the Compose file."""
 
 
 @dataclass(frozen=True)
@@ -139,9 +119,7 @@ class ComposeFiles:
         """Return a question for each missing file, variable or profile, assuming that example files get copied."""
         uses_examples = self.selection.may_copy_examples
         trial, variables = self._complete(uses_examples)
-        files = []
-        if uses_examples and failed.lacks_variables:
-            files += _with_examples(failed)
+        files = _with_examples(failed) if uses_examples and failed.lacks_variables else []
         files += self._needed_files(trial)
         questions: list[Question] = [ask_to_create(path) for path in dict.fromkeys(files)]
         questions += _ask_for_variables(variables)
@@ -152,8 +130,11 @@ class ComposeFiles:
             return []
         return questions
 
-    def _complete(self, uses_examples: bool) -> _Completion:
-        """Load the Compose files, substituting a dummy value for each missing variable that prevents loading."""
+    def _complete(self, uses_examples: bool) -> tuple[_Trial, dict[str, str]]:
+        """Load the Compose files, substituting a dummy value for each missing variable that prevents loading.
+
+        Also return these variables, each with its error message from the Compose file.
+        """
 
         def attempt(names: Iterable[str]) -> _Trial:
             return self._try(dict.fromkeys(names, TRIAL_VALUES[0]), uses_examples)
@@ -168,7 +149,7 @@ class ComposeFiles:
             elif trial.unset_variables:  # an empty value may be invalid, as for a port
                 blank += trial.unset_variables
             else:
-                return _Completion(attempt(variables), variables)
+                return attempt(variables), variables
             trial = attempt([*variables, *blank])
         # Keep only the blank variables without which the files do not load.
         for name in blank.copy():
@@ -177,7 +158,7 @@ class ComposeFiles:
             if without.project:
                 trial = without
                 blank = others
-        return _Completion(trial, variables | dict.fromkeys(blank, ""))
+        return trial, variables | dict.fromkeys(blank, "")
 
     def _try(self, values: dict[str, str], uses_examples: bool) -> _Trial:
         trial = _Trial()
@@ -203,10 +184,7 @@ class ComposeFiles:
 
     def _needed_files(self, trial: _Trial) -> list[Path]:
         """The missing env files of the services that are to run."""
-        needed: set[str] = set()
-        for services in trial.missing_files.values():
-            needed |= services
-        needed.discard("")
+        needed = {name for names in trial.missing_files.values() for name in names if name}
         if trial.project and self.selection.services:
             requested = {object_name(name) for name in self.selection.services}
             names = [name for name in trial.project.services if object_name(name) in requested]
@@ -223,23 +201,18 @@ def _with_examples(trial: _Trial) -> list[Path]:
 
 
 def _ask_for_variables(variables: dict[str, str]) -> list[EnterVariable]:
-    return [_ask_for(name, reason) for name, reason in variables.items()]
-
-
-def _ask_for(name: str, reason: str) -> EnterVariable:
-    note = f" ({reason})" if reason else ""
-    remedy = "set it in the environment or in .env"
-    problem = f"required variable {name} is missing a value{note}: {remedy}"
-    return EnterVariable(problem, f"The value of {name}{note}:", name)
+    questions = []
+    for name, reason in variables.items():
+        note = f" ({reason})" if reason else ""
+        problem = f"required variable {name} is missing a value{note}: set it in the environment or in .env"
+        questions.append(EnterVariable(problem, f"The value of {name}{note}:", name))
+    return questions
 
 
 def _ask_for_profile(project: Project) -> list[Question]:
-    names: set[str] = set()
-    for service in project.inactive.values():
-        names.update(service.get("profiles", ()))
-    if not names:
+    profiles = sorted({name for service in project.inactive.values() for name in service.get("profiles", ())})
+    if not profiles:
         return []
-    profiles = sorted(names)
     problem = f"no service selected: activate a profile with --profile: {', '.join(profiles)}"
     options = [option_for(("--profile", name)) for name in profiles]
     return [Choose(problem, "Which profile should run?", options, has_default=len(options) == 1)]
@@ -248,11 +221,8 @@ def _ask_for_profile(project: Project) -> list[Question]:
 def _builds(project: Project) -> list[object]:
     """Return the ``image``, ``build`` and ``develop`` settings of each built or watched service."""
     services = project.services | project.inactive
-    builds: list[object] = []
-    for service in services.values():
-        if "build" in service or "develop" in service:
-            builds.append([service.get(key) for key in ("image", "build", "develop")])
-    return builds
+    built = [service for service in services.values() if "build" in service or "develop" in service]
+    return [(service.get("image"), service.get("build"), service.get("develop")) for service in built]
 
 
 def _with_images(project: Project, flags: Sequence[str], directory: Path) -> Project:
@@ -261,18 +231,10 @@ def _with_images(project: Project, flags: Sequence[str], directory: Path) -> Pro
         return project
     images = sorted({project.image_of(name) for name in project.services})
     sources = sources_of_flags(flags, images, directory)
-    services: dict[str, Service] = project.services
+    services = project.services
     for name, service in project.services.items():
         image = project.image_of(name)
-        source = sources.get(image)
-        if not source:
-            continue
-        built = service.copy()
-        built["image"] = dev_name(image)
-        built["build"] = {
-            "context": str(source.context),
-            "dockerfile": relpath(source.dockerfile, source.context),
-        }
-        built.pop("pull_policy", None)
-        services[name] = built
-    return replace(project, model={**project.model, "services": services})
+        if image in sources:
+            services[name] = {**service, "image": dev_name(image), "build": sources[image].build_section()}
+            services[name].pop("pull_policy", None)
+    return project.with_services(services)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from knarr.control.api.custom.definitions import kinds_of
 from knarr.control.api.kind import Kind
-from knarr.control.api.kinds import KINDS, KNOWN
+from knarr.control.api.kinds import KNOWN
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client.http.discovery import synthesize_definitions
 from knarr.ctl.client.objects.manifests import read_manifests
@@ -75,7 +75,7 @@ def _explain_tokens(files: Sequence[str], error: str) -> Iterator[str]:
 @contextmanager
 def any_custom_kind() -> Iterator[None]:
     """Assume that the cluster has the CRDs that the application does not define."""
-    with _assuming(lambda group, _: "." in group and not _is_built_in(group)):
+    with _assuming(lambda group, _: "." in group and is_custom(f"{group}/")):
         yield
 
 
@@ -101,10 +101,6 @@ def _assuming(is_assumed: Callable[[str, str], bool]) -> Iterator[list[str]]:
         KNOWN.ask = previous
         for name in assumed:
             KNOWN.define(name, ())
-
-
-def _is_built_in(group: str) -> bool:
-    return any(group == known.group for known in KINDS)
 
 
 def _in_usual_versions(kind: str, group: str) -> list[Kind]:

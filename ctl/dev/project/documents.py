@@ -106,16 +106,9 @@ def settings_in(value: object, namespace: str) -> Iterator[tuple[Key, str, Docum
 
 def defined_by(documents: Sequence[Document]) -> Callable[[Document], bool]:
     """Return a predicate that tests whether an object's kind is defined by a CRD in ``documents``."""
-    kinds = set()
-    for definition in documents:
-        if definition["kind"] == "CustomResourceDefinition":
-            kinds.add((value_at(definition, "spec", "group"), value_at(definition, "spec", "names", "kind")))
-
-    def is_defined(document: Document) -> bool:
-        group = document["apiVersion"].partition("/")[0]
-        return (group, document["kind"]) in kinds
-
-    return is_defined
+    specs = [item.get("spec") for item in documents if item["kind"] == "CustomResourceDefinition"]
+    kinds = {(value_at(spec, "group"), value_at(spec, "names", "kind")) for spec in specs}
+    return lambda document: (document["apiVersion"].partition("/")[0], document["kind"]) in kinds
 
 
 def containers_of(template: Document) -> list[Document]:

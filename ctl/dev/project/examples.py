@@ -18,18 +18,7 @@ from knarr.ctl.dev.project.questions import CreateFile
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, causes
 
-MARKERS = (
-    "example",
-    "examples",
-    "sample",
-    "template",
-    "tmpl",
-    "tpl",
-    "dist",
-    "default",
-    "defaults",
-    "skel",
-)
+MARKERS = ("example", "examples", "sample", "template", "tmpl", "tpl", "dist", "default", "defaults", "skel")
 """The words in a file name that identify an example file, in order of preference."""
 _DEVELOPMENT = ("dev", "development", "local", "docker", "compose")
 _SUFFIXES = {"txt", "file", "in"}
@@ -64,15 +53,8 @@ def find_example(path: Path) -> Path | None:
     siblings = []
     with suppress(OSError):
         siblings = list(path.parent.iterdir())
-    ranked = []
-    for sibling in siblings:
-        rank = _rank(sibling.name, path.name)
-        if rank is not None:
-            ranked.append((rank, sibling))
-    for _, example in sorted(ranked):
-        if example.is_file():
-            return example
-    return None
+    ranked = [(rank, sibling) for sibling in siblings if (rank := _rank(sibling.name, path.name))]
+    return next((example for _, example in sorted(ranked) if example.is_file()), None)
 
 
 def ask_to_create(path: Path) -> CreateFile:

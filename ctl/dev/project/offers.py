@@ -10,12 +10,7 @@ from pathlib import Path
 from knarr.ctl.dev.project.application import Application, dockerfile_of, guessed_flags
 from knarr.ctl.dev.project.choice import Choice, Selection, describe_files
 from knarr.ctl.dev.project.compose_files import ComposeFiles
-from knarr.ctl.dev.project.discovery.candidates import (
-    Candidate,
-    Format,
-    find_candidates,
-    has_favorite,
-)
+from knarr.ctl.dev.project.discovery.candidates import Candidate, Format, find_candidates, has_favorite
 from knarr.ctl.dev.project.discovery.dockerfiles import (
     buildable,
     find_dockerfiles,
@@ -23,12 +18,7 @@ from knarr.ctl.dev.project.discovery.dockerfiles import (
     is_public,
     rank_pairs,
 )
-from knarr.ctl.dev.project.discovery.files import (
-    has_code,
-    has_compose_name,
-    peek_mapping,
-    words_of,
-)
+from knarr.ctl.dev.project.discovery.files import has_code, has_compose_name, peek_mapping, words_of
 from knarr.ctl.dev.project.documents import images_of
 from knarr.ctl.dev.project.questions import Choose, Flag, Option, Question, format_options, option_for
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
@@ -71,16 +61,11 @@ def _offer_rivals(choice: Choice, selection: Selection, directory: Path) -> list
 def runs_own_code(project: Project, directory: Path) -> bool:
     """Return whether any service gets local source code through a build, a bind mount or a watch rule."""
     for service in project.services.values():
-        if "develop" in service:
+        if "develop" in service or Path(service.get("build", {}).get("context", "")).is_absolute():
             return True
-        context = service.get("build", {}).get("context", "")
-        if Path(context).is_absolute():
+        binds = [Path(mount.get("source", "")) for mount in service.get("volumes", ()) if mount["type"] == "bind"]
+        if any(source.is_relative_to(directory) and has_code(source) for source in binds):
             return True
-        binds = [mount for mount in service.get("volumes", ()) if mount["type"] == "bind"]
-        for mount in binds:
-            source = Path(mount.get("source", ""))
-            if source.is_relative_to(directory) and has_code(source):
-                return True
     return False
 
 
@@ -98,10 +83,12 @@ def _for_compose(project: Project, selection: Selection, directory: Path) -> Ite
     dockerfiles = find_dockerfiles(directory)
     options = [*overlays, *_building_profiles(project)]
     if dockerfiles and not selection.files:
-        options += [
-            item.option for item in _other_builds(directory, _file_names(project)) if item.format <= Format.SKAFFOLD
-        ]
-    builds, has_likely_build = _building_images(project, dockerfiles, directory)
+        others = _other_builds(directory, _file_names(project))
+        options += [item.option for item in others if item.format <= Format.SKAFFOLD]
+    files = [("-f", name) for name in _file_names(project)] if project.directory != directory else []
+    images = dict.fromkeys(map(project.image_of, project.services))
+    own = [image for image in images if not is_public(image)]
+    builds, has_likely_build = _build_options(own, dockerfiles, directory, files)
     if options or builds:
         has_default = bool(overlays) or len(options) == 1 or (not options and has_likely_build)
         yield _offer_own_code([*options, *builds], has_default)
@@ -150,21 +137,9 @@ def _ways_to_use(path: Path, services: dict[str, object], project: Project) -> l
 
 
 def _building_profiles(project: Project) -> list[Option]:
-    profiles: list[str] = []
-    for service in project.inactive.values():
-        if "build" in service:
-            profiles += service.get("profiles", ())
+    built = [service for service in project.inactive.values() if "build" in service]
+    profiles = [name for service in built for name in service.get("profiles", ())]
     return [option_for(("--profile", name)) for name in dict.fromkeys(profiles)]
-
-
-def _building_images(project: Project, dockerfiles: Sequence[Path], directory: Path) -> tuple[list[Option], bool]:
-    """Return menu options for building the project's images, and whether the first is the clear favorite."""
-    files: list[Flag] = []
-    if project.directory != directory:
-        files = [("-f", name) for name in _file_names(project)]
-    images = dict.fromkeys(project.image_of(name) for name in project.services)
-    own = [image for image in images if not is_public(image)]
-    return _build_options(own, dockerfiles, directory, files)
 
 
 # -- manifests, charts and Skaffold ---------------------------------------------------------------

@@ -36,14 +36,7 @@ _ASSIGNMENT = re.compile(
     r'(?:=|"?: +|":)'  # as in a flag, in YAML or in JSON
     r"""["']?(?P<value>[\w./:@-]+)(?=["'\s,}]|$)"""
 )
-_SKIPPED_FIELDS = (
-    "metadata",
-    "status",
-    "selector",
-    "matchLabels",
-    "matchExpressions",
-    "nodeSelector",
-)
+_SKIPPED_FIELDS = ("metadata", "status", "selector", "matchLabels", "matchExpressions", "nodeSelector")
 _SKIPPED_KINDS = ("CustomResourceDefinition", "Service", "Ingress", "HTTPRoute", "GRPCRoute")
 
 
@@ -102,22 +95,15 @@ def find_references(document: Document) -> list[Reference]:
 
 def named_images(documents: Sequence[Document]) -> list[str]:
     """Return the sorted images found in fields with image-like names, such as ``WORKER_IMAGE``."""
-    images = set()
-    for document in documents:
-        for reference in find_references(document):
-            if reference.certainty is Certainty.NAMED:
-                images.add(reference.image)
-    return sorted(images)
+    references = [reference for document in documents for reference in find_references(document)]
+    return sorted({reference.image for reference in references if reference.certainty is Certainty.NAMED})
 
 
 def replace_references(document: Document, build_of: Callable[[str], str | None]) -> set[str]:
     """Replace the image references in ``document`` with locally built images, and return the new image names."""
     inserted = set()
     for reference in find_references(document):
-        if reference.certainty is Certainty.DOUBTFUL:
-            continue
-        image = build_of(repository_of(reference.image))
-        if image:
+        if reference.certainty is not Certainty.DOUBTFUL and (image := build_of(repository_of(reference.image))):
             reference.replace(image)
             inserted.add(image)
     return inserted
@@ -183,12 +169,9 @@ def _in_string(name: str, field: _Field, siblings: Mapping[str, _Field], parent:
         return
     if name in ("repository", "name", "reference") and _match_image_name(parent):
         name = parent  # the field is a part of an image, as image.repository is
-    match = _match_image_name(name)
-    if match:
+    if match := _match_image_name(name):
         yield _with_siblings(name, field, siblings, match["stem"] or "")
-        return
-    certainty = _classify_unnamed(name, text)
-    if certainty:
+    elif certainty := _classify_unnamed(name, text):
         yield Reference(text, name, certainty, field.set)
 
 

@@ -8,7 +8,6 @@ from knarr.ctl.client.objects.charts import hook_events
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import containers_in, template_of, value_at
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 
 
@@ -20,49 +19,30 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     if not names:
         return application
     workloads = [document for document in application.documents if template_of(document)]
-    require_known(names, workloads)
-    selected = _with_dependencies(application, names)
-    kept = []
-    for workload in workloads:
-        # Helm runs its hooks regardless of the selection, so their images must be built.
-        if workload["metadata"].get("name") in selected or hook_events(workload):
-            kept.append(workload)
-    dropped = [workload for workload in workloads if workload not in kept]
-    documents = []
-    for document in application.documents:
-        if document in dropped:
-            continue
-        if selects(document, kept) or not selects(document, dropped):
-            documents.append(document)
-    unused = providers(application, dropped) - providers(application, documents)
-    project = _deactivate(application.project, unused)
-    return replace(application, project=project, documents=documents)
-
-
-def _with_dependencies(application: Application, names: Collection[str]) -> set[str]:
-    """Return the Kubernetes names of the given services and their Compose dependencies."""
-    selected = {object_name(name) for name in names}
-    if not application.is_converted:
-        return selected
+    known = [workload["metadata"].get("name", "") for workload in workloads]
+    selected = {find_service(name, known) for name in names}
     project = application.project
-    services = [name for name in project.services if object_name(name) in selected]
-    needed = project.choose(services).services
-    return selected | {object_name(name) for name in needed}
+    if application.is_converted:
+        services = [name for name in project.services if object_name(name) in selected]
+        selected.update(map(object_name, project.choose(services).services))
+    # Helm runs its hooks regardless of the selection, so their images must be built.
+    kept = [item for item in workloads if item["metadata"].get("name") in selected or hook_events(item)]
+    dropped = [item for item in workloads if item not in kept]
+    others = [item for item in application.documents if item not in dropped]
+    documents = [item for item in others if selects(item, kept) or not selects(item, dropped)]
+    unused = providers(application, dropped) - providers(application, documents)
+    used = {name: service for name, service in project.services.items() if name not in unused}
+    return replace(application, project=project.with_services(used), documents=documents)
 
 
-def _deactivate(project: Project, names: Collection[str]) -> Project:
-    services = {name: service for name, service in project.services.items() if name not in names}
-    inactive = project.inactive | {name: project.services[name] for name in names}
-    return replace(project, model={**project.model, "services": services}, inactive=inactive)
-
-
-def require_known(names: Collection[str], documents: Sequence[Document]) -> None:
-    """Raise CtlError if any name does not match a workload in ``documents``."""
-    workloads = [document for document in documents if template_of(document)]
-    known = sorted(workload["metadata"].get("name", "") for workload in workloads)
-    for name in names:
-        if object_name(name) not in known:
-            fail(f"there is no service {name}: the application has {', '.join(known) or 'none'}")
+def find_service(name: str, known: Collection[str]) -> str:
+    """Look up a service by its own name or its Kubernetes name (``my_db`` or ``my-db``). Raises CtlError."""
+    if name in known:
+        return name
+    for other in known:
+        if object_name(other) == object_name(name):
+            return other
+    fail(f"there is no service {name}: the application has {', '.join(sorted(known)) or 'none'}")
 
 
 def providers(application: Application, documents: Sequence[Document]) -> set[str]:

@@ -6,14 +6,8 @@ from dataclasses import replace
 from os.path import relpath
 from pathlib import Path
 
-from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import CHART_FILE, Release, is_chart
-from knarr.ctl.client.objects.manifests import (
-    HEAD_BYTES,
-    Kustomization,
-    has_objects,
-    manifest_paths,
-)
+from knarr.ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths
 from knarr.ctl.dev.project.charts import Objects, read_releases
 from knarr.ctl.dev.project.custom_kinds import read_objects
 from knarr.ctl.dev.project.discovery.files import is_manifest, is_other_configuration
@@ -87,17 +81,12 @@ def find_charts(directory: Path) -> list[str]:
 
 def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -> Objects:
     """The objects of manifests and charts, and the release of each chart. Raises CtlError."""
-    charts = [name for name in names if _names_chart(name)]
-    files = []
-    for name in names:
-        if name not in charts:
-            files += _without_data(name, sources)
+    charts = [name for name in names if not isinstance(name, Kustomization) and is_chart(Path(name))]
+    files = [file for name in names if name not in charts for file in _without_data(name, sources)]
     if not files and not charts:
         fail(f"no objects in {', '.join(names)}")
-    documents: list[Document] = []
-    if files:
-        documents = read_objects(files, sources)
-        name_empty_images(documents)
+    documents = read_objects(files, sources) if files else []
+    name_empty_images(documents)
     releases = [replace(release, chart=chart) for chart in charts]
     try:
         rendered = read_releases(releases, sources)
@@ -121,35 +110,26 @@ def _require_values_file(releases: Sequence[Release], error: CtlError) -> None:
             require_choice(problem, options, "Which values should the chart have?")
 
 
-def _names_chart(name: str) -> bool:
-    return not isinstance(name, Kustomization) and is_chart(Path(name))
-
-
 def _find_required_values(releases: Sequence[Release], error: CtlError) -> list[EnterVariable]:
     """Return a question for each required Helm value that is not set.
 
     Helm reports only the first missing value, so the charts are rendered repeatedly with dummy values.
     """
     questions: dict[str, EnterVariable] = {}
-    question = _ask_for_reported_value(releases, error)
-    while question and question.name not in questions:
+    while True:
+        reported = (ask_for_value(str(error), release.chart) for release in releases)
+        question = next(filter(None, reported), None)
+        if not question or question.name in questions:
+            break
         questions[question.name] = question
         flags = [set_flag(key, "trial") for key in questions]
         trials = [replace(release, flags=[*release.flags, *flags]) for release in releases]
         try:
             read_releases(trials, set())
-            question = None
+            break
         except CtlError as err:
-            question = _ask_for_reported_value(releases, err)
+            error = err
     return list(questions.values())
-
-
-def _ask_for_reported_value(releases: Sequence[Release], error: CtlError) -> EnterVariable | None:
-    for release in releases:
-        question = ask_for_value(str(error), release.chart)
-        if question:
-            return question
-    return None
 
 
 def _without_data(name: str, sources: set[Path]) -> list[str]:
@@ -157,11 +137,8 @@ def _without_data(name: str, sources: set[Path]) -> list[str]:
     if isinstance(name, Kustomization) or "://" in name or Path(name).is_file():
         return [name]
     sources.add(Path(name))
-    files = []
-    for path in manifest_paths(Path(name)):
-        if not _is_data(path) and not is_other_configuration(path):
-            files.append(str(path))
-    return files
+    paths = manifest_paths(Path(name))
+    return [str(path) for path in paths if not _is_data(path) and not is_other_configuration(path)]
 
 
 def _is_data(path: Path) -> bool:

@@ -40,9 +40,7 @@ def settle_files(
     is_requested = bool(selection.files or selection.profiles or selection.modules)
     if choice.skaffold_file and not is_requested and not choice.is_searched:
         plain = replace(selection, may_use_skaffold=False, may_search=False)
-        endangered = ""
-        if find_own:
-            endangered = _explain_deletion_risk(selection, plain, directory, release, find_own)
+        endangered = _explain_deletion_risk(selection, plain, directory, release, find_own) if find_own else ""
         reason = _explain_unsupported_config(choice, plain, directory, release) or endangered
         if reason:
             unused = relpath(choice.skaffold_file)

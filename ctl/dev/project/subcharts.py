@@ -16,7 +16,6 @@ from contextlib import chdir, contextmanager
 from os.path import relpath
 from pathlib import Path
 
-from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.helm.program import HelmError, run_helm
 from knarr.ctl.client.objects.charts import CHART_FILE, NO_CLUSTER, ChartError
 from knarr.ctl.dev.project.chart_dependencies import (
@@ -101,15 +100,9 @@ def refresh_subcharts(chart: Path, may_change: bool) -> None:
 
 
 def _direct_subcharts(chart: Path) -> list[Path]:
-    directories = []
-    for dependency in read_dependencies(chart, DEPENDENCY_FILES):
-        source = dependency.directory(chart)
-        if source:
-            directories.append(source)
-    for path in sorted(chart.glob("charts/*")):
-        if path.is_symlink() and path.is_dir():
-            directories.append(path.resolve())
-    return directories
+    sources = [dependency.directory(chart) for dependency in read_dependencies(chart, DEPENDENCY_FILES)]
+    links = [path.resolve() for path in sorted(chart.glob("charts/*")) if path.is_symlink() and path.is_dir()]
+    return [*filter(None, sources), *links]
 
 
 def _package(chart: Path, dependency: Dependency, may_change: bool, replaces_versions: bool) -> None:
@@ -117,9 +110,7 @@ def _package(chart: Path, dependency: Dependency, may_change: bool, replaces_ver
     source = dependency.directory(chart)
     existing = _archives_of(chart, dependency.name)
     charts = chart / "charts"
-    if not source or (charts / dependency.name).is_dir():
-        return
-    if not existing and not may_change:
+    if not source or (charts / dependency.name).is_dir() or not (existing or may_change):
         return
     with tempfile.TemporaryDirectory() as scratch:
         try:
@@ -169,8 +160,7 @@ def _explain_download(chart: Path, names: Collection[str], error: HelmError) -> 
 
     The repositories are queried again, because Helm's own error mentions only a missing cache file.
     """
-    files = [chart / name for name in DEPENDENCY_FILES if read_dependencies(chart, [name])]
-    file = relpath(files[0])
+    file = next(relpath(chart / name) for name in DEPENDENCY_FILES if read_dependencies(chart, [name]))
     for name, _, url, _ in read_dependencies(chart, DEPENDENCY_FILES):
         cause = _check_repository(url, name, error) if name in names else ""
         if not cause:
@@ -205,7 +195,7 @@ def _build(chart: Path) -> None:
     """
     report_progress(f"Running: {_command('build', chart)}")
     try:
-        _build_with_repositories(chart, _read_repositories())
+        _build_with_repositories(chart)
     except HelmError as err:
         if not _OUTDATED_LOCK.search(str(err)):
             raise
@@ -213,18 +203,13 @@ def _build(chart: Path) -> None:
         run_helm(["dependency", "update", "--", str(chart)], NO_CLUSTER)
 
 
-def _read_repositories() -> list[Document]:
-    """The repositories that the user has added to helm."""
-    file = run_helm(["env", "HELM_REPOSITORY_CONFIG"], NO_CLUSTER).strip()
-    config = peek_mapping(Path(file))
-    return config.get("repositories") or []
-
-
-def _build_with_repositories(chart: Path, repositories: Sequence[Document]) -> None:
+def _build_with_repositories(chart: Path) -> None:
     """Run ``helm dependency build``, adding any unknown repositories to a temporary Helm configuration.
 
     Otherwise Helm would require ``helm repo add`` for each repository in the lock file.
     """
+    config = run_helm(["env", "HELM_REPOSITORY_CONFIG"], NO_CLUSTER).strip()
+    repositories = peek_mapping(Path(config)).get("repositories") or []
     locked = {item.repository.rstrip("/") for item in read_dependencies(chart, LOCK_FILES)}
     needed = [item for item in repositories if item.get("url", "").rstrip("/") in locked]
     known = {item["url"].rstrip("/") for item in needed}
@@ -232,8 +217,7 @@ def _build_with_repositories(chart: Path, repositories: Sequence[Document]) -> N
     if not missing:
         run_helm(["dependency", "build", "--", str(chart)], NO_CLUSTER)
         return
-    for number, url in enumerate(missing):
-        needed.append({"name": f"knarr-{number}", "url": url})
+    needed += [{"name": f"knarr-{number}", "url": url} for number, url in enumerate(missing)]
     with tempfile.TemporaryDirectory() as scratch:
         file = Path(scratch, "repositories.yaml")
         file.write_text(json.dumps({"repositories": needed}), encoding="utf-8")
@@ -251,12 +235,8 @@ def _list_statuses(chart: Path) -> dict[str, str]:
         table = run_helm(["dependency", "list", "--", str(chart)], NO_CLUSTER)
     except HelmError:
         return {}
-    statuses = {}
-    for line in table.splitlines()[1:]:
-        if "\t" in line:
-            name, *_, status = line.split("\t")
-            statuses[name.strip()] = status.strip()
-    return statuses
+    rows = [line.split("\t") for line in table.splitlines()[1:] if "\t" in line]
+    return {name.strip(): status.strip() for name, *_, status in rows}
 
 
 def _differing_from_lock(chart: Path) -> Iterator[str]:

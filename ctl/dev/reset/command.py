@@ -2,8 +2,8 @@
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev import prompts
-from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.selection import find_service
 from knarr.ctl.dev.reset.decisions import plan_reset
 from knarr.ctl.dev.reset.engine import EngineService
 from knarr.ctl.dev.reset.pods import RESETTABLE, PodService

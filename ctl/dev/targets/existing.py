@@ -15,11 +15,11 @@ from knarr.ctl.client.docker.engine import connect
 from knarr.ctl.client.docker.streams import execute
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev.plan.placement import Presence
-from knarr.ctl.dev.plan.plan import find_service
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection, has_default_compose_file
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
 from knarr.ctl.dev.project.documents import PROJECT, containers_in, key_of
+from knarr.ctl.dev.project.selection import find_service
 from knarr.ctl.dev.project.startup import settle_files
 from knarr.ctl.dev.targets.copy_back.containers import in_pod, on_engine
 from knarr.ctl.dev.targets.copy_back.paths import SyncedPath, find_synced_paths

@@ -127,8 +127,11 @@ class Project:
                         fail(f'service "{name}" depends on undefined service "{other}"{remedy}')
                     if other in active and other not in selected:
                         selected.append(other)
-        services = {name: service for name, service in all_services.items() if name in selected}
-        inactive = {name: service for name, service in all_services.items() if name not in selected}
+        return self.with_services({name: service for name, service in all_services.items() if name in selected})
+
+    def with_services(self, services: dict[str, Service]) -> "Project":
+        """Return a copy of the project in which ``services`` are selected, and all its other services are inactive."""
+        inactive = {name: service for name, service in (self.services | self.inactive).items() if name not in services}
         return replace(self, model={**self.model, "services": services}, inactive=inactive)
 
 

@@ -144,7 +144,7 @@ def find_candidates(root: Path) -> list[Candidate]:
     found += _manifest_directories(plain_files, root)
     found += [Candidate(Format.CHART, (path,)) for path in top_charts]
 
-    found = [_relative_to(candidate, root) for candidate in found]
+    found = [replace(item, paths=tuple(path.relative_to(root) for path in item.paths)) for item in found]
     combined = [*_combine_services(found, root), *_combine_tiers(found, root)]
     single = [_with_subproject(candidate, root) for candidate in found]
     has_dockerfiles = bool(find_dockerfiles(root))
@@ -214,11 +214,6 @@ def _has_duplicates(names: Sequence[str]) -> bool:
     return len(set(names)) < len(names)
 
 
-def _relative_to(candidate: Candidate, root: Path) -> Candidate:
-    paths = tuple(path.relative_to(root) for path in candidate.paths)
-    return replace(candidate, paths=paths)
-
-
 def _combine_services(candidates: Sequence[Candidate], root: Path) -> Iterator[Candidate]:
     """Yield candidates that combine per-service directories, such as api/k8s and web/k8s."""
     for kind in (Format.MANIFESTS, Format.CHART):
@@ -243,9 +238,7 @@ def _combine_tiers(candidates: Sequence[Candidate], root: Path) -> Iterator[Cand
         if path.parts and not (others or candidate.doubt or is_variant or path.name == "base"):
             siblings[candidate.format, path.parent].append(path)
     for (kind, _), paths in siblings.items():
-        if kind not in (Format.MANIFESTS, Format.CHART) or len(paths) < 2:
-            continue
-        if not _has_duplicates(_workloads_in(paths, root)):
+        if kind >= Format.MANIFESTS and len(paths) > 1 and not _has_duplicates(_workloads_in(paths, root)):
             yield Candidate(kind, tuple(paths), "if these are one application", is_combined=True)
 
 
@@ -302,8 +295,7 @@ def _compose_projects(files: Sequence[Path]) -> Iterator[Candidate]:
 
 
 def _is_base_file(path: Path) -> bool:
-    words = words_of(path.name)
-    return path.name in NAMES or "base" in words or "common" in words
+    return path.name in NAMES or not {"base", "common"}.isdisjoint(words_of(path.name))
 
 
 def _is_compose_project(path: Path, document: dict[str, Any]) -> bool:
@@ -340,11 +332,9 @@ def _has_image(service: object) -> bool:
 
 def _kustomizations(files: Iterable[Path]) -> Iterator[Candidate]:
     for file in files:
-        if peek_mapping(file).get("kind") == "Component":
-            continue
-        directory = file.parent
-        is_part = directory.parent.name in ("components", "bases")
-        yield Candidate(Format.KUSTOMIZATION, (directory,), "only a part" if is_part else "")
+        if peek_mapping(file).get("kind") != "Component":
+            is_part = file.parent.parent.name in ("components", "bases")
+            yield Candidate(Format.KUSTOMIZATION, (file.parent,), "only a part" if is_part else "")
 
 
 def _manifest_directories(files: Sequence[Path], root: Path) -> Iterator[Candidate]:
@@ -360,9 +350,7 @@ def _manifest_directories(files: Sequence[Path], root: Path) -> Iterator[Candida
         group = _group_of(directory.relative_to(root))
         groups[group].append(directory)
     for directories in groups.values():
-        names = []
-        for directory in directories:
-            names += workloads[directory]
+        names = [name for directory in directories for name in workloads[directory]]
         if names and not _has_duplicates(names):
             yield Candidate(Format.MANIFESTS, tuple(directories))
             continue

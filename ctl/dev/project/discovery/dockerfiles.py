@@ -9,11 +9,13 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
+from knarr.containers.image_names import base_name, split_name
 from knarr.ctl.dev.project.discovery.files import project_files, words_of
 from knarr.ctl.dev.project.questions import Flag, format_options, option_for, require_choice
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.build.inputs import read_inputs
+from knarr.ctl.projects.compose.model import Build
 from knarr.ctl.projects.progress import warn
 
 _DOCKERFILE = re.compile(r"(?:(.+)[._-])?(?:docker|container)file(?:[._-](?!.*(?:dockerignore|\.md)$)(.+))?", re.I)
@@ -44,6 +46,10 @@ class ImageSource(NamedTuple):
     dockerfile: Path
     reason: str
 
+    def build_section(self) -> Build:
+        """The ``build`` section of a Compose service with this source."""
+        return {"context": str(self.context), "dockerfile": relpath(self.dockerfile, self.context)}
+
 
 class _PartialMatch(NamedTuple):
     """An image whose name contains a Dockerfile's name. ``rest`` is the remainder of the image name."""
@@ -55,12 +61,7 @@ class _PartialMatch(NamedTuple):
 
 def repository(image: str) -> str:
     """An image's name without its tag and digest."""
-    return re.sub(r":[^/]*$", "", image.partition("@")[0])
-
-
-def base_name(image: str) -> str:
-    """Return the last path component of an image's repository, such as ``api`` for ``me/api:1``."""
-    return repository(image).rpartition("/")[2]
+    return split_name(image)[0]
 
 
 def is_public(image: str) -> bool:
@@ -115,10 +116,7 @@ def sources_of_flags(flags: Sequence[str], images: Sequence[str], root: Path) ->
             fail(f"--image {flag}: no container has that image; the manifests have {known}")
         path = (root / location).resolve()
         reason = f"--image {flag} selects it"
-        if path.is_file():
-            source = _source(path, root, reason)
-        else:
-            source = ImageSource(path, path / "Dockerfile", reason)
+        source = _source(path, root, reason) if path.is_file() else ImageSource(path, path / "Dockerfile", reason)
         sources |= dict.fromkeys(matching, source)
     return sources
 
@@ -193,10 +191,7 @@ def _source(dockerfile: Path, root: Path, reason: str) -> ImageSource:
 
 def _affix(dockerfile: Path) -> str:
     match = _DOCKERFILE.fullmatch(dockerfile.name)
-    if not match:
-        return ""
-    affix = match[1] or match[2] or ""
-    return affix.lower()
+    return (match[1] or match[2] or "").lower() if match else ""
 
 
 def _names_image(dockerfile: Path) -> bool:
@@ -222,10 +217,7 @@ def _match_directories(images: Iterable[str], root: Path) -> dict[str, ImageSour
     for image in images:
         name = base_name(image)
         for directory in (root / name, root):
-            if directory.name != name:
-                continue
-            dockerfile = find_dockerfile(directory, None)
-            if dockerfile.is_file():
+            if directory.name == name and (dockerfile := find_dockerfile(directory, None)).is_file():
                 found[image] = _source(dockerfile, root, "the image is named after its directory")
     return found
 
@@ -344,9 +336,7 @@ def context_of(dockerfile: Path, root: Path) -> Path:
         parts = Path(relpath(directory, root)).parts
         return any(_PACKAGING.fullmatch(part) for part in parts)
 
-    directories = [parent for parent in dockerfile.parents if parent.is_relative_to(root)]
-    if not directories:
-        directories = [dockerfile.parent]
+    directories = [parent for parent in dockerfile.parents if parent.is_relative_to(root)] or [dockerfile.parent]
     if _is_apart_from_code(dockerfile):  # "COPY . ." does not mean the Dockerfiles
         directories.sort(key=is_for_packaging)
     name = name_of(dockerfile)

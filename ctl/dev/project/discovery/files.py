@@ -68,23 +68,16 @@ def peek_documents(path: Path, keyword: str = "") -> list[Any]:
     Return an empty list if the file is too large, unreadable or invalid, or does not contain the regular expression
     ``keyword``.
     """
-    try:
-        if not path.is_file():
-            return []
-        text = read_text(path, HEAD_BYTES)
-        if not re.search(keyword, text):
-            return []
-        return yaml_reader.load(text, _ANY_PROGRAM, ignore_warning)
-    except (CtlError, yaml_reader.YamlError, OSError):
-        return []
+    with suppress(CtlError, yaml_reader.YamlError, OSError):
+        if path.is_file() and re.search(keyword, text := read_text(path, HEAD_BYTES)):
+            return yaml_reader.load(text, _ANY_PROGRAM, ignore_warning)
+    return []
 
 
 def peek_mapping(path: Path, keyword: str = "") -> dict[str, Any]:
     """Return a file's first YAML document if it is a mapping, and an empty dict otherwise."""
     documents = peek_documents(path, keyword)
-    if documents and isinstance(documents[0], dict):
-        return documents[0]
-    return {}
+    return documents[0] if documents and isinstance(documents[0], dict) else {}
 
 
 def peek_objects(files: Iterable[Path], keyword: str = "") -> list[dict[str, Any]]:

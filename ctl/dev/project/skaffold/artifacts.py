@@ -5,15 +5,9 @@ from os.path import expanduser
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.containers.image_names import repository_of
+from knarr.containers.image_names import base_name, repository_of
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.project.discovery.dockerfiles import (
-    ImageSource,
-    base_name,
-    dev_name,
-    repository,
-    sources_of_flags,
-)
+from knarr.ctl.dev.project.discovery.dockerfiles import ImageSource, dev_name, repository, sources_of_flags
 from knarr.ctl.dev.project.skaffold.config import Config, Module
 from knarr.ctl.dev.project.skaffold.programs import KO_PREFIX, builder_of, jib_outputs
 from knarr.ctl.lib.errors import fail
@@ -41,13 +35,6 @@ class Artifact(NamedTuple):
         return builder_of(self.data)
 
 
-class _Requirement(NamedTuple):
-    """A dependency on another artifact. ``alias`` is the build argument that receives that artifact's image name."""
-
-    service: str
-    alias: str
-
-
 def image_of_artifact(name: str) -> str:
     """Return the image name for local builds of an artifact. A ``ko://`` import path is converted to a valid name."""
     if name.startswith(KO_PREFIX):
@@ -60,10 +47,7 @@ def find_artifacts(config: Config, flags: Sequence[str], root: Path) -> dict[str
 
     ``flags`` holds the values of ``--image``.
     """
-    items = []
-    for module in config.modules:
-        for item in module.section("build").get("artifacts", ()):
-            items.append((module, item))
+    items = [(module, item) for module in config.modules for item in module.section("build").get("artifacts", ())]
     images = [item["image"] for _, item in items]
     overrides = sources_of_flags(flags, images, root)
     artifacts: dict[str, Artifact] = {}
@@ -94,12 +78,12 @@ def model_of_artifacts(artifacts: dict[str, Artifact], config: Config) -> Model:
     """Return a Compose model with one service per artifact, plus the build secrets. Raises CtlError."""
     model = model_of({})
     for name, artifact in artifacts.items():
+        required = _required_services(artifact, artifacts, [name])
         if artifact.builder:
-            required = _required_services(artifact, artifacts, [name])
             model["services"][name] = _program_service(artifact, required)
             continue
         build = _build_section(artifact, config)
-        for base, alias in _required_services(artifact, artifacts, [name]):
+        for alias, base in required.items():
             image = artifacts[base].image
             build["args"][alias] = image
             build.setdefault("additional_contexts", {})[image] = f"service:{base}"
@@ -111,7 +95,7 @@ def model_of_artifacts(artifacts: dict[str, Artifact], config: Config) -> Model:
 def required_images(name: str, artifacts: dict[str, Artifact]) -> dict[str, str]:
     """Return the images that the artifact ``name`` requires, keyed by alias."""
     required = _required_services(artifacts[name], artifacts, [name])
-    return {item.alias: artifacts[item.service].image for item in required}
+    return {alias: artifacts[service].image for alias, service in required.items()}
 
 
 def image_variables(artifact: Artifact) -> dict[str, str]:
@@ -142,7 +126,7 @@ def _add_secrets(model: Model, build: Build, service: str, artifact: Artifact) -
             model["secrets"][key] = {"name": key, "environment": variable}
 
 
-def _program_service(artifact: Artifact, required: Sequence[_Requirement]) -> Service:
+def _program_service(artifact: Artifact, required: dict[str, str]) -> Service:
     """Return the Compose service for a Jib or ko artifact.
 
     The builder's inputs are unknown, so the whole context is watched unless the artifact lists its dependencies.
@@ -152,15 +136,12 @@ def _program_service(artifact: Artifact, required: Sequence[_Requirement]) -> Se
         warn(f"{subject} is rebuilt by {artifact.builder} instead of synced")
     context = str(artifact.source.context)
     dependencies = artifact.data[artifact.builder].get("dependencies", {})
-    if artifact.builder == "ko":
-        ignored = dependencies.get("ignore", [])
-    else:
-        ignored = jib_outputs(artifact.source.context)
+    ignored = dependencies.get("ignore", []) if artifact.builder == "ko" else jib_outputs(artifact.source.context)
     rule: WatchRule = {"path": context, "action": "rebuild", "ignore": ignored}
     if "." not in dependencies.get("paths", ["."]):
         rule["include"] = dependencies["paths"]
     build: Build = {"context": context, "program": artifact.builder}
-    build["additional_contexts"] = {item.alias: f"service:{item.service}" for item in required}
+    build["additional_contexts"] = {alias: f"service:{service}" for alias, service in required.items()}
     return {"image": artifact.image, "build": build, "develop": {"watch": [rule]}}
 
 
@@ -203,10 +184,13 @@ def _build_arguments(artifact: Artifact, config: Config) -> dict[str, str]:
     return arguments
 
 
-def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain: list[str]) -> list[_Requirement]:
-    """Return an artifact's direct dependencies. ``chain`` lists the services visited so far, to detect cycles."""
+def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain: list[str]) -> dict[str, str]:
+    """Return the services that an artifact directly requires, keyed by the build argument that receives each image.
+
+    ``chain`` lists the services visited so far, to detect cycles.
+    """
     services = {repository(other.image): name for name, other in artifacts.items()}
-    required = []
+    required = {}
     for item in artifact.data.get("requires", ()):
         where = f"{artifact.module.file}: {artifact.data['image']} requires {item['image']}"
         base = services.get(repository(item["image"]))
@@ -216,5 +200,5 @@ def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain
             fail(f"{where}, which makes a cycle: remove one of the requirements")
         # This call only looks for a cycle, since indirect requirements get no build arguments.
         _required_services(artifacts[base], artifacts, [*chain, base])
-        required.append(_Requirement(base, alias=item.get("alias") or item["image"]))
+        required[item.get("alias") or item["image"]] = base
     return required

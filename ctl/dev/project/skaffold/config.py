@@ -9,24 +9,13 @@ from os.path import relpath
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.containers.image_names import base_name
 from knarr.control.api.serialization.documents import Document
-from knarr.ctl.dev.project.discovery.dockerfiles import base_name
+from knarr.ctl.dev.project.documents import value_at
 from knarr.ctl.dev.project.questions import format_options, option_for
-from knarr.ctl.dev.project.skaffold.profiles import (
-    active_profiles,
-    apply_profile,
-    is_for_local_clusters,
-)
+from knarr.ctl.dev.project.skaffold.profiles import active_profiles, apply_profile, is_for_local_clusters
 from knarr.ctl.dev.project.skaffold.programs import builder_of, find_problem
-from knarr.ctl.dev.project.skaffold.schema import (
-    BUILDERS,
-    CONFIG,
-    PROFILE,
-    Findings,
-    Scalar,
-    UnsupportedError,
-    check,
-)
+from knarr.ctl.dev.project.skaffold.schema import BUILDERS, CONFIG, PROFILE, Findings, Scalar, UnsupportedError, check
 from knarr.ctl.lib.console.text_files import read_text, warn_about
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.printing.go_template import render
@@ -181,9 +170,10 @@ def _read_documents(file: Path) -> list[Document]:
         )
     except yaml_reader.YamlError as err:
         fail(f"{relpath(file)}: {err}")
-    if not documents or not all(_has_skaffold_version(document) for document in documents):
+    if not documents or not all(str(value_at(item, "apiVersion")).startswith("skaffold/") for item in documents):
         fail(f"{relpath(file)}: each document needs an apiVersion such as skaffold/v4beta11")
-    return [_without_anchors(document) for document in documents]
+    # Top-level keys that start with a dot exist only to hold YAML anchors.
+    return [{key: value for key, value in item.items() if not str(key).startswith(".")} for item in documents]
 
 
 def _keep_text(node: yaml_reader.Node, data: object) -> object:
@@ -193,15 +183,6 @@ def _keep_text(node: yaml_reader.Node, data: object) -> object:
     scalar = Scalar(node.text)
     scalar.value = data
     return scalar
-
-
-def _has_skaffold_version(document: object) -> bool:
-    return isinstance(document, dict) and str(document.get("apiVersion")).startswith("skaffold/")
-
-
-def _without_anchors(document: Document) -> Document:
-    """Drop the top-level keys that start with a dot, which exist only to hold YAML anchors."""
-    return {key: value for key, value in document.items() if not str(key).startswith(".")}
 
 
 def _module_name(document: Document, where: str) -> str | None:
@@ -218,10 +199,8 @@ def _required_file(item: Document, file: Path) -> Path:
     path = (file.parent / name).resolve() if name else file
     if not path.is_dir():
         return path
-    for default_name in NAMES:
-        if (path / default_name).is_file():
-            return path / default_name
-    return path / NAMES[0]
+    files = [path / name for name in NAMES]
+    return next(filter(Path.is_file, files), files[0])
 
 
 def _required_profiles(item: Document, active: set[str]) -> list[str]:
@@ -238,11 +217,8 @@ def _check_programs(module: Module) -> Iterator[str]:
     """An error for each artifact whose builder cannot run on this host."""
     for index, artifact in enumerate(module.section("build").get("artifacts", ())):
         builder = builder_of(artifact)
-        if not builder:
-            continue
         context = module.directory / artifact.get("context", "")
-        problem = find_problem(artifact, context)
-        if problem:
+        if builder and (problem := find_problem(artifact, context)):
             yield (
                 f"{module.file}: build.artifacts[{index}].{builder} is not supported: {problem}. "
                 f"Fix that, or build it from a Dockerfile with --image {artifact['image']}=DIR"
@@ -274,12 +250,7 @@ class _Reader:
     """The active profiles of each module that has already been read."""
 
     def read_file(
-        self,
-        file: Path,
-        directory: Path,
-        names: Sequence[str],
-        profiles: Sequence[str],
-        is_required: bool,
+        self, file: Path, directory: Path, names: Sequence[str], profiles: Sequence[str], is_required: bool
     ) -> None:
         """Read the modules listed in ``names`` from a file, or all modules if ``names`` is empty.
 
@@ -346,7 +317,9 @@ class _Reader:
             # The check has removed the keys of remote modules.
             is_local = all(key in item or value is None for key, value in written.items())
             if is_local:
-                self._read_dependency(item, file, directory, active, is_used)
+                required = _required_file(item, file)
+                base = directory if required == file else required.parent
+                self.read_file(required, base, item.get("configs", ()), _required_profiles(item, active), is_used)
         if not is_used:
             return
         data = check(document, CONFIG, where, self.config.findings)
@@ -362,10 +335,3 @@ class _Reader:
                 written = document["build"]["artifacts"][index]
                 for builder in BUILDERS:
                     written.pop(builder, None)
-
-    def _read_dependency(self, item: Document, file: Path, directory: Path, active: set[str], is_used: bool) -> None:
-        required = _required_file(item, file)
-        if required != file:
-            directory = required.parent
-        profiles = _required_profiles(item, active)
-        self.read_file(required, directory, item.get("configs", ()), profiles, is_used)

@@ -34,19 +34,12 @@ def read_modules(config: Config, namespace: str | None, sources: set[Path]) -> l
 
 def merge_modules(modules: Sequence[Sequence[Document]]) -> list[Document]:
     """Merge the objects of all modules, removing duplicates that come from a shared base."""
-    unique = {}
-    for documents in modules:
-        for document in documents:
-            identity = (document["apiVersion"], key_of(document))
-            unique[identity] = document
+    unique = {(item["apiVersion"], key_of(item)): item for documents in modules for item in documents}
     return list(unique.values())
 
 
 def add_rendered_releases(
-    config: Config,
-    modules: Sequence[list[Document]],
-    releases: Sequence[Release],
-    rendered: Sequence[Document],
+    config: Config, modules: Sequence[list[Document]], releases: Sequence[Release], rendered: Sequence[Document]
 ) -> list[list[Document]]:
     """Return each module's objects together with the rendered objects of its ``manifests.helm`` releases.
 
@@ -56,10 +49,7 @@ def add_rendered_releases(
     for module, objects in zip(config.modules, modules, strict=True):
         items = module.section("manifests", "helm").get("releases", ())
         names = {config.expand(item["name"]) for item in items}
-        numbers = set()
-        for number, release in enumerate(releases, 1):
-            if release.name in names:
-                numbers.add(str(number))
+        numbers = {str(number) for number, release in enumerate(releases, 1) if release.name in names}
         own = [document for document in rendered if chart_of(document) in numbers]
         result.append(objects + own)
     return result
@@ -69,13 +59,10 @@ def _read_objects(module: Module, config: Config, namespace: str | None, sources
     files = [*_raw_files(module, sources), *_kustomizations(module, config)]
     deployer = module.section("deploy", "kustomize") | module.section("deploy", "kubectl")
     default = "" if namespace else config.expand(deployer.get("defaultNamespace", ""))
-    if not files:
-        return []
-    documents = read_objects(files, sources)
+    documents = read_objects(files, sources) if files else []
     defaults = {"namespace": default} if default else {}
     for document in documents:
-        metadata = document.get("metadata") or {}
-        document["metadata"] = defaults | metadata
+        document["metadata"] = defaults | document["metadata"]
     return documents
 
 
@@ -124,19 +111,15 @@ def _glob(pattern: str, directory: Path) -> list[Path]:
 
 
 def _is_raw_manifest(path: Path) -> bool:
-    if path.suffix.lower() not in SUFFIXES or path.name in KUSTOMIZATIONS:
-        return False
-    return not is_other_configuration(path)
+    return path.suffix.lower() in SUFFIXES and path.name not in KUSTOMIZATIONS and not is_other_configuration(path)
 
 
 def _kustomizations(module: Module, config: Config) -> Iterator[Kustomization]:
     for section in (module.section("manifests"), module.section("deploy")):
         settings = section.get("kustomize")
-        if settings is None:
-            continue
-        paths = settings.get("paths") or [settings.get("path", ".")]
-        for path in paths:
-            yield Kustomization(module.directory / config.expand(path))
+        if settings is not None:
+            for path in settings.get("paths") or [settings.get("path", ".")]:
+                yield Kustomization(module.directory / config.expand(path))
 
 
 def find_releases(config: Config, images: Sequence[str], base: Release, namespace: str | None) -> list[Release]:

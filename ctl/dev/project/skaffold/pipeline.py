@@ -75,13 +75,10 @@ def pipeline_of(config: Config, artifacts: dict[str, Artifact]) -> Pipeline:
     for name, artifact in artifacts.items():
         hooks += _hooks(artifact.data, "build", name, artifact.module, config)
         hooks += _hooks(artifact.data.get("sync", {}), "sync", name, artifact.module, config)
-    forwards = []
+    forwards: list[Forward] = []
     for module in config.modules:
-        for item in module.data.get("portForward", ()):
-            forward = _forward(item, module, config)
-            if forward not in forwards:
-                forwards.append(forward)
-    return Pipeline(config, artifacts, hooks, forwards)
+        forwards += [_forward(item, module, config) for item in module.data.get("portForward", ())]
+    return Pipeline(config, artifacts, hooks, list(dict.fromkeys(forwards)))
 
 
 def command_of(pipeline: Pipeline, name: str, image: str, archive: Path) -> Command:

@@ -26,10 +26,7 @@ def active_profiles(
     Requesting ``-NAME`` deactivates a profile.
     """
     known = {profile["name"]: profile for profile in profiles}
-    active = {}
-    for name, profile in known.items():
-        if _is_activated(profile, environment):
-            active[name] = profile
+    active = {name: profile for name, profile in known.items() if _is_activated(profile, environment)}
     for name in requested:
         if name.startswith("-"):
             active.pop(name[1:], None)

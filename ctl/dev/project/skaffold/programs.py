@@ -17,13 +17,7 @@ from knarr.ctl.dev.project.discovery.files import peek_mapping, project_files
 
 PROGRAM_BUILDERS = ("jib", "jibGradle", "jibMaven", "ko")
 KO_PREFIX = "ko://"
-GRADLE_FILES = (
-    "build.gradle",
-    "build.gradle.kts",
-    "gradle.properties",
-    "settings.gradle",
-    "gradlew",
-)
+GRADLE_FILES = ("build.gradle", "build.gradle.kts", "gradle.properties", "settings.gradle", "gradlew")
 
 
 class Command(NamedTuple):
@@ -44,28 +38,20 @@ def find_problem(artifact: Document, context: Path) -> str:
     """Return the reason why this host cannot run an artifact's builder, or an empty string."""
     if "ko" in artifact:
         missing = [name for name in ("ko", "go") if not shutil.which(name)]
+    elif tool := _jib_tool(artifact, context):
+        missing = [] if shutil.which(_jib_program(tool, context)) else [tool]
+        if not shutil.which("java") and not os.environ.get("JAVA_HOME"):
+            missing.append("java")
     else:
-        tool = _jib_tool(artifact, context)
-        if not tool:
-            return "its context has neither pom.xml nor build.gradle"
-        missing = _missing_for_jib(tool, context)
-    if not missing:
-        return ""
-    return f"it needs {' and '.join(missing)} on the PATH"
+        return "its context has neither pom.xml nor build.gradle"
+    return f"it needs {' and '.join(missing)} on the PATH" if missing else ""
 
 
 def jib_outputs(context: Path) -> list[str]:
     """Return the Maven and Gradle output directories, relative to ``context``. Changes there must not cause a build."""
-    modules = {context}
-    for path in project_files(context):
-        if path.name == "pom.xml" or path.name in GRADLE_FILES:
-            modules.add(path.parent)
-    outputs = []
-    for module in modules:
-        relative = module.relative_to(context)
-        for name in ("target", "build", ".gradle", ".kotlin"):
-            outputs.append((relative / name).as_posix())
-    return sorted(outputs)
+    build_files = [path for path in project_files(context) if path.name in ("pom.xml", *GRADLE_FILES)]
+    modules = {Path(), *(path.parent.relative_to(context) for path in build_files)}
+    return sorted(str(module / name) for module in modules for name in ("target", "build", ".gradle", ".kotlin"))
 
 
 def jib_command(artifact: Document, context: Path, image: str, archive: Path, bases: Mapping[str, str]) -> Command:
@@ -78,7 +64,8 @@ def jib_command(artifact: Document, context: Path, image: str, archive: Path, ba
     project = settings.get("project") or settings.get("module", "")
     arguments = [_jib_program(tool, context), *settings.get("args", ())]
     if tool == "gradle":
-        arguments += _gradle_arguments(image, project)
+        task = f":{project}:jibBuildTar" if project else ":jibBuildTar"
+        arguments += ["--console=plain", task, f"--image={image}"]
     else:
         arguments += _maven_arguments(image, project, settings.get("profile", ""))
     base = settings.get("fromImage", "")
@@ -118,11 +105,6 @@ def ko_command(name: str, settings: Document, context: Path, image: str, archive
     return Command(arguments, directory, variables, files)
 
 
-def _gradle_arguments(image: str, project: str) -> list[str]:
-    task = f":{project}:jibBuildTar" if project else ":jibBuildTar"
-    return ["--console=plain", task, f"--image={image}"]
-
-
 def _maven_arguments(image: str, project: str, profile: str) -> list[str]:
     arguments = ["--batch-mode", f"-Dimage={image}"]
     if profile:
@@ -135,24 +117,12 @@ def _maven_arguments(image: str, project: str, profile: str) -> list[str]:
     return [*arguments, "jib:buildTar"]
 
 
-def _missing_for_jib(tool: str, context: Path) -> list[str]:
-    missing = []
-    if not shutil.which(_jib_program(tool, context)):
-        missing.append(tool)
-    if not shutil.which("java") and not os.environ.get("JAVA_HOME"):
-        missing.append("java")
-    return missing
-
-
 def _jib_tool(artifact: Document, context: Path) -> str:
     """Return "gradle" or "mvn", or an empty string if the artifact uses neither build tool."""
     builder = builder_of(artifact)
-    declared = {"jibGradle": "gradle", "jibMaven": "maven"}.get(builder)
-    declared = declared or artifact[builder].get("type")
-    if declared == "gradle":
-        return "gradle"
-    if declared == "maven":
-        return "mvn"
+    declared = builder.removeprefix("jib").lower() or artifact[builder].get("type")  # as in jibMaven
+    if declared in ("gradle", "maven"):
+        return "gradle" if declared == "gradle" else "mvn"
     if any((context / name).is_file() for name in GRADLE_FILES):
         return "gradle"
     if (context / "pom.xml").is_file() or (context / ".mvn").is_dir():

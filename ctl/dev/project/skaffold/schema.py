@@ -50,17 +50,7 @@ _CONTAINERS = Unsupported("describe the containers in a compose.yaml")
 _REMOTE = Unsupported("copy it into the project, and refer to it by its path")
 _RENDER = Unsupported("save the output of 'skaffold render' in a file, and list that under manifests.rawYaml")
 _BUILDER = Unsupported("to build from a Dockerfile, replace this builder with 'docker: {}' or specify --image NAME=DIR")
-BUILDERS = (
-    "bazel",
-    "buildpack",
-    "buildpacks",
-    "custom",
-    "jib",
-    "jibGradle",
-    "jibMaven",
-    "ko",
-    "plugin",
-)
+BUILDERS = ("bazel", "buildpack", "buildpacks", "custom", "jib", "jibGradle", "jibMaven", "ko", "plugin")
 
 _HOST_HOOK = {REQUIRED: ["command"], "command": [str], "os": [str], "dir": str}
 _HOOK = {

@@ -4,21 +4,11 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from os.path import expanduser
-from typing import NamedTuple
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.skaffold.artifacts import image_of_artifact
 from knarr.ctl.dev.project.skaffold.config import Config, Module
 from knarr.ctl.dev.project.skaffold.schema import Scalar
-
-
-class _ImageParts(NamedTuple):
-    """The parts of an image name. ``repository`` is the optional ``registry`` followed by ``path``."""
-
-    repository: str
-    registry: str
-    path: str
-    tag: str
 
 
 def value_flags(release: Document, module: Module, config: Config, images: Sequence[str]) -> Iterator[str]:
@@ -57,10 +47,15 @@ def _json_flag(key: str, value: object) -> str:
 def _image_flags(release: Document) -> Iterator[str]:
     artifacts = release.get("values", {}) | release.get("artifactOverrides", {})
     strategy = release.get("imageStrategy", {})
+    fields = {"": "IMAGE_FULLY_QUALIFIED"}
+    if strategy.get("helm", {}).get("explicitRegistry"):
+        fields = {".registry": "IMAGE_DOMAIN", ".repository": "IMAGE_REPO_NO_DOMAIN", ".tag": "IMAGE_TAG"}
+    elif "helm" in strategy:
+        fields = {".repository": "IMAGE_REPO", ".tag": "IMAGE_TAG"}
     for key, artifact in _flatten(artifacts):
-        image = image_of_artifact(str(artifact))
-        for suffix, text in _image_values(image, strategy).items():
-            yield f"--set-string={key}{suffix}={text}"
+        variables = _image_variables([str(artifact)])
+        for suffix, variable in fields.items():
+            yield f"--set-string={key}{suffix}={variables[variable]}"
 
 
 def _flatten(value: object, key: str = "", escapes: bool = False) -> Iterator[tuple[str, object]]:
@@ -90,39 +85,23 @@ def _typed(value: object) -> object:
     return value.value if isinstance(value, Scalar) else value
 
 
-def _split_image(image: str) -> _ImageParts:
-    repository, tag = image.rsplit(":", 1)
-    registry, separator, path = repository.partition("/")
-    if not separator:
-        return _ImageParts(repository, registry="", path=repository, tag=tag)
-    return _ImageParts(repository, registry, path, tag)
-
-
-def _image_values(image: str, strategy: Document) -> dict[str, str]:
-    parts = _split_image(image)
-    if "helm" not in strategy:
-        return {"": image}
-    if strategy["helm"].get("explicitRegistry"):
-        return {".registry": parts.registry, ".repository": parts.path, ".tag": parts.tag}
-    return {".repository": parts.repository, ".tag": parts.tag}
-
-
 def _image_variables(images: Sequence[str]) -> dict[str, str]:
     """Return Skaffold's template variables for each image, such as IMAGE_TAG, IMAGE_TAG2 and IMAGE_TAG_api."""
     variables: dict[str, str] = {}
     for number, name in enumerate(images, 1):
         image = image_of_artifact(name)
-        parts = _split_image(image)
+        repository, tag = image.rsplit(":", 1)
+        registry, path = repository.split("/", 1) if "/" in repository else ("", repository)
         values = {
             "IMAGE_NAME": name,
-            "IMAGE_REPO": parts.repository,
-            "IMAGE_TAG": parts.tag,
+            "IMAGE_REPO": repository,
+            "IMAGE_TAG": tag,
             "IMAGE_DIGEST": "",
-            "IMAGE_DOMAIN": parts.registry,
-            "IMAGE_REPO_NO_DOMAIN": parts.path,
+            "IMAGE_DOMAIN": registry,
+            "IMAGE_REPO_NO_DOMAIN": path,
             "IMAGE_FULLY_QUALIFIED": image,
             "DIGEST": image,
-            "DIGEST_HEX": parts.tag,
+            "DIGEST_HEX": tag,
         }
         number_suffix = str(number) if number > 1 else ""
         name_suffix = "_" + re.sub(r"[-./:]", "_", name)
