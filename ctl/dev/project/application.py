@@ -18,7 +18,7 @@ from knarr.ctl.dev.project.discovery.candidates import Format, find_candidates
 from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, image_flag, rank_pairs
 from knarr.ctl.dev.project.documents import chart_of, images_of, name_empty_images
 from knarr.ctl.dev.project.examples import ask_to_create, find_example, find_missing_file, offer_compose_file
-from knarr.ctl.dev.project.placeholders import is_placeholder, keys_of_placeholder, set_flag
+from knarr.ctl.dev.project.placeholders import keys_of_placeholder, set_flag
 from knarr.ctl.dev.project.questions import (
     Choose,
     EnterVariable,
@@ -36,6 +36,7 @@ from knarr.ctl.dev.project.skaffold.manifests import add_rendered_releases, find
 from knarr.ctl.dev.project.skaffold.pipeline import Pipeline, pipeline_of
 from knarr.ctl.dev.project.sources import find_manifests, read_documents
 from knarr.ctl.dev.project.subcharts import DownloadError
+from knarr.ctl.dev.project.tokens import is_placeholder
 from knarr.ctl.lib.errors import CtlError, causes, fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX

@@ -20,8 +20,8 @@ from knarr.ctl.dev.project.discovery.dockerfiles import (
     sources_of_flags,
 )
 from knarr.ctl.dev.project.documents import defined_by, images_of
-from knarr.ctl.dev.project.placeholders import is_placeholder
 from knarr.ctl.dev.project.references import named_images
+from knarr.ctl.dev.project.tokens import is_placeholder
 from knarr.ctl.projects.compose.build_order import base_images, bases_of, full_name
 from knarr.ctl.projects.compose.model import Service, model_of
 from knarr.ctl.projects.compose.project import Project

@@ -6,12 +6,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.cri_runtime.images.errors import InvalidReference
-from knarr.cri_runtime.images.oci.reference import parse
 from knarr.ctl.client.objects.charts import CHART_FILE, Release
 from knarr.ctl.dev.project.chart_dependencies import DEPENDENCY_FILES, read_archive, read_dependencies
 from knarr.ctl.dev.project.discovery.files import peek_mapping, words_of
 from knarr.ctl.dev.project.questions import EnterVariable
+from knarr.ctl.dev.project.tokens import is_placeholder
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
 
@@ -32,15 +31,6 @@ class Template(NamedTuple):
     path: Path
     text: str
     prefix: str
-
-
-def is_placeholder(image: str) -> bool:
-    """Return whether a string is not a valid image name, such as ``<REGISTRY>/app`` or ``${IMAGE}``."""
-    try:
-        parse(image)
-    except InvalidReference:
-        return True
-    return False
 
 
 def keys_of_placeholder(image: str, releases: Sequence[Release]) -> list[str]:

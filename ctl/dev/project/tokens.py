@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 
 from knarr.control.api.serialization.documents import Document
+from knarr.cri_runtime.images.errors import InvalidReference
+from knarr.cri_runtime.images.oci.reference import parse
 from knarr.ctl.dev.project.documents import SETTINGS, is_custom, value_at
 
 _NAME = r"[A-Za-z_][\w.-]*"
@@ -60,6 +62,15 @@ def first_token(text: str) -> str:
     """Return the first string in ``text`` that is spelled like a token, or an empty string."""
     matches = (pattern.search(text) for pattern in (_CERTAIN, _LIKELY, _VARIABLE))
     return next((match[0] for match in matches if match), "")
+
+
+def is_placeholder(image: str) -> bool:
+    """Return whether a string is not a valid image name, such as ``<REGISTRY>/app`` or ``${IMAGE}``."""
+    try:
+        parse(image)
+    except InvalidReference:
+        return True
+    return False
 
 
 def _in_plain_value(document: Document, text: str, variables: Collection[str]) -> list[str]:

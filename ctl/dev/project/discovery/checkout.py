@@ -12,9 +12,8 @@ from knarr.ctl.client.objects.manifests import HEAD_BYTES
 from knarr.ctl.dev.project.discovery.dockerfiles import is_public
 from knarr.ctl.dev.project.discovery.files import has_code, is_manifest, peek_documents, peek_mapping, peek_objects
 from knarr.ctl.dev.project.documents import images_of, name_empty_images, value_at
-from knarr.ctl.dev.project.placeholders import is_placeholder
 from knarr.ctl.dev.project.shapes import find_malformed
-from knarr.ctl.dev.project.tokens import find_tokens, first_token
+from knarr.ctl.dev.project.tokens import find_tokens, first_token, is_placeholder
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
 
