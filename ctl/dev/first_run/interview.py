@@ -28,6 +28,7 @@ from knarr.ctl.dev.plan.plan import Plan, Request, plan_for_pods
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import OTHER_TOOLS, Selection, choose_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
+from knarr.ctl.dev.project.discovery.files import is_manifest
 from knarr.ctl.dev.project.documents import images_of
 from knarr.ctl.dev.project.offers import NO_OWN_CODE, find_offers, offer_alternatives
 from knarr.ctl.dev.project.questions import (
@@ -179,6 +180,7 @@ class Interview:
         directory = Path.cwd()
         release = self._release
         self._plan = None
+        read: set[Path] = set()
         with silently(), any_custom_kind():
             choice = choose_files(self.selection, directory, set())
             try:
@@ -186,7 +188,7 @@ class Interview:
                 if project := load_compose_project(selection, directory, set()):
                     application = Application(project, [], is_converted=True)
                 else:
-                    application = load_application(selection, directory, set(), release, self._namespace)
+                    application = load_application(selection, directory, read, release, self._namespace)
                 request = Request(selection, directory, Placement(PODS), release, self._namespace)
                 with suppress(CtlError):  # other files would not fix the flags
                     self._plan = plan_for_pods(application, request)
@@ -196,7 +198,8 @@ class Interview:
             except (ChartError, HelmError):  # the chart may lack only the cluster
                 return []
             except (CtlError, OSError) as err:
-                self._broken.append(choice.paths)
+                listed = [str(path) for path in read if choice.skaffold_file and is_manifest(path)]
+                self._broken.append(replace(choice, manifests=[*choice.manifests, *listed]).paths)
                 proven = self._typed.with_flags(self._stored.flags)
                 return offer_alternatives(
                     f"error: {err}\nThere is an error in", choice, proven, directory, self._broken

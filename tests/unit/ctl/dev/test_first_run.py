@@ -530,3 +530,11 @@ def test_no_compose_file_is_offered_for_one_of_several_dockerfiles(run, shop):
     write({"api/Dockerfile": "", "web/Dockerfile": ""})
     with pytest.raises(CtlError, match="specify its manifests"):
         run([])
+
+
+def test_the_broken_manifest_of_a_skaffold_file_is_no_alternative(run, capsys):
+    skaffold = "{apiVersion: skaffold/v4beta1, kind: Config, manifests: {rawYaml: [k8s/a.yaml]}}"
+    broken = pod("a", "x").replace("v1", "v1beta1", 1)
+    write({"skaffold.yaml": skaffold, "k8s/a.yaml": broken, "ops/a.yaml": pod("a", "x"), "Dockerfile": ""})
+    run(None, is_ready=None)
+    assert capsys.readouterr().err.endswith("the project also has:\n  ctl dev -f ops\n")
