@@ -404,8 +404,8 @@ def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
     record = read_record(layout)
     lines = ["This cluster runs without root, in its own network (docs/operate/rootless.md)."]
     lines.append(
-        f"Load balancers are published on localhost. Privileged ports are shifted by {SHIFT}: "
-        f"port 80 is published as {SHIFT + 80}."
+        f"Load balancers are published on localhost. If this host reserves a port for root, it is shifted by {SHIFT}, "
+        f"so port 80 is published as {SHIFT + 80}."
     )
     if not record.ranges:
         lines.append(f"All containers and files share one user ID. For more, {id_mapping.remedy()}.")
