@@ -98,7 +98,8 @@ class Lima:
     def shell_command(self, script: str, directory: Path | None = None) -> list[str]:
         """The command line of ``limactl shell`` in a directory of the host. Ctrl-C on its input interrupts it."""
         login = f"cd {shlex.quote(str(directory or self.home))} && exec bash -l -c {shlex.quote(script)}"
-        return [*self._ssh(USER, "-tt"), login]
+        # Without a terminal of its own, ssh turns off all features of the remote one, including Ctrl-C.
+        return [*self._ssh(USER, "-tt"), f"stty sane; {login}"]
 
     def shell(self, script: str, directory: Path | None = None) -> str:
         """The output of a script that must succeed in ``limactl shell``."""

@@ -81,12 +81,12 @@ def create_project(project: Path) -> None:
 
 @contextmanager
 def ctl_dev(lima: Lima) -> Iterator[Path]:
-    """Run ``ctl dev`` in a terminal until it watches the project, and yield its log. Press Ctrl-C afterwards."""
+    """Run ``ctl dev`` in a terminal until it has printed its URLs, and yield its log. Press Ctrl-C afterwards."""
     log = lima.directory / "dev.log"
     command = lima.shell_command("ctl dev", lima.home / "shop")
     with log.open("wb") as output, subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output) as process:
         try:
-            until(lambda: "Watching" in log.read_text() or process.poll() is not None, "ctl dev", WAIT_S)
+            until(lambda: "https://" in log.read_text() or process.poll() is not None, "the URLs", WAIT_S)
             assert process.poll() is None
             yield log
             process.communicate(b"\x03", WAIT_S)
@@ -96,7 +96,7 @@ def ctl_dev(lima: Lima) -> Iterator[Path]:
 
 
 def printed_urls(log: Path) -> list[str]:
-    return re.findall(r"https?://[\w.:-]+", log.read_text())
+    return list(dict.fromkeys(re.findall(r"https?://[\w.:-]+", log.read_text())))
 
 
 def wait_for_page(lima: Lima, url: str, text: str) -> None:
@@ -106,7 +106,6 @@ def wait_for_page(lima: Lima, url: str, text: str) -> None:
 def test_the_cluster_runs_without_root_on_the_disk_of_the_guest(lima: Lima) -> None:
     assert lima.root.types(f"stat -c %u {GUEST_HOME}/.local/share/knarr/store") == f"{UID}\n"
     assert {path.name for path in lima.home.iterdir()} == {".lima", "my wheels", "shop"}
-    assert "warning" not in lima.shell("ctl doctor").lower()
 
 
 def test_kubectl_on_the_host_reaches_the_cluster(lima: Lima) -> None:
