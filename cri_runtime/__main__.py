@@ -206,7 +206,7 @@ def main() -> None:
         return
     request = config.state / TEARDOWN_REQUEST
     with suppress(OSError):
-        request.unlink()  # it was meant for an earlier process
+        request.unlink()  # a request that already exists was meant for an earlier process
     run(serve(config))
     if request.exists():
         run(teardown(config))

@@ -1,10 +1,10 @@
 """``python -m knarr.cri_runtime --teardown``: removes everything that the daemon and its pods keep in the kernel.
 
-Use it to retire a node, when the daemon is stopped or was killed. It first stops the remaining pods, with the same
-recovery as at any start. Then it removes cgroups, bridges, packet filter tables, forwarding settings and mounts. Images
-stay on disk, and so do the files of containers that their user may start again (``ctl container``).
+Use it to retire a node after the daemon has stopped or was killed. It first finds the remaining pods, as the daemon
+does when it starts, and stops them. Then it removes cgroups, bridges, packet filter tables, forwarding settings and
+mounts. Images stay on disk, and so do the files of containers that can be started again with ``ctl container``.
 
-A running daemon does the same when it is stopped, if the file ``TEARDOWN_REQUEST`` exists in its state directory.
+The daemon runs this teardown itself before it exits, if its state directory contains the file ``TEARDOWN_REQUEST``.
 """
 
 import logging

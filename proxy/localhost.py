@@ -1,8 +1,8 @@
 """Publishes LoadBalancer Services, Gateways and Ingresses on 127.0.0.1 inside a Lima or WSL virtual machine.
 
 macOS and Windows cannot reach load balancer IPs in the VM, but Lima and WSL forward ports that listen on localhost. So
-the proxy listens there too, and relays connections to the Service's address. It does the same for the cluster IPs
-that ``ctl url`` and ``ctl dev`` ask for, and for the HTTPS ports of ``ctl dev``.
+the proxy listens there too, and relays connections to the Service's address. It also publishes the HTTPS ports of
+``ctl dev`` in this way, and any cluster IP that ``ctl url`` or ``ctl dev`` requests.
 """
 
 import time
@@ -49,7 +49,10 @@ def plan_localhost(services: Iterable[Service]) -> dict[Endpoint, Listener]:
 
 
 def plan_requested(services: Iterable[Service], requests: Mapping[str, int]) -> dict[Endpoint, Listener]:
-    """Return the listeners for ``requests``, which maps a Service's ``CLUSTER_IP:PORT`` to a port of localhost."""
+    """Return a listener on 127.0.0.1 for each requested Service port, which relays connections to the Service.
+
+    ``requests`` maps a Service's ``CLUSTER_IP:PORT`` to the port to open on 127.0.0.1.
+    """
     plan = {}
     for service in services if requests else ():
         for listener in plan_listeners(service, ()):
@@ -62,7 +65,11 @@ def plan_requested(services: Iterable[Service], requests: Mapping[str, int]) -> 
 
 
 def plan_borrowed(borrowed: Mapping[Endpoint, int]) -> dict[Endpoint, Listener]:
-    """Return a listener for each port of localhost that would otherwise exist only as a redirect to another port."""
+    """Return a listener for each TCP port of 127.0.0.1 that the proxy redirects with a packet filter rule.
+
+    ``borrowed`` maps each redirected address to the port that receives its connections. A redirect has no listening
+    socket, and Lima and WSL forward only ports that have one.
+    """
     namespace, name = meta.split_key(INGRESS_SERVICE)
     return {
         end: Listener(namespace, name, "", "TCP", LOCALHOST, end.port, "LoadBalancer", (Backend(LOCALHOST, target),))
@@ -72,10 +79,13 @@ def plan_borrowed(borrowed: Mapping[Endpoint, int]) -> dict[Endpoint, Listener]:
 
 
 def read_requests(directory: Path) -> dict[str, int]:
-    """Read the requests of ``ctl``. Each is a file named ``CLUSTER_IP:PORT`` that contains the port to open."""
+    """Return the localhost ports that ``ctl`` has requested, keyed by the Service's ``CLUSTER_IP:PORT``.
+
+    Each request is a file in ``directory``. The file's name is the key, and its content is the port number.
+    """
     requests = {}
     with suppress(OSError):
-        directory.mkdir(parents=True, exist_ok=True)  # it tells ctl that requests are served
+        directory.mkdir(parents=True, exist_ok=True)  # ctl sends requests only if this directory exists
         for path in directory.iterdir():
             with suppress(OSError, ValueError):
                 if 0 < (port := int(path.read_text())) < 1 << 16:

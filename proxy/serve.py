@@ -107,8 +107,8 @@ async def serve(
         pods: with ``services``, the ranges of this host's pods. Otherwise they come from the apiserver.
         host_ports: also serve ingresses at the host's own addresses, where their ports are free.
         forwarded_ports: the report of a rootless cluster's port forwarder, whose problems become events.
-        localhost: unless None, also serve load balancers on 127.0.0.1, where their ports are free. If it is the path
-            of a directory, also serve the cluster IPs that are requested there.
+        localhost: None disables publishing on 127.0.0.1. Any string publishes load balancers there, if their ports
+            are free. A non-empty string is also the directory in which ``ctl`` requests ports for cluster IPs.
         local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
         dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
         node_networks: the published ports, if every node has its own network.

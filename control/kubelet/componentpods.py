@@ -71,7 +71,8 @@ class ComponentPods:
                 await self._changed.wait()
                 self._changed.clear()
                 if not await self._sync():
-                    # Most writes fail because the cached pod is outdated. Its update then ends the wait early.
+                    # Most writes fail because the cached pod is outdated. The wait ends early when the cache is
+                    # updated.
                     with suppress(TimeoutError):
                         async with asyncio.timeout(RETRY_S):
                             await self._changed.wait()

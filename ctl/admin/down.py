@@ -271,14 +271,15 @@ async def _stop(running: _Running, report: Reporter) -> None:
 
 
 async def _stop_runtime(layout: Layout, files: Layout, node_runtime: Component, report: Reporter) -> bool:
-    """Stop a node's runtime, and ask it to remove its network, cgroups and mounts first. Return whether it did so.
+    """Stop a node's container runtime, and ask it to remove its network, cgroups and mounts before it exits.
 
-    This saves starting another Python process for the teardown. A runtime of an older version ignores the request.
+    Return whether the runtime removed them, in which case the caller need not start another Python process for that.
+    The runtime of an older version of knarr ignores the request.
     """
     if (process := processes.find(node_runtime, layout)) is None:
         return False
     request = files.run / "cri" / TEARDOWN_REQUEST
-    with suppress(OSError):  # the disk is full
+    with suppress(OSError):  # the disk may be full
         request.touch()
     is_requested = request.exists()
     await _stop(_Running(node_runtime, process), report)

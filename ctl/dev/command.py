@@ -239,7 +239,8 @@ def _run_action(context: Context, flags: Flags, interview: Interview, objects: O
         _settle_ownership(context, objects, flags.take_over, deploys=False)
         if flags.selection.files:
             require_same_project(context, objects, origin, selection)
-        WebStatus(objects.client, objects.project, origin.namespace).delete()  # a killed command leaves it behind
+        # A 'ctl dev' that was killed leaves its status for the web UI behind.
+        WebStatus(objects.client, objects.project, origin.namespace).delete()
         take_down(context, objects, origin, selection, flags.volumes, flags.run_on)
     else:
         with _exclusive(context.layout.state_dir, objects.project):

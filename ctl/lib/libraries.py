@@ -11,7 +11,7 @@ LIBRARY_PACKAGES = {"libstdc++.so.6": ("libstdc++6", "libstdc++"), "libgcc_s.so.
 
 
 def library_remedy(cause: BaseException) -> str:
-    """Return the remedy if an import failed because a system library is missing, or else an empty string."""
+    """Return installation advice if ``cause`` is an error about a missing system library, or else an empty string."""
     match = MISSING_LIBRARY.search(str(cause))
     if not match or BUNDLED_LIBRARY.search(library := match[1] or match[2]):
         return ""

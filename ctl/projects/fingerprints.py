@@ -1,8 +1,10 @@
-"""Recognizes a shared directory by its oldest entries, because its inode number may change with every mount.
+"""Recognizes a directory that is shared with another machine, such as the host of a virtual machine.
 
-A fingerprint is a hash of an entry's name and modification time. The other machine stores both, so they survive a
-restart. A new clone or a plain copy has new times, and therefore no fingerprint in common with the original. The oldest
-entries are used because they are the least likely to be edited. Nothing is written to the directory.
+The inode number of such a directory may change with every mount, so the directory is identified by "fingerprints". A
+fingerprint is a hash of the name and modification time of one entry in the directory. Names and times are stored on the
+other machine, so they survive a restart. A new clone or a plain copy has new times, and therefore has no fingerprint in
+common with the original. The oldest entries are used because they are the least likely to be edited. Nothing is written
+to the directory.
 """
 
 import os
@@ -18,7 +20,7 @@ EXTRA_NAMES = (".", ".git/description")
 
 
 def read_fingerprints(directory: Path) -> str:
-    """Return the fingerprints of a directory's oldest entries, joined into one string."""
+    """Hash the name and modification time of each of a directory's oldest entries, and return the joined hashes."""
     names = [*EXTRA_NAMES]
     with suppress(OSError):
         names += [path.name for path in directory.iterdir()]
@@ -33,14 +35,15 @@ def read_fingerprints(directory: Path) -> str:
 
 
 def overlap(recorded: str, current: str) -> bool:
-    """Return whether a recorded entry is still unchanged."""
+    """Return whether two results of ``read_fingerprints``, an earlier and a current one, have a hash in common."""
     return bool(recorded) and not set(recorded.split(SEPARATOR)).isdisjoint(current.split(SEPARATOR))
 
 
 def conflict(recorded: str, current: str) -> bool:
-    """Return whether the fingerprints show that a directory was replaced.
+    """Return whether an earlier and a current result of ``read_fingerprints`` show that the directory was replaced.
 
-    A user may well edit every file of a tiny project, so this requires a full set of recorded entries to have changed.
+    They do if they have no hash in common, and the earlier result has the full ``COUNT`` hashes. Fewer hashes prove
+    nothing, because a user may well edit every file of a tiny project.
     """
     is_full = len(recorded.split(SEPARATOR)) >= COUNT
     return is_full and bool(current) and not overlap(recorded, current)

@@ -48,7 +48,7 @@ async def ui(
     if response.boot_id == boot_id():
         endpoint = urlsplit(response.address).netloc
         is_rootless = context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint)
-        if opens:  # in a rootless cluster, its user has the UID 0
+        if opens:  # inside a rootless cluster, the user who started it has the UID 0
             own_response = await client.open_page(0 if is_rootless else os.geteuid())
     return _show_link(context, response, own_response, layout, namespace)
 
@@ -78,10 +78,11 @@ def _show_link(
     layout: Layout | None,
     namespace: str,
 ) -> None:
-    """Print the link that signs a browser in. If ``own_response`` is given, also open a browser.
+    """Print the link that signs a browser in to the web UI. If ``own_response`` is given, also open a browser.
 
-    Other users can see a browser's command line, so the link in ``own_response`` is valid only for this user. The
-    printed link has no such limit, because a browser outside a virtual machine connects as another user.
+    Other users can see the command line of the opened browser, so it gets the link from ``own_response``, which works
+    only for the current user. The printed link comes from ``response`` and works for any user, because a browser
+    outside a virtual machine connects as a different user. Under WSL, the printed link is also the one that is opened.
     """
     is_local = response.boot_id == boot_id()
     is_own_session = is_local and not context.target().act_as.name  # a link for --as may be meant for someone else
@@ -101,7 +102,8 @@ def _show_link(
         cli.echo("Opened in your browser. For another browser, run this command again.")
     else:
         cli.echo("Open the link within a minute; it works only once.")
-    if is_local and "SSH_CONNECTION" in os.environ and not is_localhost_exported():  # Lima's shell uses SSH
+    # Lima's shell uses SSH too, but needs no tunnel.
+    if is_local and "SSH_CONNECTION" in os.environ and not is_localhost_exported():
         cli.echo(f"From another host, first run there: {tunnel}")
 
 
@@ -126,7 +128,10 @@ def has_desktop(environment: Mapping[str, str], user: int) -> bool:
 
 
 def _open_in_windows(address: str) -> bool:
-    """Open the browser of Windows from WSL. The link is passed on standard input, where other users cannot see it."""
+    """From WSL, open ``address`` in the default Windows browser, and return whether that succeeded.
+
+    The address is passed to PowerShell on standard input, because other users could see a command line.
+    """
     import subprocess
 
     command = ["powershell.exe", "-NoProfile", "-NonInteractive", "-Command", "Start-Process ([Console]::ReadLine())"]

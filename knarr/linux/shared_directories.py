@@ -1,7 +1,8 @@
 """Recognizes directories that another machine can change, such as those that a virtual machine shares with its host.
 
-They differ from local directories in three ways. The kernel sends no inotify events for the other machine's changes, it
-caches file metadata that may be outdated, and inode numbers may change whenever the directory is mounted again.
+These "shared" directories differ from local ones in three ways. The kernel sends no inotify events for the other
+machine's changes. The file metadata in the kernel's cache may be outdated. Inode numbers may change whenever the
+directory is mounted again.
 """
 
 import ctypes
@@ -29,16 +30,21 @@ _STATX = struct.Struct("=28xH10xQ48xqI4xqI132x")
 
 
 def is_shared_type(filesystem: str) -> bool:
-    """Return whether a file system type, as /proc/self/mountinfo spells it, can be changed from elsewhere."""
-    if filesystem == "fuse.fuse-overlayfs":  # the root of a rootless container; "fuseblk" is a local disk too
+    """Return whether another machine may change the files on a file system of this type.
+
+    ``filesystem`` is a type from /proc/self/mountinfo, such as "virtiofs".
+    """
+    # FUSE types count as shared, except for this one, which is the local root file system of a rootless container. The
+    # type "fuseblk" is a local disk too, and does not match below.
+    if filesystem == "fuse.fuse-overlayfs":
         return False
     return filesystem in SHARED_TYPES or filesystem.partition(".")[0] == "fuse"
 
 
 def find_shared(paths: Iterable[Path]) -> dict[Path, procfs.Mount]:
-    """Map each of the paths that is on a shared file system to its mount.
+    """Return a dict that maps each path on a shared file system to its mount. Other paths are left out.
 
-    A path that does not exist or cannot be reached counts as being on the file system of its parent.
+    If a path does not exist or cannot be reached, the file system of its parent directory is used.
     """
     try:
         shared = {mount.id: mount for mount in procfs.mounts() if is_shared_type(mount.filesystem)}
@@ -51,7 +57,7 @@ def find_shared(paths: Iterable[Path]) -> dict[Path, procfs.Mount]:
 
 
 def shared_mount_of(path: Path) -> procfs.Mount | None:
-    """Return the mount that ``path`` is on if it is a shared file system, and otherwise None."""
+    """Return the mount that contains ``path`` if another machine shares that file system, and otherwise None."""
     return find_shared([path]).get(path)
 
 
@@ -67,7 +73,7 @@ def _mount_id(path: Path) -> int:
 
 
 class Status(NamedTuple):
-    """The metadata of a file that reveals a change on any file system."""
+    """The file metadata that is compared to detect changes. It omits the inode number, which may be unstable."""
 
     mode: int
     size: int = 0
@@ -78,7 +84,8 @@ class Status(NamedTuple):
 def read_status(path: str, bypasses_cache: bool) -> Status:
     """Read a file's metadata without following a symbolic link. Raises OSError.
 
-    If ``bypasses_cache`` is true, the kernel asks the other machine, and updates its cache with the response.
+    If ``bypasses_cache`` is true and the file is shared with another machine, the kernel fetches fresh metadata from
+    that machine, and updates its cache.
     """
     if not bypasses_cache:
         status = os.lstat(path)

@@ -124,7 +124,8 @@ def _set_cmdline(argv: Sequence[str]) -> None:
 if __name__ == "__main__":
     sys.argv = main(sys.argv[1:-1])
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
-    # The interpreter's shutdown would visit every shared module, and take longer than stopping the program did.
+    # Skip the interpreter's shutdown, which would clean up every preloaded module, and take longer than the program
+    # took to stop.
     sys.stdout.flush()
     sys.stderr.flush()
     os._exit(0)

@@ -171,7 +171,10 @@ class Redirects:
 
     @property
     def borrowed(self) -> Mapping[Endpoint, int]:
-        """The host ports that the proxy has borrowed for itself, each with the port to which it is redirected."""
+        """Maps each host address and port that is redirected to the proxy to the port on which the proxy listens.
+
+        These ports are "borrowed": the proxy redirects them only while no other program binds them.
+        """
         return self._borrowed
 
     def borrow_for_others(self, targets: Mapping[Endpoint, int]) -> None:

@@ -1,7 +1,7 @@
 """The web UI's endpoints for information about the API server's host, under /ui/host/.
 
-- ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts, to any
-  session.
+- ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts. Every
+  session may read it.
 - ``containers``, ``images`` and ``volumes`` return summaries of Docker objects.
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
 
@@ -152,7 +152,8 @@ def _key_permissions(path: Path) -> tuple[int, int, int]:
     """Return the owner, group and mode that make a file readable by the users who can write to the socket."""
     status = path.stat()
     mode = (status.st_mode & 0o222) << 1
-    if "system.posix_acl_access" in os.listxattr(path):  # the group's bits are the ACL's mask then
+    # If the file has an ACL, the group's permission bits hold the ACL's mask instead.
+    if "system.posix_acl_access" in os.listxattr(path):
         mode &= stat.S_IRUSR
     return status.st_uid, status.st_gid, mode
 
@@ -215,7 +216,10 @@ def demultiplex(stream: bytes) -> bytes:
 
 
 def _open_node_ports() -> list[int]:
-    """The node ports that are also open on localhost. Those of nodes in a network of their own are not."""
+    """Return the node ports that are also open on localhost.
+
+    If the nodes have a network of their own, their node ports are not open on localhost.
+    """
     wildcards = (server.port for server in servers(socket.IPPROTO_TCP) if server.address == "0.0.0.0")
     return sorted(port for port in wildcards if port in NODE_PORTS)
 

@@ -9,7 +9,10 @@ _ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "3
 
 
 def platform_of(text: str) -> str:
-    """Normalize the ``platform`` parameter, which may be just an OS or an architecture. Raises BadRequest."""
+    """Convert the ``platform`` parameter to the form ``OS/ARCH[/VARIANT]``. Raises BadRequest.
+
+    A lone architecture means Linux on that architecture. For "linux" alone or an empty parameter, return "".
+    """
     parts = [_ALIASES.get(part, part) for part in text.lower().split("/")]
     if len(parts) > 1:
         return "/".join(parts)
@@ -19,9 +22,9 @@ def platform_of(text: str) -> str:
 
 
 def matches_platform(image: OciImage, platform: str) -> bool:
-    """Return whether an image runs on ``[OS/]ARCH[/VARIANT]``. Raises BadRequest.
+    """Return whether an image runs on ``platform``, which has the form ``[OS/]ARCH[/VARIANT]``. Raises BadRequest.
 
-    A part that the image or ``platform`` omits matches everything.
+    The OS, the architecture and the variant are each compared only if both the image and ``platform`` specify them.
     """
     system, architecture, variant, *_ = f"{platform_of(platform)}//".split("/")
     actual = Platform(

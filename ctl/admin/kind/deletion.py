@@ -19,7 +19,7 @@ from knarr.processes.subprocesses import memory_file
 
 
 def differences_of(cluster: LocalCluster) -> list[str]:
-    """Return the recorded incompatibilities with real kind that the cluster's nodes have run into."""
+    """Return the messages that the cluster's kubelets have saved about behavior that differs from real kind."""
     directories = (node.files(cluster.layout).kubelet for node in nodes(cluster.settings))
     return [text for directory in directories for text in differences.read(directory)]
 
@@ -42,8 +42,8 @@ def delete(name: str, kubeconfig: str | None) -> LocalCluster | None:
 def _purge(layout: Layout) -> None:
     """Run ``ctl down --purge`` in a forked process. Raises CtlError.
 
-    The current process cannot do it, because after it had entered the namespaces of one rootless cluster, it could not
-    enter those of the next.
+    A separate process is needed because a process that has entered the namespaces of one rootless cluster cannot enter
+    those of another, and the caller may delete several clusters.
     """
     with io.TextIOWrapper(memory_file(), "utf-8", "replace", line_buffering=True) as errors:
         if (pid := os.fork()) == 0:

@@ -1,7 +1,7 @@
-"""Formats URLs for a browser, which should get ``localhost`` instead of 127.0.0.1.
+"""Formats URLs for a browser, with ``localhost`` instead of 127.0.0.1.
 
 Applications that check the host name, such as Django, usually accept ``localhost``, and often nothing else. ``ctl url``
-keeps the address, because programs read its output, and some of them try only ::1 for ``localhost``.
+still prints 127.0.0.1, because programs read its output, and some of them resolve ``localhost`` only to ::1.
 """
 
 import socket
@@ -20,16 +20,22 @@ class HttpUrl(str):
 
 
 def browser_url(url: Url) -> str:
-    """Return the text of a URL, as an ``HttpUrl`` if its port speaks HTTP."""
+    """Format a URL for a browser, with ``localhost`` instead of 127.0.0.1 where that is safe.
+
+    The result is an ``HttpUrl`` if the port is known to speak HTTP, and otherwise a plain string.
+    """
     host, port = url.socket
-    # Other schemes keep the address. MySQL's client, for example, takes "localhost" to mean a Unix socket.
+    # Only HTTP and HTTPS URLs are changed. MySQL's client, for example, takes "localhost" to mean a Unix socket.
     if host == LOCALHOST and url.target.scheme in DEFAULT_PORTS and not is_taken_on_ipv6(port):
         url = replace(url, socket=Socket("localhost", port))
     return HttpUrl(url) if url.target.is_http and not url.target.is_grpc else str(url)
 
 
 def is_taken_on_ipv6(port: int) -> bool:
-    """Whether [::1]:port leads to another program than 127.0.0.1:port does. Browsers try ::1 first."""
+    """Return whether [::1]:port is served by a program that does not also serve 127.0.0.1:port.
+
+    Browsers try ::1 first, so a ``localhost`` URL would then reach the wrong program.
+    """
     listeners = [server for server in servers(socket.IPPROTO_TCP) if server.port == port]
     ipv6 = next((server for server in listeners if server.address in (LOCALHOST6, "::")), None)
     ipv4 = next((server for server in listeners if server.address in (LOCALHOST, ANY)), None)

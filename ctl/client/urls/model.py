@@ -73,7 +73,7 @@ class Target:
         is_extra: whether the URL is hidden by default, because clients may not trust its certificate.
         internal_remedy: the advice to show if the target is a cluster IP that the user cannot reach.
         is_http: whether the port is known to speak HTTP. The scheme is "http" for unknown ports too.
-        may_redirect: whether the server has an HTTPS port beside this one, to which it may send the client.
+        may_redirect: whether the server also has an HTTPS port, and so may redirect the client to HTTPS.
         is_listening: whether the server behind a host port listens. If set, no test connection is made.
         cluster_ips: the socket addresses that are a Service's cluster IPs.
         external_ips: the socket addresses that a manifest specifies, which another cluster may also use.
@@ -188,7 +188,10 @@ def scheme_of(port: int, protocol: str = "", target_port: int = 0) -> str:
 
 
 def speaks_http(port: int, protocol: str = "", target: int | str = 0) -> bool:
-    """Whether a port's numbers or names show that it speaks HTTP/1. ``target`` is the port of the container."""
+    """Guess from a port's numbers and names whether it speaks HTTP/1.
+
+    ``protocol`` is the port's name or application protocol. ``target`` is the number or name of the container's port.
+    """
     names = [name.lower() for name in (protocol, target) if isinstance(name, str)]
     words = {word for name in names for word in re.split("[-/]", name)}
     number = target if isinstance(target, int) and target else port

@@ -67,7 +67,7 @@ class Shell:
         self._state_dir = state_dir
         self._proxy_dir = proxy_request_dir(state_dir) if state_dir and not report_dir else None
         self._failures: dict[Socket, Unreachable | None] = {}
-        # Each of these scans /proc, and an object's targets often share an address.
+        # These functions are cached because each call scans /proc, and an object's targets often share an address.
         self._find_conflict = cache(find_node_port_conflict)
         self._find_other_cluster = cache(find_other_cluster)
         self._have_same_listener = cache(have_same_listener)
@@ -134,9 +134,9 @@ class Shell:
         raise failures[0]
 
     def _find_on_localhost(self, target: Target, inside: Socket, places: list[Socket]) -> Socket | None:
-        """Return a working port of 127.0.0.1 that also leads to the target, or None.
+        """Return a working address on 127.0.0.1 that also leads to the target, or None.
 
-        Such a port is preferred, because Lima and WSL forward no other address from a virtual machine to its host.
+        Such an address is preferred, because Lima and WSL forward only localhost from a virtual machine to its host.
         """
         for place in self._other_places(target, inside, places):
             with suppress(Unreachable):
@@ -146,19 +146,27 @@ class Shell:
         return None
 
     def _other_places(self, target: Target, inside: Socket, places: list[Socket]) -> Iterator[Socket]:
-        """Yield the host addresses that may replace ``inside``, best first. Finding one may take a scan of /proc."""
+        """Yield other addresses on this host that lead to the same target as the in-cluster address ``inside``.
+
+        The best address comes first. They are computed one at a time, because each may need a scan of /proc.
+        """
         if target.is_on_host:
             yield from self._on_localhost(inside)
-        # A redirect from HTTP to HTTPS names a port of the load balancer, so it works only at that address.
+        # A redirect from HTTP to HTTPS contains a port of the load balancer, so it works only at the load balancer's
+        # address.
         if target.may_redirect and not is_localhost_exported():
             return
         for other in target.sockets:
             with suppress(Unreachable):
                 yield from self._own_localhost_places(target, other)
-        yield from places  # another load balancer may take over this one's port on localhost at any time
+        # These come last, because another load balancer may take over the port on localhost at any time.
+        yield from places
 
     def _own_localhost_places(self, target: Target, inside: Socket) -> list[Socket]:
-        """Return the host addresses of a node port or a forwarded cluster IP. Raises Unreachable."""
+        """Return the addresses on this host that lead to ``inside``, if it is a node port or a forwarded cluster IP.
+
+        Otherwise return an empty list. Raises Unreachable.
+        """
         is_node_port = inside.port == target.node_port and is_local(inside.host)
         is_cluster_ip = inside.host in target.cluster_ips
         if self._forwarded is not None:
@@ -185,7 +193,7 @@ class Shell:
     def _cluster_port(self, target: Target) -> Port | None:
         """Return the cluster IP and port to forward to the host, or None if the target needs no such forwarding."""
         places = [place for place in target.sockets if target.internal_remedy or place.host in target.cluster_ips]
-        # A Service may have no node port, and its nodes may be in a network of their own.
+        # The node port may be unusable, because a Service need not have one, and nodes may have their own network.
         has_node_port = any(place.port == target.node_port and is_local(place.host) for place in target.sockets)
         if has_node_port and not self._is_taken(target.node_port):
             return None
@@ -268,13 +276,19 @@ class Shell:
 
 
 def proxy_request_dir(state_dir: Path) -> Path | None:
-    """Return the directory for requests to the proxy, or None if it takes none from this user."""
+    """Return the directory in which ``ctl`` asks the proxy to open ports on localhost.
+
+    Return None if the directory does not exist, or if the current user cannot write to it.
+    """
     directory = Layout(state_dir).proxy_reports
     return directory if os.access(directory / service_ports.DIRECTORY, os.W_OK) else None
 
 
 def _ask_proxy(directory: Path, port: Port) -> None:
-    """Ask the proxy to publish a Service port on localhost, and wait for it if the request is new. Raises OSError."""
+    """Ask the proxy to publish a Service port on localhost, unless a localhost port is already assigned to it.
+
+    After a new request, wait up to ``PROXY_S`` seconds for the port to open. Raises OSError.
+    """
     if service_ports.assigned(directory, port) or not service_ports.request(directory, port):
         return
     [place] = service_ports.ServicePorts(directory).plan([port], taken=())

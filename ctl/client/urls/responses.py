@@ -1,7 +1,7 @@
-"""Finds out whether an application serves its URLs, with as few requests as possible.
+"""Checks whether an application's URLs work, with as few requests as possible.
 
-Each request appears in the application's log, and a failing one often adds a traceback. A URL that works is therefore
-requested only once per change of the application, and a URL that fails is requested less and less often.
+Each request appears in the application's log, and a failed one often adds a traceback. A working URL is therefore not
+requested again until the application changes, and a failing URL is retried at growing intervals.
 """
 
 import http.client
@@ -34,7 +34,7 @@ class NoStatus(Enum):
     """The reasons why a request got no HTTP status."""
 
     REFUSED = auto()
-    """The connection ended before the request was sent, or would have ended without it."""
+    """The connection failed, or was closed for a reason unrelated to the request."""
     CLOSED = auto()
     """The server closed the connection after the request."""
     NOT_HTTP = auto()
@@ -42,7 +42,10 @@ class NoStatus(Enum):
 
 
 def request_status(url: str) -> int | NoStatus:
-    """Send a GET request, and return the status of the response. Redirects and proxy settings are ignored."""
+    """Send a GET request, and return the HTTP status of the response, or the reason why there is no status.
+
+    Redirects are not followed, and proxy settings are ignored.
+    """
     parts = urlsplit(url)
     host = parts.hostname or ""
     address = LOCALHOST if host.rpartition(".")[2] == "localhost" else host
@@ -68,7 +71,7 @@ def request_status(url: str) -> int | NoStatus:
         except TimeoutError:
             return NoStatus.TIMEOUT
         except ConnectionError:
-            # On a busy host, a port forward may need longer than GREETING_S to find that nothing listens.
+            # On a busy host, a port forwarder may need longer than GREETING_S to find that its backend is down.
             wait_s = min(3 * (time.monotonic() - started), RESPONSE_S)
             return NoStatus.REFUSED if _closes_unasked(address, port, wait_s) else NoStatus.CLOSED
         except (OSError, http.client.HTTPException):
@@ -76,7 +79,7 @@ def request_status(url: str) -> int | NoStatus:
 
 
 def _closes_unasked(address: str, port: int, wait_s: float) -> bool:
-    """Whether a new connection on which nothing is sent ends within ``wait_s``."""
+    """Open a connection without sending anything. Return whether it fails or is closed within ``wait_s`` seconds."""
     try:
         with socket.create_connection((address, port), wait_s) as peer:
             return not peer.recv(1)
@@ -85,7 +88,10 @@ def _closes_unasked(address: str, port: int, wait_s: float) -> bool:
 
 
 def _unverified_tls() -> ssl.SSLContext:
-    """Return settings that accept any certificate. The request has no secret, and only its status is used."""
+    """Return TLS settings that accept any certificate.
+
+    This is safe because the request contains no secret, and only the status of the response is used.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -93,7 +99,11 @@ def _unverified_tls() -> ssl.SSLContext:
 
 
 class UrlCheck:
-    """Requests one URL in the background whenever a request is due. ``on_done`` is called from another thread."""
+    """Tracks whether one URL works, by sending requests to it from a background thread.
+
+    Call ``poll`` regularly to start requests and collect their results. The background thread calls ``on_done`` after
+    each request.
+    """
 
     def __init__(self, url: str, on_done: Callable[[], object]) -> None:
         self.url = url
@@ -111,18 +121,18 @@ class UrlCheck:
 
     @property
     def works(self) -> bool:
-        """Whether a request has ended, and the last one showed no problem."""
+        """Whether the URL has been checked, and the latest check found no problem."""
         return self.has_result and not self.failures
 
     @property
     def problem(self) -> str:
-        """A description of the last failure, which follows the URL in a sentence."""
+        """The last failure as a phrase to print after the URL, such as "does not respond"."""
         if not self.status:
             return "does not respond"
         return f"responds with {self.status} {http.client.responses.get(self.status, '')}".rstrip()
 
     def repeat(self) -> None:
-        """Request the URL again soon, because the application has changed."""
+        """Schedule another request soon, because the application has changed."""
         if self._is_http is not False:
             self._outcomes = None
             self._due = time.monotonic() + RELOAD_S
@@ -136,7 +146,10 @@ class UrlCheck:
             self.has_result = False
 
     def poll(self, retries_400: bool = True) -> None:
-        """Record the outcome of the last request, or start the next request if it is due."""
+        """Record the outcome of a finished request, or start the next request if it is due.
+
+        If ``retries_400`` is false, a response with the status 400 does not schedule a retry.
+        """
         if self._outcomes:
             self._record(self._outcomes[0], retries_400)
             self._outcomes = None
@@ -154,7 +167,7 @@ class UrlCheck:
         if self.status:
             self._is_http = True
         elif self._is_http is None and outcome is not NoStatus.REFUSED:
-            self._is_http = False  # so the server gets no further request
+            self._is_http = False  # no further requests are sent to a server that does not speak HTTP
         is_down = outcome is NoStatus.REFUSED or (outcome is NoStatus.CLOSED and self._is_http)
         self._due = math.inf
         if not (is_down or self.status == 400 or self.status >= 500):

@@ -1,4 +1,4 @@
-"""Keeps a service from being shown as ready beside a URL that does not work, and reports such URLs."""
+"""Checks the URLs of ready services and reports those that fail, so that a broken URL is never shown as ready."""
 
 from collections.abc import Callable, Sequence
 from urllib.parse import urlsplit
@@ -24,7 +24,7 @@ class UrlChecks:
             check.repeat()
 
     def apply_to(self, statuses: Sequence[ServiceStatus]) -> None:
-        """Remove the failing URLs from each ready status. A service without a working URL is no longer ready."""
+        """Remove the failing URLs from each ready service. A service with no working URL is no longer ready."""
         is_starting = any(status.state in (State.BUILDING, State.STARTING) for status in statuses)
         ready = [status for status in statuses if status.state is State.READY]
         for url in self._checks.keys() - {url for status in ready for url in status.urls}:
@@ -35,14 +35,14 @@ class UrlChecks:
     def _apply_to(self, status: ServiceStatus, is_starting: bool) -> None:
         urls = [url for url in status.urls if isinstance(url, HttpUrl)]
         checks = [self._checks.setdefault(url, UrlCheck(url, self._wake)) for url in urls]
-        # An HTTPS name leads to the same port as a plain URL, so it is requested only if that port serves pages.
+        # An HTTPS URL leads to the same server as an HTTP URL, so it is checked only after the HTTP URLs work.
         plain = [check for check in checks if check.url.startswith("http:")]
         if not all(check.works and check.status for check in plain):
             if not all(check.works for check in plain):
                 status.urls = [url for url in status.urls if url not in urls or url.startswith("http:")]
             checks = plain
         for check in checks:
-            # If another URL works, only a change of the application's settings can end a status 400.
+            # If another URL works, a status 400 lasts until the application's settings change, so it is not retried.
             check.poll(retries_400=not any(other.works for other in checks))
             self._report(status, check, is_starting)
         failing = {check.url for check in checks if not check.works}

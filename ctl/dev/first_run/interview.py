@@ -309,7 +309,10 @@ class Interview:
         return [*namespace, *selection.arguments(), *run_on]
 
     def _print_command(self, heading: str = "The same without questions") -> None:
-        """Print a command line equivalent to the user's answers, if any, with possibly secret values as "..."."""
+        """Print a command line that has the same effect as the user's answers, if there were any.
+
+        The values of variables and Helm settings may be secret, so they are printed as "...".
+        """
         flags = [*self._choices.flags, *(("--set", f"{key}=...") for key in self._choices.chart_values)]
         variables = [f"{name}=..." for name in self._answers.variables]
         if flags or variables:
@@ -357,7 +360,7 @@ def _enter_value(need: DataNeed, name: str) -> str:
 
 
 def create_file(question: CreateFile) -> None:
-    """Create a missing file from its example or its text. An existing file is kept. Raises CtlError."""
+    """Create the file that ``question`` proposes, unless it already exists. Raises CtlError."""
     try:
         content = question.text.encode()
         mode = 0o666

@@ -336,7 +336,7 @@ def _references(document: Document, defined: Sequence[Document]) -> Iterator[Nee
 
 
 def _is_pod_spec(spec: Document) -> bool:
-    """Whether the pod template of a custom resource has the types of a built-in one, so that it can be read."""
+    """Return whether ``spec``, which comes from a custom resource, can be decoded as the spec of a Pod."""
     try:
         from_json({"apiVersion": "v1", "kind": "Pod", "spec": spec}, unknown=[])
     except DecodeError:

@@ -78,7 +78,7 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
 
 
 def _warn_about_tokens(plan: Plan) -> Plan:
-    """Warn about the placeholders that the plan would deploy, and return the plan."""
+    """Warn if the plan would deploy unreplaced placeholders, such as ``{{password}}``. Return the plan unchanged."""
     documents = plan.application.documents
     if plan.application.is_converted:
         documents = []

@@ -194,7 +194,7 @@ def _helm_flags(selection: Selection) -> list[str]:
 
 
 def _suggest_without_chart(directory: Path) -> str:
-    """Return a step for a user who cannot download a chart's dependencies, or an empty string."""
+    """Return advice on how to run the project without its Helm chart, or an empty string if there is no way."""
     for candidate in find_candidates(directory):
         if candidate.format is not Format.CHART and candidate.is_suitable and not candidate.flaw:
             return f"\nTo run the project without the chart:\n  {candidate.option.label}"

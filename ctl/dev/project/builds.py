@@ -62,7 +62,7 @@ def find_builds(
     has_build = any("build" in service for service in builds.services.values())
     if not flags and not has_build:
         sources = _guess_sources(documents, referenced, builds.services_by_image, directory)
-    # An image that no container runs needs no build if another tag of its repository has one.
+    # Skip an image that no container runs, if another tag of the same repository is built and run.
     built = {repository_of(image) for image in (*sources, *builds.services_by_image) if image in in_containers}
     needed = [image for image in sources if image in in_containers or repository_of(image) not in built]
     for image in needed:
@@ -120,7 +120,8 @@ def _guess_sources(
 def _add_dockerfile(builds: Builds, image: str, source: ImageSource) -> None:
     has_name = not is_placeholder(image)
     name = object_name(base_name(image) if has_name else source.context.name)
-    if is_public(image):  # such as the nginx of a generated chart, which is not what the user calls this build
+    # A public image's name, such as nginx in a generated chart, would not describe the user's own build.
+    if is_public(image):
         name = object_name(name_of(source.dockerfile))
     if name in builds.services:
         name += f"-{len(builds.services)}"

@@ -119,12 +119,15 @@ class Choice:
 
     @property
     def flags(self) -> list[Flag]:
-        """The flags that select the chosen files."""
+        """The command-line flags that select the chosen files."""
         return [(flag_for_file(name), relpath(name)) for name in self.files]
 
     @property
     def paths(self) -> set[str]:
-        """The chosen paths, and the directories of single manifests or Skaffold files, as a search lists them."""
+        """The chosen paths, for comparison with the files of a ``Candidate``.
+
+        A candidate may be a whole directory, so the directory of each chosen file is included, except for Compose.
+        """
         names = {relpath(name) for name in self.files or NAMES}
         return names | {str(Path(name).parent) for name in names if Path(name).is_file() and not self.is_compose}
 
@@ -219,7 +222,10 @@ def _find_in_usual_places(selection: Selection, directory: Path, sources: set[Pa
 
 
 def _prefer_own_code(usual: Choice, selection: Selection, directory: Path) -> Choice:
-    """Return ``usual``, unless it would not run the project's code, and files of another format would."""
+    """Choose between ``usual``, the manifests in the default locations, and the project's files of other formats.
+
+    ``usual`` is kept unless it would not run the project's own code, and a clear alternative would.
+    """
     paths = [directory / name for name in usual.manifests]
     if is_chart(paths[0]):
         return usual
@@ -231,7 +237,8 @@ def _prefer_own_code(usual: Choice, selection: Selection, directory: Path) -> Ch
     images = images_in(paths)
     if not flaw and _are_unrelated(images, others, directory):
         flaw = NO_BUILD
-    # A chart is no safer than manifests with placeholders, and an overlay may inherit them.
+    # If the manifests have placeholders, only Compose and Skaffold files may replace them. A chart is no safer, and an
+    # overlay may inherit the placeholders.
     others = [item for item in others if flaw == NO_BUILD or item.format <= Format.SKAFFOLD]
     best = clear_choice(others, directory)
     if not flaw or not best:
@@ -245,7 +252,10 @@ def _prefer_own_code(usual: Choice, selection: Selection, directory: Path) -> Ch
 
 
 def _are_unrelated(images: Iterable[str], others: Sequence[Candidate], directory: Path) -> bool:
-    """Whether the project has a chart, and neither its values nor a Dockerfile's name mention one of ``images``."""
+    """Return whether ``images`` seem unrelated to a project that has a Helm chart among the candidates ``others``.
+
+    They do if no name of a non-public image appears in a chart's values.yaml or in the name of a Dockerfile.
+    """
     charts = [item.paths[0] for item in others if item.format is Format.CHART]
     known = [str(peek_mapping(directory / chart / "values.yaml")) for chart in charts]
     known += map(name_of, find_dockerfiles(directory))

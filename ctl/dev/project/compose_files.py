@@ -133,7 +133,7 @@ class ComposeFiles:
     def _complete(self, uses_examples: bool) -> tuple[_Trial, dict[str, str]]:
         """Load the Compose files, substituting a dummy value for each missing variable that prevents loading.
 
-        Also return these variables, each with its error message from the Compose file.
+        Return the result of loading, and a dict that maps each such variable to the Compose file's error message.
         """
 
         def attempt(names: Iterable[str]) -> _Trial:

@@ -66,7 +66,7 @@ def read_objects(files: Sequence[str], sources: set[Path]) -> list[Document]:
 
 
 def _explain_tokens(files: Sequence[str], error: str) -> Iterator[str]:
-    """Yield a hint if the file that ``error`` is about has a placeholder, which may be what makes it invalid."""
+    """Yield a hint for each file that is mentioned in ``error`` and contains a placeholder, such as ``${IMAGE}``."""
     for name in files:
         if f"{name}:" in error and Path(name).is_file() and (token := first_token(Path(name).read_text("latin-1"))):
             yield f"If {token} is a placeholder for a pipeline, replace it with a real value."

@@ -1,4 +1,4 @@
-"""Proposes the content of a missing file, such as .env.example for .env, or a Compose file for a lone Dockerfile."""
+"""Proposes content for a missing file, such as a .env copied from .env.example, or a compose.yaml for a Dockerfile."""
 
 import errno
 import json
@@ -76,7 +76,7 @@ def ask_to_create(path: Path) -> CreateFile:
 
 
 def offer_compose_file(directory: Path) -> CreateFile | None:
-    """Return a question that offers a compose.yaml for the project's main or only Dockerfile, or None."""
+    """Return a question that offers to create a compose.yaml, or None if the project has no clear main Dockerfile."""
     dockerfiles = find_dockerfiles(directory)
     dockerfiles = [path for path in dockerfiles if path.parent == directory] or dockerfiles
     dockerfiles = [path for path in dockerfiles if path.name == "Dockerfile"] or dockerfiles
@@ -98,7 +98,7 @@ def offer_compose_file(directory: Path) -> CreateFile | None:
 
 
 def _guess_port(files: Sequence[Path]) -> int:
-    """Return the container's port, according to the first of the files that mentions one."""
+    """Return the container port from the first of ``files`` that mentions one, or else ``DEFAULT_PORT``."""
     for file, pattern in product(files, _PORTS):
         with suppress(CtlError, OSError):
             if ports := re.findall(pattern, read_text(file)):

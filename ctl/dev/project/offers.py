@@ -40,19 +40,22 @@ def find_offers(application: Application, choice: Choice, selection: Selection, 
 
 
 def _offer_rivals(choice: Choice, selection: Selection, directory: Path) -> list[Question]:
-    """Ask which files should run, if several sets build the project and none is the default file of its tool."""
+    """Return a question about which files to run, if other sets of files would also build the project.
+
+    Nothing is asked if a default Compose or Skaffold file was chosen, or if the user's flags narrow the choice.
+    """
     if selection.images or selection.needs_chart or selection.profiles or not (choice.is_searched or choice.manifests):
         return []
     chosen = choice.paths
     building = [item for item in find_candidates(directory) if item.is_suitable and not item.flaw]
     others = [item for item in building if item.is_placed and chosen.isdisjoint(item.files)]
-    # A skaffold.yaml in the top directory that was not chosen needs an unsupported feature.
+    # If the top directory's skaffold.yaml was not chosen, it needs an unsupported feature, so it is not offered.
     rivals = [item.option for item in others if item.files[0] not in SKAFFOLD_NAMES]
     if choice.extension:
         rivals.insert(0, choice.extension)
     if not rivals or all(chosen.isdisjoint(item.files) for item in building):
         return []
-    # The note of a searched choice lists the alternatives.
+    # If the files were found by a search, choice.note already lists the alternatives.
     problem = "" if choice.is_searched else f"These files also build the project:{format_options(rivals)}"
     options = [option_for(*choice.flags), *rivals[: OPTIONS_MAX - 1]]
     return [Choose(problem, "Several sets of files build this project. Which should run?", options, has_default=True)]
@@ -192,7 +195,7 @@ def offer_alternatives(
     others = []
     for candidate in find_candidates(directory):
         files = set(candidate.files)
-        # A candidate with faulty files would fail too, whereas empty ones do no harm.
+        # A candidate that includes the faulty files would fail too. Including files without workloads does no harm.
         is_other = files.isdisjoint(choice.paths) and all(files.isdisjoint(paths) for paths in broken)
         is_part = len(chosen) > 1 and files < chosen
         has_more = fault == NO_WORKLOAD and files > chosen
@@ -259,7 +262,7 @@ def _build_options(
 
 
 def _other_builds(directory: Path, chosen: Collection[str]) -> list[Candidate]:
-    """Return the candidates other than the chosen files that would run the project's code."""
+    """Return the candidates that would run the project's code, except those that consist only of ``chosen`` files."""
     return [
         item for item in find_candidates(directory) if not (item.doubt or item.flaw or set(item.files) <= set(chosen))
     ]

@@ -26,7 +26,10 @@ _DEFINITION = re.compile(r"\{\{-?\s*define\b")
 
 
 class Template(NamedTuple):
-    """A Helm template. Its path may lead into an archive. ``prefix`` starts the keys of a subchart's values."""
+    """A template file of a Helm chart. ``path`` may point inside the archive of a subchart.
+
+    ``prefix`` is the prefix of a subchart's keys in the parent's values, such as "redis.". It is "" for the main chart.
+    """
 
     path: Path
     text: str
@@ -96,9 +99,10 @@ def find_enabling_value(templates: Sequence[Template], kind: str) -> str:
 
 
 def find_own_templates(templates: Sequence[Template], kind: str) -> list[Path]:
-    """Return the template files for a kind, or [] if one also contains another kind or a ``define``.
+    """Return the template files that contain only objects of ``kind``, without other kinds or a ``define``.
 
-    Such a file in a subchart is ignored, because the subchart may be disabled.
+    If the main chart has a file that mixes ``kind`` with such content, return an empty list. A mixed file in a subchart
+    is just skipped, because the subchart may be disabled.
     """
     found = _of_kind(templates, kind)
     mixed = [item for item in found if set(_KIND.findall(item.text)) != {kind} or _DEFINITION.search(item.text)]
@@ -119,8 +123,8 @@ def set_flag(key: str, value: str) -> str:
 
 def ask_for_value(error: str, chart: str) -> EnterVariable | None:
     """Turn Helm's error about a required value into a question. Return None if the value cannot be identified."""
-    # Only rendering shows which ``required`` fails, and helm exits with 1 for every error. So its
-    # message is the only source. If the wording changes, the user sees that message instead.
+    # Only rendering shows which ``required`` call fails, and Helm exits with 1 for every error, so its message has to
+    # be parsed. If Helm changes the wording, the user sees the message instead of a question.
     failure = _FAILED_TEMPLATE.search(error)
     if not failure:
         return None

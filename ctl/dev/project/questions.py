@@ -53,7 +53,7 @@ class Choose(Question):
 
 @dataclass(frozen=True)
 class CreateFile(Question):
-    """Asks whether to create a missing file, as a copy of ``example`` or else with ``text``."""
+    """Asks whether to create a missing file. It becomes a copy of ``example`` if that is set, or contains ``text``."""
 
     path: Path
     example: Path | None
@@ -96,7 +96,7 @@ def option_for(*flags: Flag, note: str = "") -> Option:
 
 
 def short_labels(options: Sequence[Option]) -> list[str]:
-    """Return the labels for a menu. If a command is too long to read, they say only how the options differ."""
+    """Return a menu label for each option. If any label is too long, shorten all to show only their differences."""
     labels = [option.label for option in options]
     if max(map(len, labels)) <= LABEL_WIDTH:
         return labels

@@ -36,7 +36,7 @@ def select_services(application: Application, names: Collection[str]) -> Applica
 
 
 def find_service(name: str, known: Collection[str]) -> str:
-    """Look up a service by its own name or its Kubernetes name (``my_db`` or ``my-db``). Raises CtlError."""
+    """Return the service in ``known`` that matches ``name``, where ``my_db`` matches ``my-db``. Raises CtlError."""
     if name in known:
         return name
     for other in known:

@@ -1,6 +1,6 @@
-"""Checks the parts of an object that planning reads. This module is pure (it does no I/O).
+"""Validates the fields that ``ctl dev`` reads from a Kubernetes object. This module is pure (it does no I/O).
 
-Decoding an object checks too little for that, because it accepts null anywhere, and any content in a custom resource.
+Decoding the object is not enough, because the decoder accepts null in any field, and any content in a custom resource.
 """
 
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ _WORDS: dict[type, str] = {str: "a string", dict: "a mapping", list: "a list"}
 
 
 def find_malformed(document: Document) -> str:
-    """Describe the first malformed field of an object, or return an empty string."""
+    """Return a message about the first malformed field of an object, or an empty string if there is none."""
     problems = list(_mismatches(document.get("metadata"), _METADATA, "metadata"))
     if not any(value_at(document, "metadata", key) for key in ("name", "generateName")):
         problems.append("metadata.name is missing: give the object a name")
@@ -34,7 +34,10 @@ def find_malformed(document: Document) -> str:
 
 
 def _mismatches(value: object, shape: object, path: str) -> Iterator[str]:
-    """Compare a value with a shape, which is a type, a dict of shapes, or a list with the shape of each item."""
+    """Yield an error message for each part of ``value`` that does not have the type that ``shape`` requires.
+
+    ``shape`` is a type such as ``str``, a dict with a shape for each key, or a list with one shape for all items.
+    """
     expected = shape if isinstance(shape, type) else type(shape)
     if not isinstance(value, expected) and (value is not None or path.endswith("]")):
         yield f"{path} must be {_WORDS[expected]}"

@@ -129,5 +129,5 @@ def silently() -> Iterator[None]:
         with redirect_stderr(io.StringIO()):
             yield
     finally:
-        # Each warning is printed only once, so forget the suppressed ones for the real load.
+        # warn() prints each message only once. Clear its cache, so that the real load prints the suppressed warnings.
         warn.cache_clear()

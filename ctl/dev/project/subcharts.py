@@ -184,7 +184,7 @@ def _check_repository(url: str, name: str, error: HelmError) -> str:
             run_helm(["show", "chart", f"--repo={url}", "--", name], NO_CLUSTER, _CHECK_TIMEOUT_S)
         except HelmError as err:
             reason = str(err).partition("or cannot be reached: ")[2]
-    # Go repeats the URL and the address in each layer of an error, and ends with the cause.
+    # Helm's nested errors repeat the URL and the address, so keep only the cause at the end.
     return "its name does not resolve" if "tcp: lookup " in reason else re.sub(r'.*(": |dial tcp \S+: )', "", reason)
 
 

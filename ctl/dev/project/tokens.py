@@ -1,8 +1,8 @@
 """Finds the placeholders ("tokens") that a deployment pipeline is meant to replace, such as ``{{password}}``.
 
-Programs such as Prometheus, Grafana, Argo and shells use the same spellings for their own templates. In a file, a
-script or a custom resource, a token therefore counts only if little else could explain it. This module is pure (it does
-no I/O).
+Prometheus, Grafana, Argo and shells use the same syntax for their own templates and variables. The rules are therefore
+stricter inside embedded files, scripts and custom resources, where such text is often intended.
+This module is pure (it does no I/O).
 """
 
 import re
@@ -37,11 +37,11 @@ _COMMAND_KEYS = ("command", "args")
 
 
 def find_tokens(documents: Sequence[Document]) -> dict[str, list[str]]:
-    """Map each token to the places where it would be deployed, such as "PASSWORD of secret/db"."""
+    """Map each placeholder in ``documents`` to the places where it occurs, such as "PASSWORD of secret/db"."""
     objects = [item for item in documents if item["kind"] not in ("CustomResourceDefinition", "Template")]
     strings = [(document, *item) for document in objects for item in _strings(_decoded(document), "", False)]
     variables = {key for _, key, _, _ in strings}
-    # A container may fill in its own configuration file when it starts.
+    # A container may replace placeholders with sed when it starts, so those in such a script are not reported.
     scripts = "\n".join(text for _, _, text, _ in strings if re.search(r"\bsed ", text))
     found: dict[str, list[str]] = {}
     for document, key, text, is_script in strings:
@@ -59,13 +59,13 @@ def find_tokens(documents: Sequence[Document]) -> dict[str, list[str]]:
 
 
 def first_token(text: str) -> str:
-    """Return the first string in ``text`` that is spelled like a token, or an empty string."""
+    """Return a part of ``text`` that looks like a placeholder, such as ``${IMAGE}``, or "" if there is none."""
     matches = (pattern.search(text) for pattern in (_CERTAIN, _LIKELY, _VARIABLE))
     return next((match[0] for match in matches if match), "")
 
 
 def is_placeholder(image: str) -> bool:
-    """Return whether a string is not a valid image name, such as ``<REGISTRY>/app`` or ``${IMAGE}``."""
+    """Return whether ``image`` is a placeholder such as ``<REGISTRY>/app``. Any invalid image name counts as one."""
     try:
         parse(image)
     except InvalidReference:
@@ -77,7 +77,7 @@ def _in_plain_value(document: Document, text: str, variables: Collection[str]) -
     tokens = []
     for token in _VARIABLE.findall(text):
         name = re.split(r"[:=?]", token.strip("${}()"))[0]
-        # Kubernetes itself expands $(NAME), even if the variable comes from envFrom or describes a Service.
+        # Kubernetes itself expands $(NAME), also for variables from envFrom and those that it sets for Services.
         has_source = "envFrom" in str(document) or _SERVICE_VARIABLE.search(name)
         may_be_imported = token.startswith("$(") and name.isupper() and has_source
         is_for_operator = is_custom(document["apiVersion"]) and not name.isupper()
@@ -90,7 +90,10 @@ def _in_plain_value(document: Document, text: str, variables: Collection[str]) -
 
 
 def _strings(value: object, key: str, is_script: bool) -> Iterator[tuple[str, str, bool]]:
-    """Yield each string except for images, with the name of its field or variable, and whether a shell may run it."""
+    """Yield ``(key, text, is_script)`` for each string nested in ``value``, except for image names.
+
+    ``key`` is the name of the field or environment variable. ``is_script`` is whether a shell may run the text.
+    """
     if isinstance(value, str) and key != "image":
         yield key, value, is_script
     elif isinstance(value, list):

@@ -37,7 +37,11 @@ WAIT_S = 60
 def take_down(
     context: Context, objects: Objects, origin: Origin, selection: Selection, with_claims: bool, place: str
 ) -> None:
-    """Delete the project from pods or from the Compose engine, or from both if ``place`` is empty."""
+    """Delete what ``ctl dev`` has deployed for the project.
+
+    ``place`` limits this to the Kubernetes objects (``PODS``) or to the Compose engine's containers (``ENGINE``). If it
+    is empty, both are deleted. ``with_claims`` also deletes the volumes.
+    """
     client = objects.client
     engine = find_engine(context, origin)
     was_on_engine = False
@@ -51,8 +55,8 @@ def take_down(
         on_pods = run_blocking(objects.delete_all(with_claims, uninstall_releases))
     if not was_on_engine and not on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
-    # Pods and the engine share one image store, so the users in both places count, whatever
-    # --run-on is.
+    # Pods and the Compose engine share one image store, so an image is kept if either of them uses it, regardless of
+    # --run-on.
     used = run_blocking(objects.images_in_use())
     if engine:
         used = used | engine.images_in_use()
@@ -62,7 +66,10 @@ def take_down(
 
 
 async def _wait_for_deletion(objects: Objects, found: Iterable[ApiObject]) -> None:
-    """Wait for the pods of the deleted workloads among ``found``, and then for the claims that they kept in use."""
+    """Wait until the pods of the deleted workloads in ``found`` are gone, and then until other deletions finish.
+
+    For example, a PersistentVolumeClaim is removed only after the last pod that uses it.
+    """
     remaining = await objects.own_objects()
     gone = set(map(key_of_object, found)) - {key_of_object(obj) for obj in remaining if not is_deleting(obj)}
     workloads = {(key.namespace, key.name) for key in gone if key.kind in WORKLOADS}
@@ -81,7 +88,7 @@ async def _wait_for_deletion(objects: Objects, found: Iterable[ApiObject]) -> No
 
 
 def require_same_project(context: Context, objects: Objects, origin: Origin, selection: Selection) -> None:
-    """Raise CtlError unless the files of ``--down -f`` define what was deployed from the current directory."""
+    """Raise CtlError unless the files given to ``--down -f`` match the application deployed from this directory."""
     marked = run_blocking(objects.find_marked())
     engine = find_engine(context, origin)
     marks = {mark for _, mark in marked} | (engine.find_marks() if engine else set())
@@ -94,7 +101,8 @@ def require_same_project(context: Context, objects: Objects, origin: Origin, sel
             problem = f"does not define the Compose project {min(others)}, which runs from this directory"
     own = [obj for obj, mark in marked if mark.project == objects.project and not obj.metadata.ownerReferences]
     own = [obj for obj in own if not obj.metadata.name.startswith(STATUS_PREFIX)]
-    # On the engine, a project has only a few Services in the cluster, and may not be convertible to manifests.
+    # A project on the Compose engine is not compared with the cluster, because it has only a few Services there, and
+    # may not be convertible to manifests.
     if not problem and (not names or any(map(_is_essential, own))):
         with KindDiscovery(context):
             release = Release(context.layout.kubeconfig, origin.namespace)
@@ -107,7 +115,10 @@ def require_same_project(context: Context, objects: Objects, origin: Origin, sel
 
 
 def find_other_directory(files: Sequence[str], directory: Path, deployed_from: Iterable[Path]) -> str:
-    """Explain why a file may mean the project of another directory, or return an empty string."""
+    """Check whether any of ``files`` may belong to a project other than the one in ``directory``.
+
+    If so, return a phrase for an error message, such as "is outside this directory". Otherwise return an empty string.
+    """
     paths = [(directory / name).resolve() for name in files if "://" not in name]
     if not all(path.is_relative_to(directory) for path in paths):
         return "is outside this directory"
@@ -118,8 +129,11 @@ def find_other_directory(files: Sequence[str], directory: Path, deployed_from: I
 
 
 def find_undefined(application: Application, deployed: Sequence[ApiObject]) -> str:
-    """Name a deployed workload or store of data that is not part of an application, or return an empty string."""
-    # Other objects may have generated names, so they count only if nothing else shows which application this is.
+    """Check that ``application`` defines the workloads in ``deployed``, and the objects there that hold data.
+
+    Return a phrase for an error message about the first undefined object, or an empty string if the check passes.
+    """
+    # Other objects may have generated names, so they are compared only if no workload or data is deployed.
     essential = [obj for obj in deployed if _is_essential(obj)]
     undefined = [obj for obj in essential or deployed if not _is_defined(obj, application)]
     if not undefined or (not essential and len(undefined) < len(deployed)):
@@ -132,7 +146,7 @@ def _is_essential(obj: ApiObject) -> bool:
 
 
 def _is_defined(obj: ApiObject, application: Application) -> bool:
-    if application.is_converted:  # as in Compose, the project's name decides
+    if application.is_converted:  # as in Compose, the project's name identifies the application
         return obj.metadata.labels.get(PART_OF) == object_name(application.project.name)
     if obj.metadata.annotations.get("meta.helm.sh/release-name") in {item.name for item in application.releases}:
         return True

@@ -14,9 +14,10 @@ what the command may change. The verdicts are:
 - ``NAMESAKE``: The recorded directory is gone. It may be this directory, for example because the names are equal.
 - ``FOREIGN``: Anything else. This includes a bind mount or snapshot of a directory that still exists.
 
-The inode number of a directory that a virtual machine shares with its host may change. Its mark therefore also holds
-fingerprints, which can show that it is still at its path, but never that it was moved. If none of the recorded
-fingerprints is valid any more although the directory is the same, its resources get a new mark.
+If a virtual machine shares a directory with its host, the directory's inode number may change. The mark of such a
+directory therefore also holds "fingerprints", which are hashes of the names and modification times of its oldest
+entries. A matching fingerprint shows that the same directory is still at its path, but never proves a move. If the
+directory is the same but none of the fingerprints matches any more, its resources get a new mark.
 
 Some marks have no inode metadata, and are judged by their label alone. This applies to pods, Helm revisions, objects
 labeled by the user, and objects from the earliest versions of knarr. This module is pure (it does no I/O).
@@ -161,7 +162,11 @@ def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
 
 
 def may_be_same(recorded: Identity, current: Identity) -> bool:
-    """Return whether two identities have a fingerprint or the inode number in common, and no conflicting field."""
+    """Return whether the identity that was saved in a mark and the current identity may describe the same directory.
+
+    They do not if their inode generations or birth times differ. Otherwise a common fingerprint is enough. So is an
+    equal birth time if both have fingerprints, or an equal inode number if the fingerprints do not conflict.
+    """
     pairs = [(recorded.generation, current.generation), (recorded.birth, current.birth)]
     if any(one and other and one != other for one, other in pairs):
         return False
@@ -173,7 +178,7 @@ def may_be_same(recorded: Identity, current: Identity) -> bool:
 
 
 def is_outdated(recorded: Identity, current: Identity) -> bool:
-    """Return whether a shared directory must be recorded again, because no fingerprint would recognize it any more."""
+    """Return whether a mark must be renewed, because the directory has fingerprints and the mark has none of them."""
     return bool(current.fingerprints) and not fingerprints.overlap(recorded.fingerprints, current.fingerprints)
 
 
@@ -182,5 +187,5 @@ def _is_same(first: Identity, second: Identity) -> bool:
     # The root directories of all ext4 disks have the same inode number, and the generation 0.
     have_generations = bool(first.generation.strip("0") and second.generation)
     have_births = bool(first.birth and second.birth)
-    # Fingerprints prove no move, because two directories from one archive or checkout may have one in common.
+    # A common fingerprint does not prove a move, because two directories from one archive or checkout may share one.
     return (have_generations or have_births) and first.inode == second.inode and may_be_same(first, second)

@@ -4,7 +4,7 @@ The deployment target observes the containers, and changes the status with these
 
 - ``reset`` sets ``STARTING``, and forgets which messages were printed.
 - ``wait`` sets ``STARTING``, and records the reason.
-- ``linger`` does the same for a server that is slow to open its port.
+- ``linger`` is like ``wait``, for a server that is slow to open its port.
 - ``settle`` sets ``READY`` or ``COMPLETED``.
 - ``unsettle`` goes back from ``READY`` or ``COMPLETED`` to ``STARTING``.
 - ``fail`` sets ``FAILED``, and records the problem.
@@ -95,7 +95,7 @@ class ServiceStatus:
 
     @property
     def is_lingering(self) -> bool:
-        """Whether the service was reported as slow to open its port. It may never open it."""
+        """Whether the service is still starting, and the user has been told that its port is not open yet."""
         return self.state is State.STARTING and self.error in self.reported
 
     def reset(self) -> None:
@@ -111,7 +111,7 @@ class ServiceStatus:
         self.error = reason
 
     def linger(self, ports: Iterable[int], open_ports: Collection[int]) -> str:
-        """Record that a running server does not listen on ``ports``. Return a message, unless it is a repeat."""
+        """Record that a running server does not listen on ``ports`` yet. Return a message, or "" if already shown."""
         self.wait(f"nothing listens on port {format_ports(ports)} yet")
         if self.error in self.reported:
             return ""
@@ -161,8 +161,8 @@ def format_ports(ports: Iterable[int]) -> str:
 
 
 def exposed_ports(service: Service, image_ports: Iterable[str]) -> set[int]:
-    """Return the TCP ports in a service's ``expose`` and in its image's EXPOSE, with only the start of each range."""
-    # A worker often runs its own command in the image of the project's web server.
+    """Return the TCP ports in a service's ``expose`` and its image's EXPOSE. Only the first port of a range counts."""
+    # A worker often reuses the web server's image with another command, so the image's ports do not apply to it.
     is_repurposed = "build" in service and (service.get("command") or service.get("entrypoint"))
     texts = [*service.get("expose", ()), *(() if is_repurposed else image_ports)]
     matches = (re.fullmatch(r"(\d+)(-\d+)?(/tcp)?", text.lower()) for text in texts)

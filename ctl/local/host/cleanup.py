@@ -33,12 +33,12 @@ RTM_DELROUTE = 25
 def remove_routes(settings: Settings) -> None:
     """Remove the local routes of the service address ranges, and the routes and tunnels to other hosts' pods."""
     routes = [*_pod_routes(settings), *_service_routes(settings)]
-    # As with 'ip route flush', the kernel's own description of a route selects the route to delete.
+    # As 'ip route flush' does, identify each route by sending back the kernel's own description of it.
     requests = [Request(RTM_DELROUTE, 0, route.payload, f"delete the route to {route.network}") for route in routes]
     cluster = ",".join(filter(None, (settings.service_cidr, settings.load_balancer_cidr)))
     requests += [links.delete_link(device) for device in tunnels.devices_of(cluster)]
-    # The kernel continues after a request that fails, as most do because there is no tunnel. leftovers() reports any
-    # Service route that remains.
+    # Most of these requests fail because the tunnel does not exist, but the kernel still processes the others. If a
+    # Service route remains, leftovers() reports it.
     with Netlink() as kernel, suppress(NetlinkError):
         kernel.request(*requests)
 

@@ -27,7 +27,10 @@ class Route(NamedTuple):
 
 
 class KernelRoute(NamedTuple):
-    """An IPv4 route in any table. ``protocol`` identifies its creator, and ``payload`` is its netlink encoding."""
+    """An IPv4 route in any routing table.
+
+    ``protocol`` is the number that identifies the route's creator. ``payload`` is the route as netlink encodes it.
+    """
 
     network: IPv4Network
     table: int
@@ -56,7 +59,7 @@ def interface_of(address: str) -> str:
 
 
 def kernel_routes() -> list[KernelRoute]:
-    """The IPv4 routes of all tables."""
+    """Return the IPv4 routes in all of the kernel's routing tables."""
     with Netlink() as kernel:
         dump = Request(RTM_GETROUTE, NLM_F_DUMP, RTMSG.pack(socket.AF_INET, *[0] * 8), "list the routes")
         messages = kernel.request(dump)
@@ -69,7 +72,7 @@ def kernel_routes() -> list[KernelRoute]:
 
 
 def routes() -> list[Route]:
-    """The routes of the main table, without those that knarr created."""
+    """Return the routes in the main routing table, except for loopback routes and those that knarr created."""
     names = dict(socket.if_nameindex())
     other_routes = []
     for route in kernel_routes():

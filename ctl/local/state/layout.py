@@ -124,7 +124,10 @@ class Layout:
 
     @property
     def proxy_reports(self) -> Path:
-        """Where ``ctl`` asks the proxy for ports on localhost. It is used only with root, under Lima and WSL."""
+        """The directory in which ``ctl`` asks the proxy to open ports on localhost.
+
+        It is used only if the cluster runs as root in a Lima or WSL virtual machine.
+        """
         return self.logs / "localhost"
 
     @property

@@ -1,4 +1,4 @@
-"""Keeps new state directories off file systems that are shared with another machine."""
+"""Refuses to create a state directory on a file system that is shared with another machine."""
 
 import os
 from pathlib import Path
@@ -7,9 +7,9 @@ from knarr.ctl.local.state.errors import LocalClusterError
 
 
 def check_own_disk(state_dir: Path, variable: str) -> None:
-    """Raise LocalClusterError if a state directory for containers would be on a shared file system.
+    """Raise LocalClusterError if ``state_dir`` is on a shared file system, which cannot hold the files of containers.
 
-    ``variable`` is the environment variable with which the user can choose another place.
+    ``variable`` is the environment variable that the error message suggests for choosing another directory.
     """
     # Imported late, because only a new state directory is checked, and ctypes is slow to load.
     from knarr.linux.privileges import may_isolate

@@ -44,9 +44,10 @@ def _may_be_prepared(layout: Layout, path: Path) -> bool:
 
 
 def check_unused(layout: Layout, variable: str = "KNARR_STATE_DIR") -> None:
-    """Refuse a new state directory that is shared with another machine, or has files that knarr would overwrite.
+    """Check that a new state directory is safe to use. Raises LocalClusterError, OSError.
 
-    ``variable`` is the environment variable that chooses another place. Raises LocalClusterError, OSError.
+    The directory is refused if it is shared with another machine, or contains files that knarr would overwrite.
+    ``variable`` is the environment variable that the error about a shared directory suggests setting.
     """
     if layout.settings.exists() or layout.rootless.exists():
         return

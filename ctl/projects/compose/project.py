@@ -130,7 +130,7 @@ class Project:
         return self.with_services({name: service for name, service in all_services.items() if name in selected})
 
     def with_services(self, services: dict[str, Service]) -> "Project":
-        """Return a copy of the project in which ``services`` are selected, and all its other services are inactive."""
+        """Return a copy of the project in which only ``services`` are active. All other services become inactive."""
         inactive = {name: service for name, service in (self.services | self.inactive).items() if name not in services}
         return replace(self, model={**self.model, "services": services}, inactive=inactive)
 

@@ -2,7 +2,8 @@
 
 File system events are used only as hints about where to look. Changes are found by comparing the current files with an
 index of their previous state. This works however an editor saves a file, and also when a directory is renamed. Only a
-file that once existed on the host can be reported as deleted. In a shared directory, polling supplies further hints.
+file that once existed on the host can be reported as deleted. A directory that is shared with another machine is also
+polled for such hints.
 """
 
 import os
@@ -89,7 +90,7 @@ class Index:
                 is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
                 if is_supported and self.rule.matches(path) and not _is_own_output(status):
                     # Unlike the modification time, ctime also changes when a tool such as 'cp -p' preserves times.
-                    # But a directory that Windows shares may report the creation time as ctime.
+                    # The modification time is needed too, because Windows may report the creation time as ctime.
                     inode = status.st_ino if self._has_stable_inodes else 0
                     yield path, Stamp(status.st_mode, status.st_size, inode, status.st_ctime_ns, status.st_mtime_ns)
                 return
@@ -98,7 +99,7 @@ class Index:
             children = list(path.iterdir())
         except (FileNotFoundError, NotADirectoryError):
             return
-        except OSError as err:  # its files still exist, so a sync must not delete them
+        except OSError as err:  # the directory's files still exist, so a sync must not delete them
             if kept := {other: stamp for other, stamp in old.items() if other.is_relative_to(path)}:
                 advice = "check its permissions" if isinstance(err, PermissionError) else err.strerror
                 warn(f"cannot read {path}, so its changes are not noticed: {advice}")
@@ -126,7 +127,7 @@ class Watcher:
     Each directory is watched separately, so ignored directories such as node_modules cost nothing. When the set of
     directories changes, a new thread takes over and requests a full rescan to cover the gap.
 
-    Shared directories are polled in addition, because their events cover only the changes made on this machine.
+    Directories that are shared with another machine are also polled, because that machine's changes cause no events.
     """
 
     def __init__(self, notify: Callable[[set[Path] | CtlError], object]) -> None:
@@ -172,7 +173,7 @@ class Watcher:
 
     def _start_polling(self, directories: set[Path], indexes: Sequence[Index]) -> Poller:
         def is_watched(path: Path) -> bool:
-            # The lookup is only a shortcut, so it does not matter that another thread updates the indexes.
+            # Another thread may be updating the indexes. That is harmless, because this lookup is only a shortcut.
             is_indexed = any(path in index.stamps for index in indexes)
             return is_indexed or any(index.rule.concerns(path) for index in indexes)
 
@@ -195,7 +196,7 @@ class Watcher:
             rust_timeout=200,
             yield_on_timeout=True,
             stop_event=stop,
-            # Left to itself, watchfiles would poll every file under WSL, even on the virtual machine's own disk.
+            # By default, watchfiles polls every file under WSL, even on the virtual machine's own disk.
             force_polling=None if os.environ.get("WATCHFILES_FORCE_POLLING") else False,
         )
         try:

@@ -4,8 +4,10 @@ Each check is a round trip to the other machine, so a large project cannot be ch
 Each round therefore makes a limited number of checks, in three groups:
 
 1. The files and directories that changed most recently, because they are the most likely to change again.
-2. The next few directories. A directory's times reveal new and deleted files, and files that were saved by renaming.
-3. The next few of all paths. Only this finds a file that is overwritten in place after a long time without changes.
+2. The next few directories in turn. A directory's timestamps reveal new and deleted files, and files that an editor
+   saved by renaming.
+3. The next few paths in turn, out of all watched paths. Only this group detects that a file is overwritten in place
+   after a long time without changes.
 """
 
 import heapq
@@ -33,7 +35,7 @@ Queue = OrderedDict[str, None]
 
 
 class Poller:
-    """Polls ``directories`` and those of their entries that ``is_watched`` accepts, without recursion."""
+    """Polls ``directories`` for changes, without recursion. An entry is checked only if ``is_watched`` accepts it."""
 
     def __init__(self, directories: Collection[Path], is_watched: Callable[[Path], bool]) -> None:
         self._is_watched = is_watched
@@ -42,7 +44,7 @@ class Poller:
         self._recent = Queue()
         self._changed: set[str] = set()
         self._removed: set[str] = set()
-        """The paths that their directory no longer lists, but that the kernel may still have in its cache."""
+        """Deleted paths that are gone from their directory's listing, but may still be in the kernel's cache."""
         self._entries: dict[str, set[str]] = {directory: set() for directory in self._directories}
         """The names in each directory, including those that are not watched."""
         self._statuses = {directory: self._read(directory, bypasses_cache=True) for directory in self._directories}
@@ -55,18 +57,18 @@ class Poller:
 
     @property
     def sweep_s(self) -> float:
-        """The least time that it takes to check every path once."""
+        """The minimum number of seconds that it takes to check every path once."""
         return math.ceil(len(self._paths) / PATHS_PER_ROUND) * INTERVAL_S
 
     @property
     def is_due(self) -> bool:
-        """Whether it is time for the next round."""
+        """Whether it is time to call ``poll`` again."""
         return time.monotonic() >= self._due_at
 
     def poll(self) -> set[Path]:
-        """Run one round, and return the paths that were created, changed or deleted."""
-        # Bypassing the kernel's cache costs more, and is needless for a group that takes several rounds, because the
-        # cached metadata has usually expired by a path's next turn.
+        """Run one round of checks, and return the paths that were created, changed or deleted."""
+        # Bypassing the kernel's cache is slower, so it is done only for groups that are checked completely in each
+        # round. In a larger group, a path's cached metadata has usually expired before the path is checked again.
         directories = _rotate(self._directories, DIRECTORIES_PER_ROUND)
         paths = _rotate(self._paths, PATHS_PER_ROUND)
         checked: set[str] = set()
@@ -80,9 +82,10 @@ class Poller:
                     self._check(path, bypasses_cache)
             checked.update(group)
         for path in paths:
-            if path in self._directories:  # some file systems record its times only in whole seconds, or not at all
+            # Always list a directory, because some file systems keep its timestamps in whole seconds, or not at all.
+            if path in self._directories:
                 self._list(path)
-        # Until the kernel forgets a deleted file, whoever looks at the reported path still finds it.
+        # A deleted file still seems to exist while it is in the kernel's cache, so report it again once it is gone.
         forgotten = {path for path in self._removed if self._read(path, bypasses_cache=False) == MISSING}
         self._removed -= forgotten
         changed = {Path(path) for path in self._changed | forgotten}
@@ -98,7 +101,7 @@ class Poller:
         if new == old:
             return
         self._statuses[path] = new
-        # A reported directory is scanned recursively, so its entries are reported instead where that is enough.
+        # The caller scans a reported directory recursively, so report only the changed entries where possible.
         if path not in self._directories or new.mode != old.mode:
             self._report(path)
         if path in self._directories:
@@ -141,7 +144,7 @@ class Poller:
         return status
 
     def _report(self, path: str) -> None:
-        """Record a change, and check the path and its directory in every round from now on."""
+        """Record that ``path`` has changed, and add it and its directory to the paths that every round checks."""
         self._changed.add(path)
         for recent in (path.rpartition("/")[0], path):
             self._recent[recent] = None

@@ -65,7 +65,10 @@ class Rule:
         return self._matches_name(path) and (not self.needs_objects or has_objects(path))
 
     def concerns(self, path: Path) -> bool:
-        """Return whether a change to a file of this name could matter to the rule. The path may be anywhere."""
+        """Return whether a change to ``path`` could affect the files that this rule watches.
+
+        ``path`` need not be inside the rule's directory.
+        """
         if path.is_relative_to(self.path):
             return self._matches_name(path) or (not self.skips(path) and os.path.isdir(path))  # noqa: PTH112 - never raises
         return self.path.is_relative_to(path)

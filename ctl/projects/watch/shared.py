@@ -1,4 +1,4 @@
-"""Tells the user what is different about a project in a directory that is shared with another machine."""
+"""Prints notes about the limits of file watching in a directory that is shared with another machine."""
 
 import math
 from collections.abc import Iterable, Sequence
@@ -18,7 +18,7 @@ _noted: set[str] = set()
 
 
 def note_polling(mount: Mount, sweep_s: float) -> None:
-    """Say once that files are polled. ``sweep_s`` is the time that it takes to check all of them."""
+    """Tell the user, only once, that files are polled. ``sweep_s`` is how long it takes to check them all."""
     text = f"Polling for changes, because {mount.target} is a shared directory ({mount.filesystem})."
     if sweep_s > NOTABLE_DELAY_S:
         text += (
@@ -29,7 +29,10 @@ def note_polling(mount: Mount, sweep_s: float) -> None:
 
 
 def note_bind_mounts(project: Project) -> None:
-    """Say once that programs get no file events in the project's bind mounts, if any of them is shared."""
+    """Warn that containers will miss file change events, if a Compose project bind-mounts a shared directory.
+
+    The warning is printed only once.
+    """
     _note_mounts(
         [
             (name, Path(mount["source"]))
@@ -41,7 +44,10 @@ def note_bind_mounts(project: Project) -> None:
 
 
 def note_host_paths(templates: Iterable[tuple[str, Document]]) -> None:
-    """Do the same as ``note_bind_mounts`` for the hostPath volumes of (workload name, pod template) pairs."""
+    """Warn that pods will miss file change events, if a hostPath volume is in a shared directory.
+
+    Each item of ``templates`` is the name of a workload and its pod template. The warning is printed only once.
+    """
     _note_mounts(
         [
             (name, Path(path))
@@ -53,7 +59,10 @@ def note_host_paths(templates: Iterable[tuple[str, Document]]) -> None:
 
 
 def note_local_program(directory: Path) -> None:
-    """Say once that a program that runs outside a container gets no file events either, if ``directory`` is shared."""
+    """Warn that a program running outside a container will miss file change events, if ``directory`` is shared.
+
+    The warning is printed only once.
+    """
     if find_shared([directory]):
         problem = "if the local program reloads itself, it will miss the saves that you make on the host"
         _note_once("local", f"Note: {problem}, because {directory} is a shared directory. {POLLING_ADVICE}.")

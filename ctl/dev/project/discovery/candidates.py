@@ -105,7 +105,7 @@ class Candidate:
 
     @property
     def is_suitable(self) -> bool:
-        """Whether this candidate seems to be complete, and not meant for production or tests."""
+        """Whether this candidate seems complete, and does not seem to be meant for production or tests."""
         return not self.doubt and not _has_word(self.paths[-1], _OTHER_PURPOSE)
 
     @property

@@ -1,7 +1,7 @@
 """Judges whether a set of deployment files would build and run the code in the project's directory.
 
-The files are only skimmed, because most of them will not be deployed. Each function returns the reason why the files
-would not run the code, or an empty string if they might.
+The files are only skimmed, because most of them will not be deployed. Each ``judge_`` function returns the reason why
+the files would not run the code, or an empty string if they might run it.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ PLACEHOLDERS = "has placeholders for a pipeline"
 
 
 def judge_compose(files: Sequence[Path]) -> str:
-    """Judge Compose files by their builds and by the directories that they mount."""
+    """Return ``NO_BUILD`` if the Compose files neither build an image nor mount source code, and otherwise ""."""
     for file in files:
         document = peek_mapping(file)
         services = document.get("services")
@@ -40,10 +40,10 @@ def judge_compose(files: Sequence[Path]) -> str:
 
 
 def judge_manifests(paths: Sequence[Path], is_kustomization: bool) -> str:
-    """Judge manifest files or directories by their placeholders and their images."""
+    """Return the reason why the manifests in ``paths`` would not run the project's code, or an empty string."""
     files = manifests_in(paths)
     for file in files:
-        if not peek_documents(file):  # a typing error must not make other files run instead
+        if not peek_documents(file):  # a syntax error must not cause other files to be deployed instead
             with suppress(CtlError, OSError):
                 return PLACEHOLDERS if first_token(read_text(file, HEAD_BYTES)) else ""
     documents = peek_objects(files)
@@ -64,5 +64,5 @@ def images_in(paths: Sequence[Path]) -> list[str]:
 
 
 def manifests_in(paths: Sequence[Path]) -> list[Path]:
-    """Return the manifests that ``paths`` name or directly contain."""
+    """Return the manifest files that are listed in ``paths``, or are directly inside a directory in ``paths``."""
     return [file for path in paths for file in (path, *sorted(path.glob("*"))) if is_manifest(file)]

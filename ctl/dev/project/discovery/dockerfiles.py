@@ -47,7 +47,7 @@ class ImageSource(NamedTuple):
     reason: str
 
     def build_section(self) -> Build:
-        """The ``build`` section of a Compose service with this source."""
+        """Return the ``build`` section for a Compose service that is built from this Dockerfile and context."""
         return {"context": str(self.context), "dockerfile": relpath(self.dockerfile, self.context)}
 
 

@@ -52,7 +52,7 @@ def _is_searched(entry: os.DirEntry[str]) -> bool:
 
 
 def has_code(path: Path) -> bool:
-    """Whether a file is source code, or a directory contains some."""
+    """Return whether ``path`` is a source code file, or a directory that contains one."""
     files = islice(project_files(path), FILES_MAX) if os.path.isdir(path) else [path]  # noqa: PTH112 (Path may raise)
     return any(_CODE.fullmatch(file.suffix) for file in files)
 

@@ -120,7 +120,7 @@ def _maven_arguments(image: str, project: str, profile: str) -> list[str]:
 def _jib_tool(artifact: Document, context: Path) -> str:
     """Return "gradle" or "mvn", or an empty string if the artifact uses neither build tool."""
     builder = builder_of(artifact)
-    declared = builder.removeprefix("jib").lower() or artifact[builder].get("type")  # as in jibMaven
+    declared = builder.removeprefix("jib").lower() or artifact[builder].get("type")  # a builder may be named jibMaven
     if declared in ("gradle", "maven"):
         return "gradle" if declared == "gradle" else "mvn"
     if any((context / name).is_file() for name in GRADLE_FILES):

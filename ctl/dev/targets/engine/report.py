@@ -103,7 +103,7 @@ def _listens(container: Inspected, port: int) -> bool:
 
 
 def _caveat(containers: Sequence[Inspected], exposed: Collection[int]) -> str:
-    """Return what the "is ready" message must add about checks that were not possible or have not passed."""
+    """Return text to append to the "is ready" message if readiness is unconfirmed, and otherwise an empty string."""
     visible = [item for item in containers if item.sockets is not None]
     is_listening = any(_listens(item, port) for item in visible for port in exposed)
     if is_listening or any(item.health or item.published for item in containers):

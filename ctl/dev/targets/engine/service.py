@@ -67,7 +67,7 @@ class EngineService(ServiceStatus):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the service has failed or may have, because it lacked another service or opens no port."""
+        """Whether the service has failed, is waiting for a service that it needs, or is slow to open its port."""
         return self.state is State.FAILED or self.lacks_service or self.is_lingering
 
     @property

@@ -7,9 +7,9 @@ with a syntax error. The first applicable rule decides:
 2. If the pod listens on none of its host ports, it is not ready. This is reported after ``STARTUP_S``.
 3. If the pod has a probe, it is ready.
 4. If the previous version failed, the pod is not ready until it has run for ``STABLE_S``.
-5. If the pod listens on a declared port, it is ready. If it declares none, the ports that its images expose count.
-6. If the pod listens on none of its declared ports, it is ready after ``STABLE_S``, with a caveat. For ports that
-   are only exposed, the time is ``EXPOSED_S``.
+5. If the pod listens on a declared port, it is ready. A pod that declares no ports uses its images' EXPOSE ports.
+6. If the pod listens on none of these ports, it is ready after ``STABLE_S``, with a caveat. If the ports come from
+   EXPOSE, the wait is ``EXPOSED_S`` instead.
 7. Otherwise the pod is ready after ``FIRST_RUN_S``, with the caveat that nothing was checked.
 
 This module is pure (it does no I/O).

@@ -236,7 +236,7 @@ class PodTarget:
         services = {object_name(name): service for name, service in application.project.services.items()}
         ports: set[int] = set()
         for container in pod.spec.containers:
-            # Any image of a manifest may be the project's own.
+            # With manifests, any image may be the project's own, so treat each container as a service with a build.
             service = Service(build={"context": "."}, command=[*container.command, *container.args])
             if application.is_converted:
                 service = services.get(container.name, service)

@@ -143,7 +143,8 @@ def _insert_images(
 ) -> tuple[list[str], list[Slot]]:
     """Replace the container images in a pod template with their current builds, in place.
 
-    Return the version token of each changed container, and a slot for each one that is not an init container.
+    Return two lists. The first has the ``Version.token`` of each updated container, which changes when its pods must be
+    replaced. The second has a ``Slot`` that describes each updated container, except for init containers.
     """
     tokens = []
     slots = []

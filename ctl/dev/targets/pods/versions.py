@@ -82,7 +82,10 @@ class Versions:
         self._images.remove_pinned(kept)
 
     def _build_image(self, project: Project, name: str, overlay: Overlay) -> tuple[str, Entries]:
-        """Add the synced files to a service's latest image if necessary. Return its name and the changes in it."""
+        """Build an image that adds the synced files to a service's latest image, if there are any files to add.
+
+        Return the name of the image to run, and the entries of ``overlay`` that this image already reflects.
+        """
         reference = project.image_of(name)
         pinned = self._pinned.get(full_name(reference))
         entries = {target: entry for target, entry in overlay.entries.items() if entry.stamp or entry.is_added}

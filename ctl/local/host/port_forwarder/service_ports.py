@@ -4,7 +4,8 @@
 The port forwarder writes the assigned port into the file, so that the URL survives a restart. The port is open only
 while the cluster listens on the Service's port.
 
-With root under Lima and WSL, ``ctl`` assigns the port itself, and the proxy opens it (see ``proxy/localhost.py``).
+A cluster that runs as root in a Lima or WSL virtual machine has no port forwarder. There, ``ctl`` assigns the port
+itself, and the proxy opens it (see ``proxy/localhost.py``).
 """
 
 import re

@@ -43,7 +43,7 @@ def without_omitted(release: Release, objects: Sequence[Document]) -> Iterator[R
 
 
 def _empty(template: Path) -> None:
-    """Empty a template, which may be inside the archive of a subchart."""
+    """Remove the content of a template file, which may be inside the archive of a subchart."""
     archive = next((parent for parent in template.parents if parent.is_file()), None)
     if not archive:
         template.unlink()  # it may be read-only

@@ -189,7 +189,10 @@ def _find_spared(documents: Sequence[Document], request: Request, observed: _Obs
 def _prepare_workloads(
     documents: Sequence[Document], request: Request, is_upgrade: bool
 ) -> tuple[list[Workload], list[Workload]]:
-    """Insert the built images and tracking metadata. Return the regular workloads, and the hooks that will run."""
+    """Insert the built images and tracking metadata into ``documents``.
+
+    Return two lists: the regular workloads, and the Helm hooks that will run in this install or upgrade.
+    """
     for document in documents:
         add_metadata(document, "annotations", CHART, request.number)
         template = template_of(document)

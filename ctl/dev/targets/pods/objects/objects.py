@@ -132,7 +132,7 @@ class Objects:
     async def delete_all(
         self, with_claims: bool, uninstall: Callable[[list[Any]], Awaitable[None]] | None = None
     ) -> list[Any]:
-        """Delete the objects that have the project label, and return them, including those that were kept.
+        """Delete the project's objects. Return all objects that had the project label, even those that were kept.
 
         If the objects include Helm releases, ``uninstall`` is called first to remove the releases.
         """
@@ -273,7 +273,7 @@ class Objects:
             remedy = f"If this is the same project, take it over:\n  {format_take_over(mark, self.arguments)}"
         elif mark.project and not mark.origin:
             remedy += "\nIf this project was moved, add --take-over with its previous directory."
-        if namespace != self.origin.namespace:  # -n would not move the object
+        if namespace != self.origin.namespace:  # the object sets its own namespace, so -n would not move it
             return f"{problem}. {remedy}\nTo keep both, rename it in this project."
         apart = format_apart(self.origin, self.arguments)
         return f"{problem}. {remedy}\nTo start apart from it, in another namespace:\n  {apart}"

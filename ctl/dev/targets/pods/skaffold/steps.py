@@ -308,7 +308,7 @@ class SkaffoldSteps(Extension):
         return sync_targets(name, rules, inputs, self._workdirs[service])
 
     def _locate(self, forward: Forward) -> tuple[Forward, list[str]]:
-        """Return a port forward with its namespace resolved, and the names of its target workloads."""
+        """Return ``forward`` with its namespace filled in, and the names of the workloads to which it leads."""
         documents = self._application.documents
         named = [item for item in documents if str(key_of(item)) == forward.resource]
         if forward.namespace and not self._context.namespace:  # -n moves the whole application
