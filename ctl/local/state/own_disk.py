@@ -6,10 +6,10 @@ from pathlib import Path
 from knarr.ctl.local.state.errors import LocalClusterError
 
 
-def check_own_disk(state_dir: Path, variable: str) -> None:
+def check_own_disk(state_dir: Path, setting: str) -> None:
     """Raise LocalClusterError if ``state_dir`` is on a shared file system, which cannot hold the files of containers.
 
-    ``variable`` is the environment variable that the error message suggests for choosing another directory.
+    ``setting`` is the flag or variable that the error message suggests for choosing another directory.
     """
     # Imported late, because only a new state directory is checked, and ctypes is slow to load.
     from knarr.linux.privileges import may_isolate
@@ -22,6 +22,6 @@ def check_own_disk(state_dir: Path, variable: str) -> None:
         return
     raise LocalClusterError(
         f"cannot keep a cluster in {state_dir}, because {mount.target} is a shared directory ({mount.filesystem}), "
-        f"which cannot hold the files of containers: set {variable} to a directory on this machine's own disk. "
+        f"which cannot hold the files of containers: set {setting} to a directory on this machine's own disk. "
         "Your projects can stay in the shared directory"
     )

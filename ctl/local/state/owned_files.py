@@ -43,20 +43,20 @@ def _may_be_prepared(layout: Layout, path: Path) -> bool:
     return path == layout.registries or path.name == "demo"
 
 
-def check_unused(layout: Layout, variable: str = "KNARR_STATE_DIR") -> None:
+def check_unused(layout: Layout, setting: str = "--state-dir or KNARR_STATE_DIR") -> None:
     """Check that a new state directory is safe to use. Raises LocalClusterError, OSError.
 
     The directory is refused if it is shared with another machine, or contains files that knarr would overwrite.
-    ``variable`` is the environment variable that the error about a shared directory suggests setting.
+    ``setting`` is the flag or variable with which the user can choose another directory.
     """
     if layout.settings.exists() or layout.rootless.exists():
         return
     entries = sorted(filter(is_owned, layout.state_dir.iterdir())) if layout.state_dir.is_dir() else []
     if any(path.name.endswith("lock") and path.is_file() and not path.stat().st_size for path in entries):
         return  # every command and every engine creates its lock first
-    check_own_disk(layout.state_dir, variable)
+    check_own_disk(layout.state_dir, setting)
     if taken := [path.name for path in entries if not _may_be_prepared(layout, path)]:
         raise LocalClusterError(
             f"{layout.state_dir} is not a state directory of knarr, and it contains {', '.join(taken)}, which knarr "
-            "would overwrite: choose an empty directory with --state-dir or KNARR_STATE_DIR"
+            f"would overwrite: choose an empty directory with {setting}"
         )

@@ -39,7 +39,8 @@ def note_bind_mounts(project: Project) -> None:
             for name, service in project.services.items()
             for mount in service.get("volumes", ())
             if mount["type"] == "bind" and "source" in mount
-        ]
+        ],
+        f"{POLLING_ADVICE}, or replace the mount with a sync rule under develop.watch",
     )
 
 
@@ -54,7 +55,8 @@ def note_host_paths(templates: Iterable[tuple[str, Document]]) -> None:
             for name, template in templates
             for volume in (template.get("spec") or {}).get("volumes") or ()
             if (path := (volume.get("hostPath") or {}).get("path"))
-        ]
+        ],
+        POLLING_ADVICE,
     )
 
 
@@ -68,15 +70,14 @@ def note_local_program(directory: Path) -> None:
         _note_once("local", f"Note: {problem}, because {directory} is a shared directory. {POLLING_ADVICE}.")
 
 
-def _note_mounts(mounted: Sequence[tuple[str, Path]]) -> None:
+def _note_mounts(mounted: Sequence[tuple[str, Path]], advice: str) -> None:
     shared = find_shared(path for _, path in mounted)
     names = sorted({name for name, path in mounted if path in shared})
     if names:
         _note_once(
             "mounts",
             f"Note: a shared directory is mounted in {', '.join(names)}. A program that reloads itself gets no file "
-            f"events there when you save on the host. {POLLING_ADVICE}, or replace the mount with a sync rule under "
-            "develop.watch.",
+            f"events there when you save on the host. {advice}.",
         )
 
 

@@ -147,7 +147,8 @@ def test_mounts_of_a_shared_directory_are_noted_once(tmp_path, monkeypatch, caps
 def test_host_paths_are_noted_too(tmp_path, all_shared, capsys):
     templates = [("web", {"spec": {"volumes": [{"hostPath": {"path": str(tmp_path)}}]}}), ("service", {})]
     shared.note_host_paths([*templates, ("db", {"spec": {"volumes": [{"emptyDir": {}}]}})])
-    assert "is mounted in web. " in capsys.readouterr().err
+    note = capsys.readouterr().err
+    assert "is mounted in web. " in note and "develop.watch" not in note  # only Compose has that key
 
 
 @pytest.mark.root

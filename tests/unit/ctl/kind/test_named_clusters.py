@@ -172,12 +172,13 @@ def test_a_failed_creation_never_purges_an_existing_cluster(commands, parent, ow
     assert "already exist" in capsys.readouterr().err
 
 
-def test_a_failed_creation_never_purges_the_users_files(commands, parent):
+def test_a_failed_creation_never_purges_the_users_files(commands, parent, capsys):
     (parent / "kind/volumes").mkdir(parents=True)
     (parent / "kind/volumes/notes").touch()
     with pytest.raises(Failure):
         run(["kind", "create", "cluster"])
     assert commands == []
+    assert capsys.readouterr().err.endswith("choose an empty directory with KNARR_CLUSTERS_DIR\n")
 
 
 def test_a_host_path_that_cannot_be_created_is_named_before_anything_starts(commands, tmp_path, capsys):
