@@ -165,4 +165,5 @@ def test_a_restart_needs_no_source_and_keeps_the_data(lima: Lima) -> None:
 
 def test_docker_on_the_host_starts_the_engine_after_ctl_down(lima: Lima) -> None:
     lima.shell("ctl down")
-    assert lima.host("docker run --rm busybox:host busybox echo again") == "again\n"
+    output = lima.host("docker run --rm busybox:host busybox echo again")
+    assert output.splitlines()[-1] == "again"  # a warning comes first, because the guest has no name server
