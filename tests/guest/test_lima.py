@@ -144,7 +144,8 @@ def test_the_links_of_ctl_url_and_ctl_ui_open_on_the_host(lima: Lima) -> None:
 
 
 def test_the_pytest_fixture_runs_in_the_guest(lima: Lima) -> None:
-    script = ". ~/knarr-venv/bin/activate; pip install pytest; pytest"
+    # To rewrite assertions, pytest would compile knarr's modules again, which is very slow on an emulated CPU.
+    script = ". ~/knarr-venv/bin/activate; pip install pytest; pytest --assert=plain"
     assert "1 passed" in lima.shell(script, lima.home / "shop")
 
 
