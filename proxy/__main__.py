@@ -110,11 +110,14 @@ def parser() -> argparse.ArgumentParser:
     )
     p.add_argument(
         "--localhost-ports",
-        nargs="?",
-        const="",
+        action="store_true",
+        help="also serve load balancers on 127.0.0.1, where their ports are free, so that Lima and WSL forward them",
+    )
+    p.add_argument(
+        "--localhost-requests",
+        default="",
         metavar="DIR",
-        help="also serve load balancers on 127.0.0.1, where their ports are free, so that Lima and WSL forward them; "
-        "do the same for the cluster IPs that 'ctl url' requests in DIR",
+        help="with --localhost-ports, also serve the cluster IPs that 'ctl url' requests in this directory",
     )
     p.add_argument(
         "--local-ca",
@@ -243,7 +246,7 @@ def main() -> None:
             dns=dns,
             lan=options.lan_cidr,
             host_ports=options.ingress_host_ports,
-            localhost=options.localhost_ports,
+            localhost=options.localhost_requests if options.localhost_ports else None,
             local_ca=options.local_ca,
             dev_ports=options.dev_port,
             node_networks=node_networks,

@@ -390,7 +390,7 @@ def proxy(cluster: LocalCluster) -> Component:
         # The ports belong to the host: additional clusters leave them alone.
         argv.append("--ingress-host-ports")
         if not rootless_user() and is_localhost_exported():  # without root, the port forwarder does that
-            argv.append(f"--localhost-ports={cluster.layout.proxy_reports / 'service-ports'}")
+            argv += ["--localhost-ports", f"--localhost-requests={cluster.layout.proxy_reports / 'service-ports'}"]
     if rootless_user():
         argv.append(f"--forwarded-ports-file={cluster.layout.logs / PORT_REPORT}")
     if not settings.kernel_path:
