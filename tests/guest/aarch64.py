@@ -11,6 +11,7 @@ import tomllib
 from pathlib import Path
 
 from guest.parts import CACHE, LAYOUT, Parts, check_machine, run
+from support.cache_lock import cache_lock
 
 from knarr.installation.aliases import PACKAGES as SUBPACKAGES
 
@@ -62,13 +63,14 @@ def prepare_aarch64(root: Path) -> Parts:
     dependencies = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
     recipe = repr((LAYOUT, PACKAGES, PLATFORMS, site, dependencies))
     tree = CACHE / "aarch64" / hashlib.sha256(recipe.encode()).hexdigest()[:16]
-    if not tree.exists():
-        shutil.rmtree(tree.parent, ignore_errors=True)
-        unfinished = tree.with_name("new")
-        _install_debian(unfinished, tree.with_name("apt"))
-        _install_wheels(unfinished / site, version, dependencies)
-        _compile(unfinished, f"usr/lib/python{version}", site)
-        unfinished.rename(tree)
+    with cache_lock(tree.parent):
+        if not tree.exists():
+            shutil.rmtree(tree.parent, ignore_errors=True)
+            unfinished = tree.with_name("new")
+            _install_debian(unfinished, tree.with_name("apt"))
+            _install_wheels(unfinished / site, version, dependencies)
+            _compile(unfinished, f"usr/lib/python{version}", site)
+            unfinished.rename(tree)
     _install_knarr(root, site)
     for name, text in FILES.items():
         _write(root / name, text)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from guest.parts import CACHE, LAYOUT, NoGuest, Parts, prepare
+from support.cache_lock import cache_lock
 
 HERE = Path(__file__).parent
 PACKAGES = ("systemd-sysv", "udev", "dbus", "systemd-resolved", "docker.io", "ufw", "dnsmasq-base")
@@ -35,10 +36,11 @@ def _prepare(name: str, packages: Sequence[str]) -> Parts:
     recipe = (HERE / "install.sh").read_bytes() + Path("/var/lib/dpkg/status").read_bytes()
     directory = CACHE / name
     tree = directory / hashlib.sha256(f"{LAYOUT} {packages}".encode() + recipe).hexdigest()[:16]
-    if not tree.exists():
-        shutil.rmtree(directory, ignore_errors=True)
-        _install(directory / "new", parts.tree, packages)
-        (directory / "new").rename(tree)
+    with cache_lock(directory):
+        if not tree.exists():
+            shutil.rmtree(directory, ignore_errors=True)
+            _install(directory / "new", parts.tree, packages)
+            (directory / "new").rename(tree)
     return Parts(parts.kernel, tree, boots_systemd=True)
 
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from support.cache_lock import cache_lock
 from support.isolation import with_proxies
 
 CACHE = Path(__file__).parents[2] / ".cache" / "guest"
@@ -89,9 +90,10 @@ def prepare() -> Parts:
     """Return the parts, building them if necessary. Raises NoGuest."""
     check_machine()
     complete = CACHE / f"complete-{LAYOUT}"
-    if not complete.exists():
-        _build()
-        complete.touch()
+    with cache_lock(CACHE / "tree"):
+        if not complete.exists():
+            _build()
+            complete.touch()
     return Parts(CACHE / "vmlinuz", CACHE / "tree")
 
 

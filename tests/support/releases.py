@@ -1,6 +1,5 @@
 """Checkouts of released versions, for tests of upgrades. They come from the project's git history."""
 
-import fcntl
 import shutil
 import subprocess
 import sys
@@ -8,6 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+
+from support.cache_lock import cache_lock
 
 PROJECT = Path(__file__).parents[2]
 CACHE = PROJECT / ".cache/releases"
@@ -33,9 +34,7 @@ def _build_once(commit: str) -> Path:
     if resolved.returncode:
         pytest.skip(f"needs the commit {commit}: run the tests in a complete clone")
     tree = CACHE / resolved.stdout.decode().strip()
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with tree.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with cache_lock(tree):
         if not tree.exists():
             partial = tree.with_suffix(".new")
             shutil.rmtree(partial, ignore_errors=True)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from support.cache_lock import cache_lock
 from versions.downloads import CONDA_PREFIX
 
 SUITE = "forky"
@@ -83,10 +84,11 @@ def _version(path: str) -> str:
 def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
     """Return a Debian root with that Python and ``more`` packages, built once in ``.cache``. Raises Missing."""
     root = Path(__file__).parents[2] / ".cache" / name
-    if not (root / "usr/bin" / f"python{version}").exists():
-        bootstrap(root, suite, f"python{version}-venv", "iproute2", *more)
-        (root / "usr/bin/python3").unlink(missing_ok=True)
-        (root / "usr/bin/python3").symlink_to(f"python{version}")
+    with cache_lock(root):
+        if not (root / "usr/bin" / f"python{version}").exists():
+            bootstrap(root, suite, f"python{version}-venv", "iproute2", *more)
+            (root / "usr/bin/python3").unlink(missing_ok=True)
+            (root / "usr/bin/python3").symlink_to(f"python{version}")
     return root
 
 
