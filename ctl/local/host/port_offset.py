@@ -1,5 +1,6 @@
 """Finds and reserves a free ``--port-offset`` for a temporary cluster."""
 
+import atexit
 import socket
 from collections.abc import Iterable
 
@@ -41,3 +42,10 @@ def release_offset(offset: int) -> None:
     """Release a port offset. Offsets that this process did not reserve are ignored."""
     if offset in _claimed:
         _claimed.pop(offset).close()
+
+
+@atexit.register
+def _release_all() -> None:
+    """Close the sockets that reserve port offsets, so that Python does not warn about them when it exits."""
+    for offset in list(_claimed):
+        release_offset(offset)

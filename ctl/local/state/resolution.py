@@ -1,5 +1,6 @@
 """Chooses and validates the settings for a cluster's start, from stored values, flags and the state of the host."""
 
+import atexit
 import os
 import re
 import socket
@@ -289,7 +290,7 @@ def node_name_of(hostname: str) -> str:
     return name or "node"
 
 
-_claimed: dict[str, object] = {}
+_claimed: set[str] = set()
 
 
 def _claim(bridge: str) -> bool:
@@ -299,7 +300,8 @@ def _claim(bridge: str) -> bool:
     reservation = claim_network(f"bridge {bridge}")
     if not reservation:
         return False
-    _claimed[bridge] = reservation  # the claim lasts as long as this object
+    _claimed.add(bridge)
+    atexit.register(reservation.close)  # atexit's reference also keeps the reservation open until then
     return True
 
 
