@@ -39,7 +39,7 @@ def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
 
 def store_tls(layout: Layout) -> "TLS":
     """Return the client credentials for the local store. A store from an older release needs the admin certificate."""
-    from knarr.ctl.local.host import processes  # imported late, because it loads asyncio
+    from knarr.ctl.local.host import processes
 
     admin = layout.admin_tls()
     process = processes.read_pid_file(layout.pid_file("store"))

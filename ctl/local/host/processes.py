@@ -1,7 +1,8 @@
 """Starts, finds and stops the components' processes. A process is identified by its pid and its start time, because the
 kernel reuses pids."""
 
-import asyncio
+from __future__ import annotations
+
 import errno
 import json
 import os
@@ -12,13 +13,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from knarr.ctl.local.state.components import Component
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
+
+if TYPE_CHECKING:
+    from knarr.ctl.local.state.components import Component
 
 TAIL_LINES = 15
 
@@ -74,7 +77,7 @@ def identify(pid: int) -> Process | None:
     return Process(pid, stat.started_ticks) if stat and not stat.has_exited else None
 
 
-def start(component: Component, layout: Layout) -> "Started":
+def start(component: Component, layout: Layout) -> Started:
     """Start ``component`` in its own session, with its output appended to its log.
 
     Raises OSError when the program cannot be started.
@@ -136,7 +139,7 @@ class Started:
 
     component: Component
     process: Process
-    child: "subprocess.Popen[bytes]"
+    child: subprocess.Popen[bytes]
 
     async def wait_for_exit_status(self) -> str:
         """Wait for the component to exit, and describe how it exited."""
@@ -200,6 +203,8 @@ def variable(pid: int, name: str) -> str:
 
 async def stop(process: Process, grace_s: float, first: signal.Signals = signal.SIGTERM) -> bool:
     """Send the signal ``first``, and SIGKILL after ``grace_s`` seconds. Returns False if SIGKILL was needed."""
+    import asyncio  # imported late, because commands such as 'ctl kind load' only need to read a pid file
+
     for number, timeout_s in ((first, grace_s), (signal.SIGKILL, 10.0)):
         if not _signal(process, number):
             return True
@@ -231,6 +236,8 @@ def _signal(process: Process, number: signal.Signals) -> bool:
 
 async def wait_for_exit(pid: int) -> None:
     """Return when the process has exited, or if there is none."""
+    import asyncio
+
     try:
         pidfd = compat.pidfd_open(pid)
     except OSError as err:
