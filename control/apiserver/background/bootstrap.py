@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from typing import Any
 
 from knarr.control.api import errors
@@ -38,20 +39,17 @@ async def bootstrap(
     ``port`` is this server's gRPC port. ``for_pods`` is the host and port at which pods can reach the HTTP API, if any.
     A standalone server omits the objects that only work with nodes.
     """
-    for name in PERMANENT:
-        namespace = Namespace()
-        namespace.metadata.name = name
-        await _ensure(registry, namespace)
+    await _ensure_all(registry, [Namespace(metadata=ObjectMeta(name=name)) for name in PERMANENT])
+    classes: list[ApiObject] = [
+        PriorityClass(metadata=ObjectMeta(name=name), value=value) for name, value in priorities.SYSTEM.items()
+    ]
     if not is_standalone:
-        await _ensure(registry, default_objects.storage_class())
-        await _ensure(registry, default_objects.ingress_class())
-    await asyncio.gather(*(_ensure(registry, role) for role in default_roles.built_in()))
+        classes += [default_objects.storage_class(), default_objects.ingress_class()]
+    await _ensure_all(registry, [*classes, *default_roles.built_in()])
     for name in default_roles.ROLES:
         await _reconcile_role(registry, name)
     for kind in (PriorityLevelConfiguration, FlowSchema):  # a schema's status reports whether its level exists
-        await asyncio.gather(*(_ensure(registry, flow) for flow in default_flows.built_in() if isinstance(flow, kind)))
-    for name, value in priorities.SYSTEM.items():
-        await _ensure(registry, PriorityClass(metadata=ObjectMeta(name=name), value=value))
+        await _ensure_all(registry, [flow for flow in default_flows.built_in() if isinstance(flow, kind)])
     await registry.feed.reach(await registry.revision(), timeout_s=5.0)
     await _ensure(registry, _kubernetes(registry.allocator.first, port))
     if for_pods is not None:
@@ -62,6 +60,11 @@ async def bootstrap(
             await _ensure(registry, default_objects.dns_service(str(registry.allocator.network[DNS_NUMBER])))
         except errors.Invalid as err:  # an older cluster, where another service may have the address
             log.warning("cannot create the service of the cluster DNS", extra={"cause": err.message})
+
+
+async def _ensure_all(registry: Registry, objects: Iterable[ApiObject]) -> None:
+    """Create the missing objects concurrently, so that the store can save them with a single disk sync."""
+    await asyncio.gather(*(_ensure(registry, obj) for obj in objects))
 
 
 async def _ensure(registry: Registry, obj: ApiObject) -> None:

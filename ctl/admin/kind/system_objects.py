@@ -6,7 +6,7 @@ The coredns and kube-proxy pods are placeholders for knarr's proxy, which does b
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -42,7 +42,7 @@ PROXY_CONFIG = """\
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
 """
-POLL_S = 0.05
+POLL_S = 0.02
 PODS_WAIT_S = 20.0
 
 
@@ -56,17 +56,22 @@ async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
         annotations = {ingress.DEFAULT_CLASS: None, ingress.FALLBACK_CLASS: "true"}
         await client.patch(IngressClass, ingress.CLASS, {"metadata": {"annotations": annotations}})
         try:
-            await asyncio.gather(*map(client.create, _workloads()))
+            await _create_all(client, _workloads())
             ca = b64encode(cluster.layout.admin_tls().ca.read_bytes()).decode()
-            for obj in kubeadm_objects(cluster.settings, ca, is_routed=not rootless_user()):
-                with suppress(errors.AlreadyExists):
-                    await client.create(obj)
+            await _create_all(client, kubeadm_objects(cluster.settings, ca, is_routed=not rootless_user()))
             if not await _wait_for_dns_pod(client):
                 warn(f"the pod of coredns is not ready: see 'kubectl describe -n {NAMESPACE} deployment/coredns'")
-            for obj in warning_policies():  # last, or they would be evaluated for the controllers' first writes
-                await client.create(obj)
+            # The policies come last, because they would otherwise be evaluated for the controllers' first writes.
+            await _create_all(client, warning_policies())
         except errors.ApiError as err:
             warn(f"some objects in {NAMESPACE} are missing: {err}")
+
+
+async def _create_all(client: Client, objects: Iterable[Any]) -> None:
+    """Create the objects concurrently, skipping any that already exist. Raises ApiError."""
+    for result in await asyncio.gather(*map(client.create, objects), return_exceptions=True):
+        if isinstance(result, BaseException) and not isinstance(result, errors.AlreadyExists):
+            raise result
 
 
 async def _wait_for_dns_pod(client: Client) -> bool:
