@@ -123,13 +123,12 @@ class Session:
         import aiohttp
 
         for _ in range(_REDIRECTS_MAX):
-            trust = tls(url) if callable(tls) else tls
             response = await self._request(
                 method,
                 url,
                 {**IDENTITY_ENCODING, **((headers(url) if callable(headers) else headers) or {})},
                 data() if callable(data) else data,
-                system_context() if trust is True and url.startswith("https:") else trust,
+                tls(url) if callable(tls) else tls,
                 is_confined(url),
             )
             location = response.headers.get("Location", "")
@@ -164,6 +163,8 @@ class Session:
             server_name = parts.hostname if parts.scheme == "https" else None
         proxy, login = ("", None) if address else _proxy(url)
         is_tunneled = url.startswith("https:")
+        if trust is True and (url.startswith("https:") or proxy.startswith("https:")):
+            trust = system_context()
         # The proxy's credentials go in a header, because aiohttp includes the proxy URL in its errors.
         proxy_headers = {"Proxy-Authorization": login.basic} if login else {}
         if any("\n" in value or "\r" in value for value in headers.values()):

@@ -141,6 +141,18 @@ async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
                 pass
 
 
+async def test_an_https_proxy_for_a_plain_registry_is_verified_with_the_current_system_cas(
+    tmp_path: Path, faulty: Any, certificate: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with faulty(tmp_path / "a", plain, server_context(certificate)) as address, Session() as session:
+        monkeypatch.setenv("HTTP_PROXY", f"https://{address}")
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await session.send("GET", "http://x.test/v2/")
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+        async with await session.send("GET", "http://x.test/v2/") as reply:
+            assert reply.status == 200
+
+
 @pytest.mark.parametrize("place", ["system.pem", "docker/certs.d/{}/ca.crt", "containers/certs.d/{}/ca.crt"])
 async def test_a_new_ca_is_trusted_without_a_restart(
     tmp_path: Path, faulty: Any, certificate: Path, monkeypatch: pytest.MonkeyPatch, place: str
