@@ -13,7 +13,7 @@ def main() -> None:
     # envtest first runs --help, so parse the flags before importing the server.
     args, warnings = flags.parse(sys.argv[1:])
     gc.disable()  # imports create no garbage
-    _import_aiohttp()
+    import knarr.network.aiohttp_without_cas  # noqa: F401
     from knarr.control.envtest.server import serve
     from knarr.processes.process import configure_logging, run
 
@@ -22,18 +22,6 @@ def main() -> None:
     gc.enable()
     configure_logging("kube-apiserver", level="debug" if args.v >= flags.DEBUG_VERBOSITY else "info")
     run(serve(args, warnings, os.environ.get(flags.CONTROLLERS_VARIABLE, "")))
-
-
-def _import_aiohttp() -> None:
-    """Keep aiohttp from loading the system's CAs into its default TLS context, which the server never uses."""
-    before = os.environ.get("SSL_CERT_FILE")
-    os.environ["SSL_CERT_FILE"] = os.devnull
-    import aiohttp  # noqa: F401
-
-    if before is None:
-        del os.environ["SSL_CERT_FILE"]
-    else:
-        os.environ["SSL_CERT_FILE"] = before
 
 
 if __name__ == "__main__":

@@ -39,6 +39,7 @@ POLL_S = 0.02
 START_TIMEOUT_S = 300.0
 COMMON_MODULES = (
     "uvloop",
+    "knarr.network.aiohttp_without_cas",
     "knarr.rpc.serving",
     "knarr.rpc.http2",
     "knarr.control.api.defaults",

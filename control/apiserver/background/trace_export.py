@@ -59,7 +59,7 @@ async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[
     from knarr.control.apiserver.diagnostics.trace import trace_pod
     from knarr.control.insight.otlp import PATH, request_of
 
-    connector = aiohttp.TCPConnector(ssl=default_context()) if endpoint.startswith("https:") else None
+    connector = aiohttp.TCPConnector(ssl=default_context())  # even an http:// collector may redirect to HTTPS
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(POST_S)) as session:
         while True:
             due, ref = await waiting.get()

@@ -46,7 +46,13 @@ MODULES = {
     "knarr.proxy": ("knarr.proxy.serve",),
 }
 """The modules to preload for each component, keyed by a word from the component's command line."""
-COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "knarr.rpc.serving", "grpc_health.v1.health", "aiohttp.web")
+COMMON_MODULES = (
+    "uvloop",
+    "knarr.rpc.http2",
+    "knarr.rpc.serving",
+    "grpc_health.v1.health",
+    "knarr.network.aiohttp_without_cas",
+)
 LOAD_ORDER = {"store": 0, "cri_runtime": 1, "apiserver": 2}
 RETRY_S = 0.002
 """Pause between attempts to connect to a starting supervisor, which needs some 30 ms."""
