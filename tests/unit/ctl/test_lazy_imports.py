@@ -82,6 +82,7 @@ def modules_of(*args: str) -> set[str]:
         ("exec a ls", "grpc asyncio ctl.lib.console.streams", "click yaml"),
         ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
         ("up --help", "ctl.admin.up", "pyroute2 aiohttp"),
+        ("kind load image-archive /no/such.tar", "ctl.admin.kind.images", "asyncio grpc google ctl.admin.up"),
     ],
 )
 def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> None:

@@ -152,6 +152,19 @@ def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
         other.stdin.write("\n")
 
 
+def test_a_process_closes_its_reservations_before_it_exits(tmp_path: Path) -> None:
+    code = """
+from pathlib import Path
+from knarr.ctl.local.host.port_offset import free_offset
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.resolution import free_network
+free_network(lambda bridge: False, networks=range(40, 50))
+free_offset(Layout(Path.cwd()), range(17_000, 18_000, 100))
+"""
+    command = [sys.executable, "-W", "always::ResourceWarning", "-c", code]
+    assert subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stderr == ""
+
+
 def test_a_network_is_reserved_until_its_cluster_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "run" / "networks")
     settings = tmp_path / "up.json"
