@@ -1,5 +1,6 @@
 """``ctl`` against ``kubectl`` on the same cluster: the commands that people type all day."""
 
+import itertools
 import os
 import shutil
 import subprocess
@@ -23,19 +24,21 @@ COMMANDS = {
     "print a pod as YAML (`get -o yaml`)": "get pod bench-0000 -o yaml",
     "describe a pod (`describe`)": "describe pod bench-0000",
     "apply a manifest with one pod (`apply`)": "apply -f MANIFEST",
-    "set a Deployment's replica count (`scale`)": SCALE,
+    "scale a Deployment to the size that it already has (`scale`)": SCALE,
     "check a finished rollout (`rollout status`)": "rollout status deployment/web",
-    "label a Deployment (`label`)": "label --overwrite deployment/web tier=front",
+    "label a Deployment (`label`)": "label --overwrite deployment/web tier=NUMBER",
     "run `true` in a pod (`exec`)": "exec deployment/web -- busybox true",
     "list a Deployment's events (`events`)": "events --for=deployment/web",
     "wait for a condition that is already met (`wait`)": "wait deployment/web --for=condition=Available",
     "create a ConfigMap as a dry run (`create`)": "create configmap settings --from-literal=a=b --dry-run=server",
     "show a field's documentation (`explain`)": "explain pod.spec.containers",
-    "set a Deployment's environment variable (`set env`)": "set env deployment/idle A=b",
+    "set a Deployment's environment variable (`set env`)": "set env deployment/idle A=NUMBER",
     "list the resource types (`api-resources`)": "api-resources",
     WITHOUT_BACKGROUND: SCALE,
 }
 """The arguments of each command, by the words that follow "Time to" in its label."""
+NUMBERS = itertools.count()
+"""The values that replace NUMBER in a command. Each run needs a new one, or the API server would store nothing."""
 
 
 def run(rounds: int, seconds: float) -> Section:
@@ -87,8 +90,9 @@ def _kubectl() -> str | None:
 def _median_ms(command: list[str], environment: dict[str, str]) -> float:
     times = []
     for _ in range(RUNS_PER_ROUND):
+        words = [word.replace("NUMBER", str(next(NUMBERS))) for word in command]
         start = time.perf_counter()
-        result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment)
+        result = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment)
         times.append((time.perf_counter() - start) * 1e3)
         if result.returncode or (command[-1] == "pods" and result.stdout.count("bench-") != PODS):
             raise Skip(f"{' '.join(command)} failed: {result.stderr.strip()}")

@@ -72,7 +72,9 @@ def run(rounds: int, seconds: float) -> Section:
         "Each cluster has one node and uses kind's default configuration. `ctl kind` is knarr's replacement "
         "for kind. It runs knarr's own control plane, and loads the application's image from dockerd. "
         "kind's node image is already loaded, and contains the Kubernetes images. The published run used a "
-        "[substitute node image](conformance.md#nested-clusters). The application's image is loaded after all "
+        "substitute node image with Kubernetes 1.34.3, containerd 2.1, etcd 3.5 and CoreDNS 1.8. Unlike the official "
+        "image, it starts no pods for networking (kindnet) or storage, which saves kind some work. "
+        "The application's image is loaded after all "
         f"system pods, including CoreDNS, are ready. Memory and CPU time are measured {SETTLE_S} s after the "
         "application's pod is ready. They cover the processes that the cluster added, and exclude the Docker engine."
     )
@@ -85,6 +87,8 @@ def _set_up(stack: ExitStack, path: Path, archive: str) -> dict[str, Contender]:
         variables |= {"KNARR_STATE_DIR": path / "state", "KNARR_CLUSTERS_DIR": path / "clusters"}
         return [*dockerd.enter(host), "env", *(f"{name}={value}" for name, value in variables.items())]
 
+    if not Path("/lib/modules").exists():  # kind mounts it into the node, so the Docker engine creates it
+        stack.callback(subprocess.run, ["rmdir", "/lib/modules"], capture_output=True)
     their_host = stack.enter_context(dockerd.private_host())
     on_dockerd = prefix(their_host, stack.enter_context(dockerd.running(their_host)))
     our_host = stack.enter_context(dockerd.private_host())
@@ -118,9 +122,9 @@ def _one_cluster(contender: Contender) -> tuple[float, ...]:
         time.sleep(SETTLE_S)
         added = _pids() - before
         memory_mib = sum(map(pss_mib, added))
-        used_s = sum(map(cpu_s, added))
+        used_s = {pid: cpu_s(pid) for pid in added}
         time.sleep(IDLE_S)
-        idle_ms = 1000 * (sum(map(cpu_s, added)) - used_s) / IDLE_S
+        idle_ms = 1000 * sum(cpu_s(pid) - used_s[pid] for pid in added & _pids()) / IDLE_S
     finally:
         delete_s = contender.time(f"{contender.kind} delete cluster")
     return create_s, load_s, delete_s, memory_mib, idle_ms

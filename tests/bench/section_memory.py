@@ -23,8 +23,8 @@ def run(rounds: int, seconds: float) -> Section:
     need(*kube.PROGRAMS)
     facts = (
         "A knarr cluster with one node and no pods is compared with a Kubernetes control plane that has no "
-        f"nodes. Memory is measured once, {SETTLE_S:g} s after they start, and CPU time is averaged over the "
-        f"next {IDLE_S:g} s. The control plane consists of the store, the API server, the scheduler and the "
+        f"nodes. Both first rest for {SETTLE_S:g} s. CPU time is then averaged over {IDLE_S:g} s, and memory is "
+        "measured at the end. The control plane consists of the store, the API server, the scheduler and the "
         "controllers. For knarr, it also includes the processes that start and supervise these components."
     )
     with folder() as path, kube.control_plane(path), cluster() as running:

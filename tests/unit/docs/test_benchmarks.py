@@ -1,5 +1,6 @@
 """docs/reference/benchmarks.md is generated section by section, and the README's figures come from it."""
 
+import re
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -40,8 +41,9 @@ def test_a_section_that_runs_again_replaces_only_itself() -> None:
     assert written(MEMORY, ingress(1000), ingress(3000)) == written(ingress(3000), MEMORY)
 
 
-def test_figures_of_other_hardware_are_removed() -> None:
-    assert "Memory" not in written(ingress(1000), text=written(MEMORY), machine="8 cores.")
+def test_each_section_names_only_the_hardware_that_it_ran_on() -> None:
+    text = written(ingress(1000), text=written(MEMORY, ingress(500)), machine="8 cores.")
+    assert re.findall(r"## \w+|\d cores", text) == ["## Memory", "2 cores", "## Ingress", "8 cores"]
 
 
 @pytest.mark.parametrize(
