@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
@@ -139,10 +140,19 @@ class Executor:
         container_id = action.created or await self._create(self._pod(), spec, action)
         await self._limit_new_pod(action.sandbox_id)
         self._link_log(action, container_id)  # first, so that a collector finds its own log as soon as it runs
-        await self.services.runtime.call("StartContainer", cri.StartContainerRequest(container_id=container_id))
-        self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
-        if spec.lifecycle.HasField("postStart"):
+        has_hook = spec.lifecycle.HasField("postStart")
+        if has_hook:
+            with suppress(OSError):  # a full disk must not keep the container from starting
+                self._pod_dir().mkdir(parents=True, exist_ok=True)
+                self._hook_marker(spec.name).touch()
+        # If the kubelet was restarted during the hook, the container is already running.
+        known = self.subject.runtime.containers if self.subject.runtime is not None else ()
+        if not any(container.id == container_id and container.running for container in known):
+            await self.services.runtime.call("StartContainer", cri.StartContainerRequest(container_id=container_id))
+            self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
+        if has_hook:
             await self._run_post_start(spec, container_id)
+            self._hook_marker(spec.name).unlink(missing_ok=True)
 
     async def _limit_new_pod(self, sandbox_id: str) -> None:
         """Apply the pod-level limits after the first container has been created, but before it starts.
@@ -309,6 +319,17 @@ class Executor:
         return max(grace_s - round(self.services.now() - started), min(grace_s, MIN_GRACE_S))
 
     # -- hooks ---------------------------------------------------------------------------------------------------
+
+    def unfinished_hooks(self) -> set[str]:
+        """Return the names of the containers whose postStart hook is running, or was interrupted."""
+        pod = self._pod()
+        regular = (*pod.spec.initContainers, *pod.spec.containers)
+        hooked = [spec for spec in regular if spec.lifecycle.HasField("postStart")]
+        return {spec.name for spec in hooked if os.access(self._hook_marker(spec.name), os.F_OK)}
+
+    def _hook_marker(self, name: str) -> Path:
+        """Return the path of an empty file that exists from a container's start until its postStart hook has ended."""
+        return self._pod_dir() / f"post-start-{name}"
 
     async def _run_post_start(self, spec: core.Container, container_id: str) -> None:
         """Run the postStart hook, and stop the container if the hook fails. The restart policy then applies."""

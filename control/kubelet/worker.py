@@ -227,7 +227,8 @@ class PodWorker:
         if is_inherited:  # the tokens of an earlier kubelet may have expired
             self._executor.volumes.update_soon(repeats=True)
         if pod is not None and self.is_active and not deadline_passed(pod, now):
-            runtime = before_hooks(pod, runtime, {key[1] for key in stale | self._busy if key[0] == "start"})
+            starting = {key[1] for key in stale | self._busy if key[0] == "start"}
+            runtime = before_hooks(pod, runtime, starting | self._executor.unfinished_hooks())
         self._sync_probes(pod, runtime, tasks)
         refusal = self.admit_resize(pod) if pod is not None and requests_more(pod) else None
         self.subject.is_resize_refused = refusal is not None

@@ -55,6 +55,31 @@ async def test_kubelet_restart_leaves_the_pod_alone_and_finds_the_orphan(plane: 
     assert after.status.containerStatuses[0].containerID == before.status.containerStatuses[0].containerID
 
 
+async def test_only_a_post_start_hook_that_a_kubelet_restart_interrupts_runs_again(
+    plane: Any, manifest: Manifest, tmp_path: Any
+) -> None:
+    async def start(name: str, script: str) -> None:
+        hook = {"exec": {"command": ["sh", "-c", f"echo run >>/data/{name}; {script}"]}}
+        container = {"volumeMounts": [{"name": "data", "mountPath": "/data"}], "lifecycle": {"postStart": hook}}
+        volumes = [{"name": "data", "hostPath": {"path": str(tmp_path)}}]
+        (tmp_path / name).touch()
+        await plane.client.create(manifest(name, FOREVER, container, volumes=volumes))
+
+    async def runs(name: str) -> int:
+        return (tmp_path / name).read_text().count("run")
+
+    await start("finished", "true")
+    await start("interrupted", "until [ -e /data/go ]; do sleep 0.1; done")
+    await plane.until(lambda: plane.running("finished"))
+    await plane.until(lambda: runs("interrupted"))
+    await plane.services["kubelet"].stop()
+    (tmp_path / "go").touch()
+    plane.services["kubelet"].start()
+    pod = await plane.until(lambda: plane.running("interrupted"))
+    assert (await runs("finished"), await runs("interrupted")) == (1, 2)
+    assert pod.status.containerStatuses[0].restartCount == 0
+
+
 async def test_kubelet_cleans_up_a_pod_that_terminated_under_the_previous_kubelet(
     plane: Any, manifest: Manifest
 ) -> None:
