@@ -41,7 +41,11 @@ def sql(text):
 def serve(respond):
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n" + respond(self.path).encode())
+            try:
+                text = respond(self.path)
+            except OSError:  # ctl dev requests the front page while the API still waits for its debugger
+                return self.send_error(502)
+            self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n" + text.encode())
     http.server.HTTPServer(("", 8000), Handler).serve_forever()
 """,
     "src/migrate.py": "from shop import sql\nsql('create table if not exists orders (name text, state text)')\n",
