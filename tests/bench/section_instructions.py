@@ -36,6 +36,8 @@ COMPONENTS = {
 PODS = "/api/v1/namespaces/default/pods"
 REQUESTS = 30
 """How many requests of each type are counted. As many again are sent first, to fill the server's caches."""
+START_TIMEOUT_S = 600.0
+"""How long the API server may take to start. Under valgrind on a busy host, it needs more than a minute."""
 SAME_HASHES = {"PYTHONHASHSEED": "0"}
 """Python randomizes the hashes of strings, which would change the work of every dict from run to run."""
 
@@ -78,7 +80,9 @@ def _total(output: Path) -> int:
 def _count_requests(path: Path) -> dict[str, float]:
     """Return the API server's instructions for one request of each type."""
     counts = {}
-    with ControlPlane(_counted_server(path), **SAME_HASHES) as plane, closing(plane.connect()) as client:
+    plane = ControlPlane(_counted_server(path), **SAME_HASHES)
+    plane.start_timeout_s = START_TIMEOUT_S
+    with plane, closing(plane.connect()) as client:
         # It stays on, because callgrind's totals are wrong if it is switched on in the middle of a counted period.
         _tell_valgrind(path, "instrumentation on")
         for dump, (label, send) in enumerate(_requests(client), 1):

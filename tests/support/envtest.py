@@ -48,6 +48,8 @@ class ControlPlane:
     ``serving_ca`` replaces the certificate that envtest creates as the one that clients trust.
     """
 
+    start_timeout_s = 60.0
+
     def __init__(self, assets: Path, *flags: str, serving_ca: Path | None = None, **variables: str) -> None:
         self._serving_ca = serving_ca
         self._assets = assets
@@ -113,7 +115,7 @@ class ControlPlane:
             except OSError:
                 return False
 
-        until(is_up, max_delay_s=0.02)
+        until(is_up, f"{program} to start", self.start_timeout_s, max_delay_s=0.02)
 
     def connect(self, as_admin: bool = True) -> http.client.HTTPSConnection:
         """A connection with the administrator's certificate, or without one. The caller closes it."""
