@@ -17,7 +17,7 @@ class Flags:
     services: Sequence[str]
     """The positional arguments. They are service names, or the command to run for ``--exec`` and ``--local``."""
     selection: Selection
-    """The flags that select the application, without the remembered answers."""
+    """The files, services and settings given on the command line. Choices saved by earlier runs are added later."""
     logs: Sequence[str]
     no_logs: bool
     run_on: str

@@ -6,7 +6,7 @@
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
 
 The Docker endpoints require a session whose user may open the engine's socket (see ``knarr.containers.engine_access``).
-No other request reaches the engine, so the UI cannot change a container or read its environment.
+The UI has no other access to the engine, so it cannot change a container or read its environment.
 """
 
 import hmac

@@ -19,7 +19,7 @@ CHART = "knarr.dev/chart"
 UNKNOWN_KIND = "knarr.dev/unknown-kind"
 """The annotation that marks an object of an unknown kind."""
 SWITCH = "knarr.dev/switch"
-"""The annotation that holds the Helm value that enables a previewed object."""
+"""The annotation on an object from a rendered chart that names the Helm value with which to turn the object off."""
 OMITTED = "knarr.dev/omitted"
 """The annotation that marks an object to skip if the cluster does not serve its kind."""
 SETTINGS = ("ConfigMap", "Secret")

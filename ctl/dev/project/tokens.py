@@ -1,7 +1,7 @@
 """Finds the placeholders ("tokens") that a deployment pipeline is meant to replace, such as ``{{password}}``.
 
-Prometheus, Grafana, Argo and shells use the same syntax for their own templates and variables. The rules are therefore
-stricter inside embedded files, scripts and custom resources, where such text is often intended.
+Prometheus, Grafana, Argo and shells use the same syntax for their own templates and variables. Such text is often
+intentional in embedded files, scripts and custom resources, so fewer forms count as placeholders there.
 This module is pure (it does no I/O).
 """
 

@@ -31,7 +31,7 @@ PATHS_PER_ROUND = 400
 MISSING = Status(0)
 
 Queue = OrderedDict[str, None]
-"""An ordered set of paths. They are strings, because ``Path`` objects would add much to the cost of a check."""
+"""An ordered set of paths. They are strings, because ``Path`` objects would make polling much slower."""
 
 
 class Poller:

@@ -185,7 +185,7 @@ def _build_arguments(artifact: Artifact, config: Config) -> dict[str, str]:
 
 
 def _required_services(artifact: Artifact, artifacts: dict[str, Artifact], chain: list[str]) -> dict[str, str]:
-    """Return the services that an artifact directly requires. Each key is the build argument for that service's image.
+    """Return an artifact's direct dependencies, as a map from a build argument to the service whose image it gets.
 
     ``chain`` lists the services visited so far, to detect cycles.
     """

@@ -10,7 +10,8 @@ with a syntax error. The first applicable rule decides:
 5. If the pod listens on a declared port, it is ready. A pod that declares no ports uses its images' EXPOSE ports.
 6. If the pod listens on none of these ports, it is ready after ``STABLE_S``, with a caveat. If the ports come from
    EXPOSE, the wait is ``EXPOSED_S`` instead.
-7. Otherwise the pod is ready after ``FIRST_RUN_S``, with the caveat that nothing was checked.
+7. If the pod has no ports, or they cannot be seen from this host, it is ready after ``FIRST_RUN_S``, with the caveat
+   that nothing was checked.
 
 This module is pure (it does no I/O).
 """
