@@ -185,11 +185,12 @@ class Builder:
             raise BuildError(0, f"{url}: this runtime does not support downloads")
         downloaded = await download(self._session, self._store, url, checksum)
         # With a checksum, the file may come from the store. It then keeps the time that the server reported earlier.
-        key = BuildCache.key("download", url, downloaded.digest)
+        # The key omits the URL, because the stored file may have been downloaded from a different one.
+        key = BuildCache.key("download", downloaded.digest)
         if downloaded.mtime_s:
             modified = datetime.fromtimestamp(min(downloaded.mtime_s, _MTIME_MAX), UTC)
             await in_thread(self.cache.put, key, Record(modified.isoformat()))
-        elif record := self.cache.get(key):
+        elif checksum and (record := self.cache.get(key)):
             return replace(downloaded, mtime_s=int(datetime.fromisoformat(record.created).timestamp()))
         return downloaded
 

@@ -92,6 +92,14 @@ async def test_the_cache_key_depends_on_the_downloaded_content(build: Any, site:
 
 
 @pytest.mark.root
+async def test_a_file_that_was_fetched_from_another_url_keeps_its_time(build: Any, site: Site) -> None:
+    await build(f"FROM scratch\nADD {site.base}/f/mirror /first", tags=["kept"])
+    result = await build(f"FROM scratch\nADD --checksum={Digest.of(site.content)} {site.base}/f/x /x")
+    (top,) = await result.store.lower_dirs(result.image.id)
+    assert (site.served, int((top / "x").stat().st_mtime)) == (1, 784111777)
+
+
+@pytest.mark.root
 async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> None:
     good = f"FROM scratch\nARG SUM\nADD --checksum=$SUM {site.base}/f/x /x"
     checksum = {"SUM": Digest.of(site.content)}
