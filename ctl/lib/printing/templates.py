@@ -33,11 +33,16 @@ def fill(form: str, template: str, document: dict[str, Any], headers: bool) -> s
 
 
 def _columns(specification: str, items: list[dict[str, Any]], headers: bool) -> str:
-    from knarr.ctl.lib.printing.table import render
+    from knarr.ctl.lib.printing.table import GAP, KUBECTL
+    from knarr.ctl.lib.printing.tabwriter import layout
 
     columns = [_column(part) for part in specification.split(",")]
     rows = [[_cell(path, item) for _, path in columns] for item in items]
-    return render([name for name, _ in columns] if headers else (), rows)
+    if headers:
+        rows.insert(0, [name for name, _ in columns])
+    # kubectl shows only the first line of a value in its other tables, but prints all lines in custom columns.
+    lines = [line for row in rows for line in "\t".join(row).split("\n")]
+    return layout(lines, GAP, KUBECTL)
 
 
 def _column(part: str) -> tuple[str, str]:

@@ -6,6 +6,7 @@ kubectl reads fixed objects from a small server on the loopback interface.
 import json
 import shutil
 import subprocess
+import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -20,6 +21,8 @@ from knarr.control.commands.output import list_of
 from knarr.ctl.client.objects.output import format_document, parse_output
 from knarr.ctl.lib.errors import CtlError
 
+KUBECTL = shutil.which("kubectl", path=Path(sys.executable).parent) or shutil.which("kubectl")
+"""The virtual environment's kubectl is preferred, because older versions format some templates differently."""
 PODS = yaml.safe_load(Path(cases.__file__).with_name("pods.yaml").read_text())
 RESOURCE = {"name": "pods", "kind": "Pod", "namespaced": True, "verbs": ["get", "list"]}
 RESPONSES = {
@@ -31,6 +34,7 @@ RESPONSES = {
 IDIOMS = [
     ("go-template", "{{range.items}}{{.metadata.name}} {{end}}"),
     ("custom-columns", ":metadata.name"),
+    ("custom-columns", "NAME:.metadata.name,NOTE:.metadata.annotations.note,KIND:.kind"),
     ("jsonpath", '{range .items[*]}{$.metadata.name}{"\\n"}'),
     ("jsonpath", "{.metadata.annotations}"),
 ]
@@ -50,12 +54,12 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def kubectl(tmp_path_factory):
     """The start of a command line of kubectl for the server."""
-    if shutil.which("kubectl") is None:
+    if KUBECTL is None:
         pytest.skip("kubectl is not installed")
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         flags = [f"--server=http://127.0.0.1:{server.server_port}", f"--cache-dir={tmp_path_factory.mktemp('cache')}"]
-        yield ["kubectl", "--kubeconfig=/dev/null", "--namespace=default", *flags]
+        yield [KUBECTL, "--kubeconfig=/dev/null", "--namespace=default", *flags]
         server.shutdown()
 
 
