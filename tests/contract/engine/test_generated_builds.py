@@ -35,6 +35,8 @@ RARE = {
     "empty": "FROM scratch AS empty\nFROM scratch\nCOPY --from=empty / /one\nCOPY --from=scratch / /two",
 }
 """Dockerfiles that have given other results, and that a small sample is unlikely to have."""
+LOST_SNAPSHOT = "failed to prepare extraction snapshot"
+"""dockerd's error when it has lost a cached layer. It says nothing about the Dockerfile, so the case is repeated."""
 SAMPLE = [*(case_of(name, text) for name, text in RARE.items()), *generate(2, 25)]
 CASES = [*SAMPLE, *(pytest.param(case, marks=pytest.mark.long) for case in generate(2, 250)[25:])]
 if SEED:
@@ -70,6 +72,10 @@ def runners(make_node, tmp_path_factory):
 def test_both_engines_build_the_same_image(runners, case):
     with ThreadPoolExecutor() as pool:
         ours, theirs = pool.map(Runner.run, runners, (case, for_docker(case)))
+        if any(LOST_SNAPSHOT in outcome.output for outcome in theirs):
+            for runner in runners:
+                runner.clear_cache()
+            ours, theirs = pool.map(Runner.run, runners, (case, for_docker(case)))
     if case.name in RARE:
         assert ours[0].facts, ours[0].output
     for build, actual, expected in zip(case.builds, ours, theirs, strict=True):

@@ -58,6 +58,9 @@ class Runner:
             outcomes[1].facts["cached"] = stamps[0] == stamps[1]
         return outcomes
 
+    def clear_cache(self) -> None:
+        self._api.prune_builds(all=True)
+
     def _build(self, context: Path, build: Build) -> Outcome:
         text = build.dockerfile.encode()
         files.write(context, {**build.files, "Dockerfile": files.File(text)})
