@@ -65,9 +65,11 @@ class Shell:
             try:
                 bash.wait(300)
             except subprocess.TimeoutExpired:
-                os.killpg(bash.pid, signal.SIGKILL)  # also what the page started itself; a cluster has its own group
-                bash.wait()
                 pytest.fail(f"the commands did not end: {(self.directory / 'output').read_text()}")
+            finally:
+                if bash.poll() is None:  # it has timed out, or the test was interrupted
+                    os.killpg(bash.pid, signal.SIGKILL)  # also what the page started; a cluster has its own group
+                    bash.wait()
             output.seek(0)
             parts = re.split(r"\n<<(\d+)>>\n", output.read())
         job_notice = re.compile(r"^\S+: line \d+: .* Killed .*\n", re.M)  # by bash, of its own children
