@@ -20,7 +20,7 @@ help:
 	@echo 'make test-fresh  run make test in a minimal Debian root that has never run it (root)'
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
-	@echo 'make release-check run the long tests, with a sample of the slowest, for up to two hours; takes SEED= and FILE= (root)'
+	@echo 'make release-check run the long tests, with a sample of the slowest, for up to four hours; takes SEED= and FILE= (root)'
 	@echo 'make lint        run ruff, mypy and the import checks'
 	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others; takes ARGS= (root)'
 	@echo 'make judges      install the programs that the tests compare with, such as etcd; needs apt (root)'
