@@ -13,13 +13,14 @@ from knarr.cri_runtime.images.errors import ContentMismatch, InvalidDigest, Regi
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, OCI_INDEX, Descriptor
 from knarr.cri_runtime.registry import errors
+from knarr.cri_runtime.registry.borrowed_port import original_endpoints
 from knarr.cri_runtime.registry.manifests import ManifestInfo, read_manifest, referrers_index
 from knarr.cri_runtime.registry.metrics import RegistryMetrics
 from knarr.cri_runtime.registry.mirror import Mirror
 from knarr.cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from knarr.cri_runtime.registry.uploads import Upload, Uploads
 from knarr.cri_runtime.registry.users import Users
-from knarr.linux.socket_owner import original_destination, owner_of
+from knarr.linux.socket_owner import owner_of
 
 log = logging.getLogger(__name__)
 
@@ -96,8 +97,7 @@ class Registry:
         if request.method in ("GET", "HEAD") or self._pushes == "everybody":
             return await handler(request)
         if self._pushes == "root" and request.transport is not None:
-            client = request.transport.get_extra_info("peername")
-            server = original_destination(request.transport.get_extra_info("socket"))  # as the client's socket has it
+            client, server = original_endpoints(request.transport)
             if await asyncio.to_thread(owner_of, client, server) == 0:
                 return await handler(request)
         who = "only root on its host" if self._pushes == "root" else "nobody"

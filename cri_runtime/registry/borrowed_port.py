@@ -17,10 +17,26 @@ from typing import cast
 from aiohttp import web
 
 from knarr.concurrency.tasks import start_task
+from knarr.linux import conntrack
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import is_free
 from knarr.linux.socket_owner import BYPASS_ADDRESS, original_destination
 
 LOCALHOST = "127.0.0.1"
+
+
+def original_endpoints(transport: asyncio.BaseTransport) -> tuple[tuple[str, int], tuple[str, int]]:
+    """Return the source and destination of an accepted connection, as the client's socket has them.
+
+    A direct and a redirected connection may have the same source port. They would look identical to the registry, so
+    the kernel changes the source port of the later one, even if the earlier one has recently been closed.
+    """
+    client, server = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+    try:
+        with Netlink(NETLINK_NETFILTER) as kernel:
+            return conntrack.original_endpoints(kernel, socket.IPPROTO_TCP, client, server)
+    except OSError:  # the connection is not tracked or does not use IPv4, or the registry has no privileges
+        return client, original_destination(transport.get_extra_info("socket"))
 
 
 class BorrowedPort:

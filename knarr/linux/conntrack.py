@@ -65,16 +65,21 @@ def connections(kernel: Netlink, protocol: int = 0) -> list[Connection]:
     return [_parse(message) for message in kernel.request(_request(GET, NLM_F_DUMP, body, "list connections"))]
 
 
-def original_destination(
+def original_endpoints(
     kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]
-) -> tuple[str, int]:
-    """Return the address and port that the client originally connected to, before NAT. Raises NetlinkError."""
+) -> tuple[tuple[str, int], tuple[str, int]]:
+    """Return the client and server of a connection before NAT, given those after NAT. Raises NetlinkError."""
     addresses = attr(CTA_IP_V4_SRC, socket.inet_aton(server[0])) + attr(CTA_IP_V4_DST, socket.inet_aton(client[0]))
     ports = attr(CTA_PROTO_SRC_PORT, server[1].to_bytes(2)) + attr(CTA_PROTO_DST_PORT, client[1].to_bytes(2))
     transport = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([protocol])), ports)
     reply = nested(CTA_TUPLE_REPLY, nested(CTA_TUPLE_IP, addresses), transport)
-    connection = _parse(kernel.request(_request(GET, 0, reply, "find a connection"))[0])
-    return str(IPv4Address(connection.original_address)), connection.original_port
+    message = kernel.request(_request(GET, 0, reply, "find a connection"))[0]
+    original = parse_attrs(parse_attrs(message.payload[4:])[CTA_TUPLE_ORIG])
+    hosts, numbers = parse_attrs(original[CTA_TUPLE_IP]), parse_attrs(original[CTA_TUPLE_PROTO])
+    return (
+        (socket.inet_ntoa(hosts[CTA_IP_V4_SRC]), int.from_bytes(numbers[CTA_PROTO_SRC_PORT])),
+        (socket.inet_ntoa(hosts[CTA_IP_V4_DST]), int.from_bytes(numbers[CTA_PROTO_DST_PORT])),
+    )
 
 
 def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:

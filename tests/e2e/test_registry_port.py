@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -29,6 +30,23 @@ kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
 nodes: [{role: control-plane, extraPortMappings: [{containerPort: 5000, hostPort: 5000}]}]
 """
+UPLOAD_FROM_ONE_PORT = """
+import os, socket, sys
+clients, source = [], ("127.0.0.1", 0)
+for argument in sys.argv[1:]:
+    user, port = map(int, argument.split(":"))
+    os.seteuid(user)
+    clients.append(client := socket.socket())
+    os.seteuid(0)
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    client.bind(source)
+    source = client.getsockname()
+    client.connect(("127.0.0.1", port))
+for client in clients:
+    client.sendall(b"POST /v2/a/blobs/uploads/ HTTP/1.0\\r\\n\\r\\n")
+print(*(client.recv(1000).split()[1].decode() for client in clients))
+"""
+"""Connects from one source port for each argument ``USER:PORT``, and prints the statuses of the registry."""
 
 
 def server(name: str) -> list[str]:
@@ -108,6 +126,16 @@ def test_the_registry_takes_the_port_when_it_becomes_free(host: Host) -> None:
     assert f"KNARR_REGISTRY={OWN_ADDRESS}\n" in host.ctl("env")
     if not host.is_root:
         until(lambda: borrowed_ports(host.home / "state/logs") == {"127.0.0.1:5000"}, "the forwarder's report")
+
+
+@pytest.mark.parametrize(("first", "second"), [(10262, 5000), (5000, 10262)])
+def test_the_user_is_known_even_if_the_kernel_changes_the_source_port(host: Host, first: int, second: int) -> None:
+    host.wait_for(REGISTRY)
+    upload = [*([] if host.is_root else ["ctl", "enter"]), sys.executable, "-c", UPLOAD_FROM_ONE_PORT]
+    assert host.run(*upload, f"0:{first}", f"0:{second}").stdout == "202 202\n"
+    if host.is_root:
+        assert host.run(*upload, f"0:{first}", f"{USER}:{second}").stdout == "202 403\n"
+        assert host.run(*upload, f"{USER}:{first}", f"0:{second}").stdout == "403 202\n"
 
 
 @pytest.mark.parametrize("published", ["127.0.0.1:5000:5000", "5000:5000"])

@@ -88,7 +88,8 @@ class Gateway(NetworkNamespace):
 
     def original_destination(self, port: Port, client: Endpoint) -> Endpoint:
         """Return the address that a client tried to reach before it was redirected to the relay. Raises OSError."""
-        return conntrack.original_destination(self._filter, port.protocol, client, (ADDRESS, PORT))
+        _, server = conntrack.original_endpoints(self._filter, port.protocol, client, (ADDRESS, PORT))
+        return server
 
     async def serve_uplink(self) -> None:
         """Keep pasta or slirp4netns running, if either works. The built-in relays take over during restarts."""
