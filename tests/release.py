@@ -41,8 +41,8 @@ SAMPLES = {
 ONE_VARIANT = r"tests/e2e/test_(dev|dev_charts|dev_compose|dev_services|chart_releases|intercept).py::\w+"
 """Each of these tests runs with one set of its parameters, such as a user and a version of helm."""
 SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
-PHASES = {"long and not serial": 4, "long and serial": 2}
-"""The markers of each phase, and how many jobs run at once in it. The last job of a phase may outlast that phase."""
+PHASES = {"long and serial": 3, "long and not serial": 4}
+"""The markers of each phase, and how many jobs run at once in it. The last jobs of a phase may outlast that phase."""
 POLL_S = 0.2
 
 

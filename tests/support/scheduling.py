@@ -16,6 +16,7 @@ LONGEST = (
     "contract/kubelet",
     "contract/engine/test_compose.py",
     "e2e/container",
+    "unit/ctl/dev/test_histories.py",
     # These have the marker "serial", and so run in a phase of their own.
     "e2e/cluster/test_lessons.py",
     "e2e/test_upstream.py",
