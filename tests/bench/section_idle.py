@@ -78,7 +78,7 @@ def run(rounds: int, seconds: float) -> Section:
         add_images(cluster)
         use(cluster)
         with busy_host(cluster.computer):
-            rows += measure(cluster, "Used cluster on a busy host", rounds)
+            rows += measure(cluster, "After typical use, on a host with 500 other processes", rounds)
     return Section(NAME, "Idle cluster without root", rows, facts=facts)
 
 

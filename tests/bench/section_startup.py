@@ -50,7 +50,7 @@ def run(rounds: int, seconds: float) -> Section:
     note = f"`ctl up` itself returns after {quantity(median(up_s), 's')}."
     rows = [
         Row(
-            "Time until the app (knarr) or the API server (Kubernetes) responds",
+            "Time until a deployed web server (knarr) or the API server (Kubernetes) responds",
             "s",
             ours_s,
             theirs_s,

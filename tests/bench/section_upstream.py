@@ -15,7 +15,7 @@ from knarr.ctl.local.upstream.binaries import PROGRAMS, check_directory
 NAME = "upstream"
 MEASURES = (
     ("Extra time with `--kubernetes` until `ctl up` returns", "s"),
-    ("Extra time with `--kubernetes` until the app responds", "s"),
+    ("Extra time with `--kubernetes` until a deployed web server responds", "s"),
     ("Extra memory used with `--kubernetes`", "MiB"),
 )
 
