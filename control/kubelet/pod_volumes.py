@@ -20,7 +20,7 @@ from knarr.control.api.pods.waiting import FAILED_MOUNT
 from knarr.control.api.storage import claims
 from knarr.control.client import errors
 from knarr.control.kubelet.decisions.cri_mounts import is_projected
-from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.decisions.env import ConfigError, Sources
 from knarr.control.kubelet.decisions.plan import is_terminal
 from knarr.control.kubelet.fetching import fetch, fetch_claimed_volumes
 from knarr.control.kubelet.shared_state import PodState
@@ -32,6 +32,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 REFRESH_S, REFRESH_S_MIN = 60.0, 2.0
 """The normal interval between volume updates, and the shorter interval that is used after a clock jump, in seconds."""
+SETUP_ERRORS = (ConfigError, errors.ApiError, OSError, ValueError, OverflowError)  # ValueError: a bad field
 
 
 class MountError(Exception):
@@ -119,9 +120,12 @@ class PodVolumes:
     async def _set_up_all(self, pod: core.Pod, volumes: Sequence[core.Volume]) -> dict[str, str]:
         """Set up or update the volumes, and return an error message for each failed volume, by name."""
         claiming = [volume for volume in volumes if claims.name_for(pod, volume)]
-        others = [volume for volume in volumes if volume not in claiming]
+        projected = [volume for volume in volumes if is_projected(volume)]
+        others = [volume for volume in volumes if volume not in (*claiming, *projected)]
         results = await asyncio.gather(
-            self._set_up_claims(pod, claiming), *(self._try(pod, volume, {}) for volume in others)
+            self._set_up_claims(pod, claiming),
+            self._set_up_projected(pod, projected),
+            *(self._try(pod, volume, self._sources()) for volume in others),
         )
         failures = {}
         for name, cause in (item for result in results for item in result.items()):
@@ -142,7 +146,7 @@ class PodVolumes:
         self.claimed |= claimed
         failures: dict[str, str] = {}
         for volume in volumes:
-            failures |= await self._try(pod, volume, claimed)
+            failures |= await self._try(pod, volume, replace(self._sources(), claimed=claimed))
         return failures
 
     def _acquire(self, pod: core.Pod, claimed: nfs.Claimed) -> None:
@@ -158,32 +162,57 @@ class PodVolumes:
             mode = claims.READ_WRITE_ONCE_POD
             raise ConfigError(f"volume {taken} uses the {mode} access mode and is already in use by another pod")
 
-    async def _try(self, pod: core.Pod, volume: core.Volume, claimed: nfs.Claimed) -> dict[str, str]:
+    async def _set_up_projected(self, pod: core.Pod, volumes: Sequence[core.Volume]) -> dict[str, str]:
+        """Write the volumes whose files come from the API, and return any error messages by volume name.
+
+        All objects are fetched first, so that the volumes change almost together even if the API server is slow.
+        """
+        fetched: dict[str, Sources] = {}
+        failures: dict[str, str] = {}
+
+        async def fetch_for(volume: core.Volume) -> None:
+            try:
+                fetched[volume.name] = await self._fetch_sources(pod, volume)
+            except SETUP_ERRORS as err:
+                failures[volume.name] = str(err)
+
+        await asyncio.gather(*map(fetch_for, volumes))
+        for volume in volumes:
+            if volume.name in fetched:
+                failures |= await self._try(pod, volume, fetched[volume.name])
+        return failures
+
+    async def _fetch_sources(self, pod: core.Pod, volume: core.Volume) -> Sources:
+        """Fetch the ConfigMaps, Secrets and tokens of one volume."""
+        client = self._services.client
+        map_names, secret_names = objects_of_volumes([volume])
+        maps, secrets, tokens = await asyncio.gather(
+            fetch(client, core.ConfigMap, map_names, pod.metadata.namespace),
+            fetch(client, core.Secret, secret_names, pod.metadata.namespace),
+            self._tokens.of(_with_volumes(pod, [volume])),
+        )
+        return replace(self._sources(), config_maps=maps, secrets=secrets, tokens=tokens)
+
+    def _sources(self) -> Sources:
+        return replace(self._subject.sources(), is_running=self._is_running())
+
+    async def _try(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> dict[str, str]:
         """Set up or update one volume. Return ``{volume name: error message}`` on failure, or else an empty dict."""
         try:
-            self._subject.volume_paths[volume.name] = await self._set_up(pod, volume, claimed)
-        except (ConfigError, errors.ApiError, OSError, ValueError, OverflowError) as err:  # ValueError: a bad field
+            self._subject.volume_paths[volume.name] = await self._set_up(pod, volume, sources)
+        except SETUP_ERRORS as err:
             return {volume.name: str(err)}
         return {}
 
-    async def _set_up(self, pod: core.Pod, volume: core.Volume, claimed: nfs.Claimed) -> str:
+    async def _set_up(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> str:
         """Set up one volume, and return its path."""
         services = self._services
-        namespace = pod.metadata.namespace
         narrowed = _with_volumes(pod, [volume])
-        mounted = await nfs.mount(narrowed, claimed, self._pod_dir() / "volumes")
+        mounted = await nfs.mount(narrowed, sources.claimed, self._pod_dir() / "volumes")
         if services.mounter is not None:
-            mounted |= await services.mounter.mount(narrowed, claimed)
+            mounted |= await services.mounter.mount(narrowed, sources.claimed)
         if mounted:
             return mounted[volume.name]
-        map_names, secret_names = objects_of_volumes([volume])
-        maps, secrets, tokens = await asyncio.gather(
-            fetch(services.client, core.ConfigMap, map_names, namespace),
-            fetch(services.client, core.Secret, secret_names, namespace),
-            self._tokens.of(narrowed),
-        )
-        sources = replace(self._subject.sources(), config_maps=maps, secrets=secrets, tokens=tokens)
-        sources = replace(sources, claimed=claimed, is_running=self._is_running())
         return str(await in_thread(services.volumes.mount, pod, volume, sources))
 
     def _pod_dir(self) -> Path:

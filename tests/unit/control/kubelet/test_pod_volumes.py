@@ -83,6 +83,31 @@ async def test_a_deleted_config_map_keeps_its_files_and_does_not_stop_other_upda
     assert [reason for reason, _ in node.events] == ["FailedMount"]
 
 
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_no_files_are_written_before_all_requests_have_ended(node, pod, monkeypatch, is_reachable):
+    specs = [{"name": "a", "downwardAPI": {"items": [NOTE]}}, *from_config_maps("b")]
+    web = pod(mounting(a="/a", b="/b"), volumes=specs)
+    await node.client.create(config_map("b", "old"))
+    volumes = node.start(web)
+    await volumes.mount(web)
+    files = node.directory / "a/note", node.directory / "b/key"
+    meanwhile = []
+
+    async def get_slowly(*args, **kwargs):
+        await asyncio.sleep(0.2)
+        meanwhile.extend(file.read_text() for file in files)
+        if not is_reachable:
+            raise ConnectionResetError
+        return config_map("b", "new")
+
+    monkeypatch.setattr(node.client, "get", get_slowly)
+    web.metadata.annotations["note"] = "new"
+    await volumes.mount(web, update=True)
+    assert meanwhile == ["", "old"]
+    assert [file.read_text() for file in files] == ["new", "new" if is_reachable else "old"]
+    assert [reason for reason, _ in node.events] == ([] if is_reachable else ["FailedMount"])
+
+
 async def test_an_empty_dir_keeps_the_mode_that_a_container_gave_it(node, pod):
     web = pod(mounting(data="/data"), volumes=[{"name": "data", "emptyDir": {}}])
     await node.start(web).mount(web)
