@@ -1,5 +1,6 @@
 """Random histories of several projects, in memory. ``support/dev_histories/model.py`` has the checks."""
 
+import os
 import shutil
 from collections import Counter
 
@@ -7,10 +8,10 @@ import pytest
 from support.dev_histories.memory import MemoryDriver
 from support.dev_histories.model import STEPS, History, seeds
 
+MANY = seeds(range(1000, 1300 if os.environ.get("KNARR_TEST_SHORT") else 3000))
 
-@pytest.mark.parametrize(
-    "sample", [range(30), pytest.param(seeds(range(1000, 3000)), marks=pytest.mark.long)], ids=["few", "many"]
-)
+
+@pytest.mark.parametrize("sample", [range(30), pytest.param(MANY, marks=pytest.mark.long)], ids=["few", "many"])
 @pytest.mark.timeout(3600)
 def test_no_history_loses_data_or_changes_the_objects_of_others(tmp_path, monkeypatch, capsys, sample):
     root = tmp_path / "history"
