@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,6 +44,8 @@ ONE_VARIANT = r"tests/e2e/test_(dev|dev_charts|dev_compose|dev_services|chart_re
 SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
 PHASES = {"long and serial": 3, "long and not serial": 4}
 """The markers of each phase, and how many jobs run at once in it. The last jobs of a phase may outlast that phase."""
+ALONE = "tests/contract/kubelet/test_reference_kubelet.py"
+"""This job runs first and alone. It compares two kubelets, and other load changes which of them wins a race."""
 POLL_S = 0.2
 
 
@@ -137,7 +140,12 @@ def plan_jobs(tests: dict[str, str], directory: Path) -> list[Job]:
         groups[name, markers].append(test)
     jobs = [Job(name, markers, tuple(ids), directory) for (name, markers), ids in groups.items()]
     jobs.sort(key=lambda job: scheduling.rank(Path(job.name).relative_to("tests")))
-    return sorted(jobs, key=lambda job: list(PHASES).index(job.markers))
+    return sorted(jobs, key=lambda job: (job.name != ALONE, list(PHASES).index(job.markers)))
+
+
+def may_start(job: Job, running: Collection[Job]) -> bool:
+    """Whether the next job may start beside the running ones. Pure."""
+    return len(running) < PHASES[job.markers] and all(other.name != ALONE for other in running)
 
 
 def run_jobs(pending: list[Job], seed: int, deadline: float) -> None:
@@ -145,7 +153,7 @@ def run_jobs(pending: list[Job], seed: int, deadline: float) -> None:
     running: dict[Job, subprocess.Popen] = {}
     try:
         while (pending or running) and time.monotonic() < deadline:
-            if pending and len(running) < PHASES[pending[0].markers]:
+            if pending and may_start(pending[0], running):
                 job = pending.pop(0)
                 running[job] = job.start(seed)
             time.sleep(POLL_S)

@@ -38,6 +38,17 @@ def test_the_tests_without_root_share_one_distribution():
     assert samples == {tuple(tests_on("bookworm")), tuple(tests_on("trixie"))}
 
 
+def test_a_job_that_needs_an_idle_host_runs_first_and_alone(tmp_path):
+    files = {"tests/e2e/test_guides.py": "long and serial", "tests/guest/test_lima.py": "long and not serial"}
+    files[release.ALONE] = "long and not serial"
+    alone, serial, other = release.plan_jobs({f"{file}::test": markers for file, markers in files.items()}, tmp_path)
+    assert alone.name == release.ALONE and (release.PROJECT / alone.name).exists()
+    assert release.may_start(alone, [])
+    assert not release.may_start(serial, [alone])
+    assert not release.may_start(serial, [serial] * 3)
+    assert release.may_start(other, [serial] * 3)
+
+
 @pytest.mark.slow
 def test_a_run_continues_with_the_jobs_that_have_not_passed(tmp_path, monkeypatch, capsys):
     def check(*flags):
