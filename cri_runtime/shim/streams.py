@@ -60,6 +60,9 @@ class Output:
         while remaining > 0 and (taken := self._pump()):
             remaining -= taken
         self._close()
+        # A client can attach between the end of the stream and the container's exit, and still needs the early output.
+        self._missed = None
+        self._drop_finished()
 
     def _pump(self) -> int:
         """Read and forward one chunk of output. Return its length, or 0 if nothing was available."""
@@ -125,11 +128,14 @@ class Output:
         self._loop.forget(self._fd)
         os.close(self._fd)
         self._fd = -1
-        self._missed = None
         if self._log:
             tail = self._framer.finish(timestamp(time.time_ns()))
             if tail:
                 self._log.append(tail)
+        self._drop_finished()
+
+    def _drop_finished(self) -> None:
+        """Close the pipes of the clients that have no unsent data."""
         for fd in [fd for fd in self._attached if fd not in self._held]:
             self._drop(fd)
 

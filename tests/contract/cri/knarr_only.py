@@ -47,6 +47,7 @@ KNARR_ONLY: dict[str, tuple[str, ...]] = {
         "test_stdin_eof_reaches_the_container",
         "test_the_end_of_its_input_detaches_a_client_if_stdin_stays_open",
         "test_the_stdin_once_client_gets_the_earlier_output",
+        "test_the_stdin_once_client_gets_the_output_of_a_closed_stream",
         "test_a_client_that_attaches_before_the_start_gets_every_byte",
         "test_a_client_that_attaches_to_a_terminal_before_the_start_sees_its_first_output",
         "test_a_client_that_disconnects_before_the_start_blocks_nothing",

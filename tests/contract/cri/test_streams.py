@@ -182,6 +182,19 @@ def test_the_stdin_once_client_gets_the_earlier_output(runtime: Any, sandbox: An
     talk(runtime.cri.Attach(cri.AttachRequest(container_id=container, stdin=True, stdout=True)).url, script)
 
 
+def test_the_stdin_once_client_gets_the_output_of_a_closed_stream(runtime: Any, sandbox: Any) -> None:
+    """A short program's streams close just before its exit is noticed, and ``run -i`` may attach in between."""
+    container = runtime.run(sandbox, "sh", "-c", "printf early; exec >&-; read line", stdin=True, stdin_once=True)
+    until(lambda: "early" in runtime.log_of(container), "the incomplete line, which is logged at the stream's end")
+
+    async def script(client: Client) -> None:
+        await client.send(0, b"\n")
+        await client.outcome()
+        assert client.received[1] == b"early"
+
+    talk(runtime.cri.Attach(cri.AttachRequest(container_id=container, stdin=True, stdout=True)).url, script)
+
+
 def test_the_end_of_its_input_detaches_a_client_if_stdin_stays_open(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox, "sh", "-c", "while read line; do echo got $line; done", stdin=True)
     for word in ("one", "two"):
