@@ -60,7 +60,7 @@ class Output:
         while remaining > 0 and (taken := self._pump()):
             remaining -= taken
         self._close()
-        # A client can attach between the end of the stream and the container's exit, and still needs the early output.
+        # The early output was kept until now, because a client can attach after the stream has ended.
         self._missed = None
         self._drop_finished()
 

@@ -76,10 +76,10 @@ def original_endpoints(
     message = kernel.request(_request(GET, 0, reply, "find a connection"))[0]
     original = parse_attrs(parse_attrs(message.payload[4:])[CTA_TUPLE_ORIG])
     hosts, numbers = parse_attrs(original[CTA_TUPLE_IP]), parse_attrs(original[CTA_TUPLE_PROTO])
-    return (
-        (socket.inet_ntoa(hosts[CTA_IP_V4_SRC]), int.from_bytes(numbers[CTA_PROTO_SRC_PORT])),
-        (socket.inet_ntoa(hosts[CTA_IP_V4_DST]), int.from_bytes(numbers[CTA_PROTO_DST_PORT])),
-    )
+    source = socket.inet_ntoa(hosts[CTA_IP_V4_SRC]), int.from_bytes(numbers[CTA_PROTO_SRC_PORT])
+    destination = socket.inet_ntoa(hosts[CTA_IP_V4_DST]), int.from_bytes(numbers[CTA_PROTO_DST_PORT])
+    # If tracking began in the middle of the connection, with a packet from the server, the entry is reversed.
+    return (client, server) if (source, destination) == (server, client) else (source, destination)
 
 
 def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:

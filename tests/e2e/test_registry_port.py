@@ -47,6 +47,15 @@ for client in clients:
 print(*(client.recv(1000).split()[1].decode() for client in clients))
 """
 """Connects from one source port for each argument ``USER:PORT``, and prints the statuses of the registry."""
+LOOK_UP_IN_REVERSE = """
+import socket
+from knarr.linux import conntrack, netlink
+with socket.create_connection(("127.0.0.1", 10262), source_address=("127.0.0.77", 0)) as sender:
+    kernel = netlink.Netlink(netlink.NETLINK_NETFILTER)
+    client, _ = conntrack.original_endpoints(kernel, conntrack.TCP, sender.getpeername(), sender.getsockname())
+    print(client[1])
+"""
+"""Looks up a connection as if its server had sent the first tracked packet, and prints the client's port."""
 
 
 def server(name: str) -> list[str]:
@@ -136,6 +145,11 @@ def test_the_user_is_known_even_if_the_kernel_changes_the_source_port(host: Host
     if host.is_root:
         assert host.run(*upload, f"0:{first}", f"{USER}:{second}").stdout == "202 403\n"
         assert host.run(*upload, f"{USER}:{first}", f"0:{second}").stdout == "403 202\n"
+
+
+def test_the_server_is_not_taken_for_the_client_if_it_sent_the_first_tracked_packet(host: Host) -> None:
+    enter = [] if host.is_root else ["ctl", "enter"]
+    assert host.run(*enter, sys.executable, "-c", LOOK_UP_IN_REVERSE).stdout == "10262\n"
 
 
 @pytest.mark.parametrize("published", ["127.0.0.1:5000:5000", "5000:5000"])
