@@ -178,7 +178,8 @@ def _pods() -> Iterator[str]:
     yield paragraph("""
         Load on the host can change the outcome of a race, so the test repeats any pod that behaves differently on the
         two kubelets. The difference is excused only if the values in question also vary between runs on Kubernetes' own
-        kubelet. A result that varies only on knarr counts as a failure.
+        kubelet. A result that varies only on knarr counts as a failure. On two overloaded cores, up to five of 100 pods
+        have differed, so run the test on an idle host.
     """)
     yield paragraph("""
         The generated pods use none of the unsupported fields on this page. The generator also avoids three kinds of
