@@ -12,6 +12,7 @@ import sys
 from knarr.ctl.client import warm
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib import defaults
+from knarr.ctl.lib.interrupts import keep_interrupts
 from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
 
@@ -303,6 +304,7 @@ def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
     """
     from knarr.ctl.lib.errors import report
 
+    keep_interrupts()
     try:
         code = warm.run(warm_directory, words) if warm_directory else None
         if code is None:

@@ -1,0 +1,44 @@
+"""A signal stops ctl even if it arrives while Python runs a finalizer, as it does at the end of every import."""
+
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import signal, threading, weakref
+from knarr.ctl import main
+from knarr.ctl.lib.console.hangup import survive_hangup
+
+@survive_hangup()
+def command(words):
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    target = set()
+    references = [weakref.ref(target, lambda _: None), weakref.ref(target, lambda _: {finalizer})]
+    try:
+        del target  # the second callback runs first, so another finalizer follows it
+        threading.Event().wait(0)
+        print("continued")
+    finally:
+        threading.Event().wait(0)
+        print("cleaned up")
+
+main.run = command
+main.main()
+"""
+
+
+def run_with(finalizer):
+    return subprocess.run([sys.executable, "-c", PROGRAM.format(finalizer=finalizer)], capture_output=True, text=True)
+
+
+@pytest.mark.parametrize(("name", "code"), [("SIGINT", 130), ("SIGTERM", 143)])
+def test_a_signal_during_a_finalizer_stops_the_command(name, code):
+    result = run_with(f"signal.raise_signal(signal.{name})")
+    assert (result.returncode, result.stdout, result.stderr.strip()) == (code, "cleaned up\n", "")
+
+
+def test_an_error_of_a_finalizer_is_only_reported():
+    result = run_with("1 / 0")
+    assert (result.returncode, result.stdout) == (0, "continued\ncleaned up\n")
+    assert "ZeroDivisionError" in result.stderr
