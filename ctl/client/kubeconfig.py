@@ -46,7 +46,9 @@ class _Dumper(yaml.SafeDumper):
 def _represent_raw(dumper: _Dumper, scalar: RawScalar) -> yaml.ScalarNode:
     node = scalar.node
     # The library omits a tag if it would infer the same one from the text and its quotes.
-    implied: str = dumper.resolve(yaml.ScalarNode, node.text, (not node.style, True))  # type: ignore[no-untyped-call]
+    implied: str = dumper.resolve(  # type: ignore[no-untyped-call, unused-ignore]
+        yaml.ScalarNode, node.text, (not node.style, True)
+    )
     return yaml.ScalarNode(node.tag or implied, node.text, style=node.style or None)
 
 
