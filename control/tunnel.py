@@ -17,7 +17,7 @@ from aiohttp.abc import AbstractStreamWriter
 
 from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams import bearer
-from knarr.streams.transport import LosslessProtocol, flush, in_background, send
+from knarr.streams.transport import LosslessProtocol, flush, in_background, send, send_nowait
 
 CHUNK_BYTES = 64 << 10
 READ_AHEAD_BYTES = 4 << 20
@@ -70,7 +70,7 @@ async def tunnel(
         path = (target.path or "/") + (f"?{target.query}" if target.query else "")
         lines = [f"{request.method} {path} HTTP/1.1", f"Host: {target.netloc}"]
         lines += [f"{name}: {value}" for name, value in (*upgrade, *sent)]
-        writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "surrogateescape"))
+        send_nowait(writer, ("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "surrogateescape"))
         client = hijack(request)
     except BaseException:
         writer.close()

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from knarr.concurrency.tasks import cancel_and_wait
 from knarr.rpc.client_trust import rejection_of
+from knarr.streams.transport import send, send_eof
 
 log = logging.getLogger(__name__)
 
@@ -61,9 +62,8 @@ class Connection:
                 log.info("connection closed", extra={"cause": reason})
                 return
             self._first_request = self._first_request or data
-            server.write(data)
-            await server.drain()
-        server.write_eof()
+            await send(server, data)
+        send_eof(server)
         await self._reader.read(1)  # after the client's half-close, only the TCP close can follow
 
     async def _copy_outbound(self, server: asyncio.StreamReader) -> None:
@@ -93,7 +93,4 @@ class Connection:
 
     async def _flush(self) -> None:
         if data := self._outgoing.read():
-            if self._writer.is_closing():
-                raise ConnectionResetError("the client has disconnected")
-            self._writer.write(data)
-            await self._writer.drain()
+            await send(self._writer, data)

@@ -27,7 +27,7 @@ from knarr.cri_runtime.service.streams.upgrade import (
     Target,
 )
 from knarr.cri_runtime.session import Session
-from knarr.streams.transport import LosslessProtocol
+from knarr.streams.transport import LosslessProtocol, send_nowait
 
 log = logging.getLogger(__name__)
 
@@ -145,7 +145,7 @@ class StreamingServer:
                 async with asyncio.timeout(IDLE_TIMEOUT_S) as idle:
                     await self._serve_request(Connection(request, reader, writer, idle))
         except* BadRequest as group:
-            writer.write(response(400, body=f"{group.exceptions[0]}\n"))
+            send_nowait(writer, response(400, body=f"{group.exceptions[0]}\n"))
         except* OSError as group:  # the client disconnected, or timed out (TimeoutError is an OSError)
             log.debug("stream ended", extra={"cause": repr(group.exceptions)})
         finally:

@@ -13,6 +13,7 @@ from typing import Any
 from dnslib import EDNS0, OPCODE, QTYPE, RCODE, RR, DNSError, DNSHeader, DNSQuestion, DNSRecord
 
 from knarr.dns.upstream import NoResponse, Upstream
+from knarr.streams.transport import send
 
 UDP_BYTES = 512
 """The largest response over UDP if the client does not allow more (RFC 1035)."""
@@ -199,9 +200,8 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
                 response = await resolver.resolve(query, tcp=True)
             if not response:
                 return
-            writer.write(struct.pack("!H", len(response)) + response)
             async with asyncio.timeout(IDLE_S):
-                await writer.drain()
+                await send(writer, struct.pack("!H", len(response)) + response)
     except (EOFError, OSError, TimeoutError):
         return
     finally:

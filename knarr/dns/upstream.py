@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.linux import resolver
+from knarr.streams.transport import send_nowait
 
 PORT = 53
 TIMEOUT_S = 2.0
@@ -89,7 +90,7 @@ class Upstream:
     async def _query_tcp(self, server: str, query: bytes) -> bytes:
         reader, writer = await asyncio.open_connection(sock=await self._connect(server, socket.SOCK_STREAM))
         try:
-            writer.write(struct.pack("!H", len(query)) + query)
+            send_nowait(writer, struct.pack("!H", len(query)) + query)
             (length,) = struct.unpack("!H", await reader.readexactly(2))
             return await reader.readexactly(length)
         finally:

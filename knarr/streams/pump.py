@@ -5,20 +5,17 @@ disconnected, ctl's port forwarder passes resets on, and ``proxy/userspace/tcp.p
 """
 
 import asyncio
-from contextlib import suppress
 from pathlib import Path
 
 from knarr.concurrency.tasks import gather
-from knarr.streams.transport import READ_BYTES
+from knarr.streams.transport import READ_BYTES, send, send_eof
 
 
 async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copy until EOF, waiting while the receiver is slow, and then half-close ``writer``. Raises OSError."""
     while data := await reader.read(READ_BYTES):
-        writer.write(data)
-        await writer.drain()
-    with suppress(OSError):
-        writer.write_eof()
+        await send(writer, data)
+    send_eof(writer)
 
 
 async def join_unix(path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -88,7 +88,11 @@ def _has_peer_closed(sock: "TransportSocket | None") -> bool:
 
 
 def is_writable(writer: asyncio.StreamWriter) -> bool:
-    """Return whether it is safe to write. Writing to a closed TLS connection would discard its unread input."""
+    """Return whether it is safe to write.
+
+    uvloop raises RuntimeError for a write to a lost connection, and a write to a closed TLS connection would discard
+    its unread input.
+    """
     if writer.is_closing():
         return False
     return writer.get_extra_info("sslcontext") is None or not _has_peer_closed(writer.get_extra_info("socket"))
@@ -100,6 +104,19 @@ async def send(writer: asyncio.StreamWriter, data: bytes) -> None:
         raise ConnectionResetError("the peer has disconnected")
     writer.write(data)
     await writer.drain()
+
+
+def send_nowait(writer: asyncio.StreamWriter, data: bytes) -> None:
+    """Send ``data`` without waiting. If the connection is lost, drop the data: the next read will notice the loss."""
+    if is_writable(writer):
+        writer.write(data)
+
+
+def send_eof(writer: asyncio.StreamWriter) -> None:
+    """Half-close the connection, unless it is already lost."""
+    if is_writable(writer):
+        with suppress(OSError):
+            writer.write_eof()
 
 
 async def flush(sock: "TransportSocket | None") -> None:

@@ -33,6 +33,7 @@ from knarr.proxy.ingress.certificates import Certificates
 from knarr.proxy.ingress.client import ClientConnection
 from knarr.proxy.ingress.state import Listener, ServerState
 from knarr.proxy.userspace.sockets import BACKLOG, listen
+from knarr.streams.transport import send_nowait
 
 log = logging.getLogger("knarr.proxy.ingress")
 
@@ -133,7 +134,7 @@ class LoadReporter:
         load = (used - self._used) / max(time_ - self._time, 1e-3)
         is_idle = load < IDLE
         if not (is_idle and self._was_idle):
-            self._writer.write(f"load {load:.2f}\n".encode())
+            send_nowait(self._writer, f"load {load:.2f}\n".encode())
         self._was_idle = is_idle
         self._time = time_
         self._used = used
@@ -143,8 +144,8 @@ async def serve(channel: socket.socket) -> None:
     """Run the HTTP server with the configurations that arrive on ``channel``, until the channel is closed."""
     reader, writer = await asyncio.open_connection(sock=channel, limit=LINE_BYTES_MAX)
     state = ServerState()
-    state.on_first = lambda address: writer.write(f"first {address}\n".encode())
-    listeners = Listeners(state, lambda line: writer.write(f"{line}\n".encode()))
+    state.on_first = lambda address: send_nowait(writer, f"first {address}\n".encode())
+    listeners = Listeners(state, lambda line: send_nowait(writer, f"{line}\n".encode()))
     sweeping = asyncio.create_task(state.sweep(LoadReporter(writer).report))
     is_complete = True
     while True:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from knarr.processes.subprocesses import wait_for_exit
 from knarr.proxy.ingress.plan import Plan
 from knarr.proxy.userspace.worker_pool import CpuMonitor, start_worker
+from knarr.streams.transport import send_nowait
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +53,7 @@ class Worker:
 
     def _send(self) -> None:
         if self._writer is not None and self._plan:
-            self._writer.write(json.dumps(self._plan, separators=(",", ":")).encode() + b"\n")
+            send_nowait(self._writer, json.dumps(self._plan, separators=(",", ":")).encode() + b"\n")
 
     async def leave(self) -> int:
         """Shut the process down gracefully, and return its exit code."""

@@ -12,6 +12,7 @@ from http import HTTPStatus
 
 from knarr.proxy.userspace.conflicts import Report
 from knarr.proxy.userspace.sockets import host_port, listen
+from knarr.streams.transport import send
 
 log = logging.getLogger(__name__)
 
@@ -52,8 +53,7 @@ class HealthPorts:
                 async with asyncio.timeout(TIMEOUT_S):
                     await reader.readuntil(b"\r\n\r\n")
                     port = self._ports[number]
-                    writer.write(response(port.service, port.pods))
-                    await writer.drain()
+                    await send(writer, response(port.service, port.pods))
             except (TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 pass  # the client disconnected or does not speak HTTP, or the port was closed in the meantime
             finally:

@@ -19,6 +19,7 @@ from typing import Any
 from knarr.concurrency.tasks import start_task
 from knarr.linux import procfs
 from knarr.processes.subprocesses import Process, start, wait_for_exit
+from knarr.streams.transport import send_nowait
 
 log = logging.getLogger(__name__)
 
@@ -80,10 +81,12 @@ class Worker:
 
     def send_message(self, message: Message) -> None:
         """Send a message to the worker as a line of JSON."""
-        self._writer.write(json.dumps(message, separators=(",", ":")).encode() + b"\n")
+        send_nowait(self._writer, json.dumps(message, separators=(",", ":")).encode() + b"\n")
 
     async def report(self) -> Message:
         """Return the worker's connection counters once it has handled all earlier messages, or {} if it dies."""
+        if self._writer.is_closing():
+            return {}  # ``reap`` may have run already, and then nothing would wake this caller
         response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self._waiters.append(response)
         self.send_message({"op": "report"})

@@ -18,6 +18,7 @@ from knarr.raftstore.raft.message import Message
 from knarr.raftstore.raft.types import MemberId
 from knarr.raftstore.replicated.cryptors import BaseCryptor
 from knarr.raftstore.wal.wal import Identity
+from knarr.streams.transport import send, send_nowait
 
 log = logging.getLogger(__name__)
 
@@ -176,7 +177,7 @@ class _OutgoingConnection:
             writer.close()
 
     async def _write(self, writer: asyncio.StreamWriter) -> None:
-        writer.write(self._peers.seal(self._peers.handshake_request(self.to)))
+        send_nowait(writer, self._peers.seal(self._peers.handshake_request(self.to)))
         self._connected = True
         while True:
             await self._has_messages.wait()
@@ -186,7 +187,6 @@ class _OutgoingConnection:
                 messages = [wire.encode(message)]
                 while not data and self._waiting and not self._waiting[0][1] and len(messages) < 64:
                     messages.append(wire.encode(self._waiting.popleft()[0]))
-                writer.write(self._peers.seal(pb.StepRequest(messages=messages), data))
-                await writer.drain()
+                await send(writer, self._peers.seal(pb.StepRequest(messages=messages), data))
                 if data:
                     self._peers.on_sent(message)

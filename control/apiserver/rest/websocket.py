@@ -9,6 +9,7 @@ from aiohttp import WSMsgType, web
 from knarr.control.api import errors
 from knarr.control.tunnel import hijack, wants_upgrade
 from knarr.streams import bearer
+from knarr.streams.transport import send_nowait
 from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.handshake import accept_headers
 
@@ -55,7 +56,7 @@ async def accept_lossless(request: web.Request, protocols: Iterable[str]) -> Asy
     reader, writer = hijack(request)
     headers = accept_headers(request.headers["Sec-WebSocket-Key"], protocol)
     lines = ["HTTP/1.1 101 Switching Protocols", *(f"{name}: {value}" for name, value in headers), "", ""]
-    writer.write("\r\n".join(lines).encode())
+    send_nowait(writer, "\r\n".join(lines).encode())
     socket = WebSocket(reader, writer, protocol or "", message_bytes=INPUT_MESSAGE_BYTES)
     heartbeat = asyncio.create_task(_keep_alive(socket), name="heartbeat")
     try:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from knarr.protos.knarr import node_pb2 as pb
+from knarr.streams.transport import send_eof, send_nowait
 
 CONNECT_S = 2.0
 RESPONSE_S = 3.0
@@ -68,8 +69,7 @@ async def _attempt(address: str, request: pb.ProbeRequest, protocol: str, timeou
     try:
         if not protocol:
             is_reset = request.cluster_ip and await _is_reset(reader)
-            with suppress(OSError):  # closing with an unread greeting would reset the connection
-                writer.write_eof()
+            send_eof(writer)  # closing with an unread greeting would reset the connection
             await _drain(reader, RESET_S)
             return Attempt(pb.ProbeResponse(error="Connection reset" if is_reset else ""))
         async with asyncio.timeout(timeout_s):
@@ -119,11 +119,12 @@ async def _exchange(
         context.set_alpn_protocols(["h2" if protocol == "h2" else "http/1.1"])
         await writer.start_tls(context)
     if protocol in ("h2", "h2c"):
-        writer.write(HTTP2_PREFACE)
+        send_nowait(writer, HTTP2_PREFACE)
         return await reader.read(1 << 16)
     path = quote(request.path or "/", safe="/%:@!$&'()*+,;=~")
     host = quote(request.host or "localhost")
-    writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: ctl-why\r\nConnection: close\r\n\r\n".encode())
+    head = f"GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: ctl-why\r\nConnection: close\r\n\r\n"
+    send_nowait(writer, head.encode())
     return await reader.read(1 << 16)
 
 

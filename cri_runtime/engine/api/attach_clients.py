@@ -12,6 +12,7 @@ from aiohttp import web
 
 from knarr.cri_runtime.engine.api.httputils import MULTIPLEXED, RAW, hijack, version_of
 from knarr.processes.subprocesses import wait_readable
+from knarr.streams.transport import send
 
 CHUNK_BYTES = 32 << 10
 
@@ -44,10 +45,7 @@ class HijackedClient:
         """Send stdout or stderr data to the client."""
         if not self._is_head_read:
             await self._wait_until_headers_read()
-        if self._writer.is_closing():
-            raise ConnectionResetError("the client has disconnected")
-        self._writer.write(frame(stream, data, self._tty))
-        await self._writer.drain()
+        await send(self._writer, frame(stream, data, self._tty))
 
     async def _wait_until_headers_read(self) -> None:
         """Wait until the client has read the response headers, because docker-py drops output sent with them."""

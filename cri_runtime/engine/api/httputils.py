@@ -14,7 +14,7 @@ from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.go_json import decode, discarded_fields
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.rpc.request_keys import request_key
-from knarr.streams.transport import LosslessProtocol
+from knarr.streams.transport import LosslessProtocol, send_nowait
 
 T = TypeVar("T")
 
@@ -170,7 +170,7 @@ async def hijack(
     writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
     upgrade = request.headers.get("Upgrade")
     head = f"101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: {upgrade}" if upgrade else "200 OK"
-    writer.write(f"HTTP/1.1 {head}\r\nContent-Type: {content_type}\r\nApi-Version: {NEWEST}\r\n\r\n".encode())
+    send_nowait(writer, f"HTTP/1.1 {head}\r\nContent-Type: {content_type}\r\nApi-Version: {NEWEST}\r\n\r\n".encode())
     try:
         yield reader, writer
     finally:

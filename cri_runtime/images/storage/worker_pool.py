@@ -15,6 +15,7 @@ from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.processes.subprocesses import Process, start, wait_for_exit
+from knarr.streams.transport import send_nowait
 
 _COUNT_MAX = 4
 _EXIT_TIMEOUT_S = 5.0
@@ -127,7 +128,7 @@ class _Worker:
             return await wait_for_exit(self._process)
 
     async def _request(self, message: dict[str, Any]) -> dict[str, Any]:
-        self._writer.write(json.dumps(message).encode() + b"\n")
+        send_nowait(self._writer, json.dumps(message).encode() + b"\n")
         try:
             line = await self._reader.readline()
         except ConnectionError:

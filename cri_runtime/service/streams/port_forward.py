@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from knarr.concurrency.tasks import cancel_and_wait
 from knarr.streams.forwarding import Receive, Send
-from knarr.streams.transport import READ_BYTES
+from knarr.streams.transport import READ_BYTES, send, send_eof
 
 Dialer = Callable[[int], Awaitable[socket.socket]]
 """A function that connects to a port inside the pod. The message of any OSError is sent to the client."""
@@ -31,6 +31,5 @@ async def relay_connection(dial: Dialer, port: int, take: Receive, give: Send) -
 
 async def _copy_to_pod(writer: asyncio.StreamWriter, take: Receive) -> None:
     while chunk := await take():
-        writer.write(chunk)
-        await writer.drain()
-    writer.write_eof()
+        await send(writer, chunk)
+    send_eof(writer)

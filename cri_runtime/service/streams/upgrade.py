@@ -18,7 +18,7 @@ from knarr.streams.channels import ERROR, RESIZE, STDERR, STDIN, STDOUT, Channel
 from knarr.streams.forwarding import ChannelForwarder
 from knarr.streams.spdy.forwarding import PORT_FORWARD, TUNNEL, SpdyForwarder
 from knarr.streams.spdy.link import MessageStream, SpdyLink
-from knarr.streams.transport import SocketStream
+from knarr.streams.transport import SocketStream, send_nowait
 from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.handshake import accept_headers
 
@@ -87,7 +87,7 @@ class Connection:
 
     def respond(self, status_code: int, headers: Iterable[tuple[str, str]] = (), body: str = "") -> None:
         """Send the HTTP response."""
-        self.writer.write(response(status_code, headers, body))
+        send_nowait(self.writer, response(status_code, headers, body))
 
     def touch(self) -> None:
         """Restart the idle timeout, since there was traffic."""

@@ -9,6 +9,7 @@ from knarr.ctl.client.objects.resources import one_object
 from knarr.ctl.lib.errors import CtlError
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as stream
+from knarr.streams.transport import send
 
 if TYPE_CHECKING:
     from knarr.protos.calls_pb2 import StreamCall
@@ -62,8 +63,7 @@ async def splice(
     upload = asyncio.create_task(_upload(call, reader))
     try:
         async for message in call:
-            writer.write(message.data)
-            await writer.drain()
+            await send(writer, message.data)
     finally:
         await cancel_and_wait(upload)
         call.cancel()

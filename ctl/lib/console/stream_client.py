@@ -10,6 +10,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.tls import default_context
 from knarr.streams.channels import STDOUT
 from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient, unverified_tls
+from knarr.streams.transport import send
 from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 from knarr.streams.websocket.handshake import UpgradeRefused, connect
 
@@ -87,8 +88,7 @@ async def forward_connection(
         sending = asyncio.create_task(_send_connection(pod, reader))
         try:
             async for data in pod.output():
-                writer.write(data)
-                await writer.drain()
+                await send(writer, data)
         except ForwardFailed as err:
             raise CtlError(str(err)) from None
         finally:

@@ -10,6 +10,7 @@ from knarr.ctl.local.host.clients import store_tls
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.layout import Layout
 from knarr.rpc.serving import TLS, open_channel
+from knarr.streams.transport import send_nowait
 
 RETRY_S = 0.05
 """The pause after a failed health check."""
@@ -100,7 +101,8 @@ async def _http_ok(component: Component, layout: Layout, timeout_s: float) -> bo
                 if component.probe is Probe.HTTPS:
                     context = layout.tls(component.health_client).client_context(["http/1.1"])
                     await writer.start_tls(context, server_hostname=host)
-                writer.write(f"GET {path} HTTP/1.1\r\nHost: {component.address}\r\nConnection: close\r\n\r\n".encode())
+                head = f"GET {path} HTTP/1.1\r\nHost: {component.address}\r\nConnection: close\r\n\r\n"
+                send_nowait(writer, head.encode())
                 if b" 200 " not in await reader.readline():
                     return False
                 return not component.health_text or component.health_text.encode() in await reader.read()

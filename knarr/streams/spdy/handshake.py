@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from urllib.parse import urlsplit
 
 from knarr.streams.spdy.link import SpdyLink
-from knarr.streams.transport import SocketStream
+from knarr.streams.transport import SocketStream, send_nowait
 
 ERROR_BODY_BYTES = 64 << 10
 """How much of an error response's body is read."""
@@ -36,9 +36,10 @@ async def connect(url: str, protocols: Sequence[str], tls: ssl.SSLContext | None
     try:
         path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         protocol_headers = "".join(f"X-Stream-Protocol-Version: {name}\r\n" for name in protocols)
-        writer.write(
+        send_nowait(
+            writer,
             f"POST {path} HTTP/1.1\r\nHost: {parts.netloc}\r\nContent-Length: 0\r\n"
-            f"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n{protocol_headers}\r\n".encode()
+            f"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n{protocol_headers}\r\n".encode(),
         )
         await _expect_upgrade(reader)
         yield SpdyLink(SocketStream(reader, writer))

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 
-from knarr.streams.transport import is_writable, send
+from knarr.streams.transport import send, send_nowait
 from knarr.streams.websocket.frames import (
     BINARY,
     CLOSE,
@@ -109,8 +109,7 @@ class WebSocket:
         self._send_control(PING, b"")
 
     def _send_control(self, opcode: int, payload: bytes) -> None:
-        if is_writable(self._writer):
-            self._writer.write(encode_frame(opcode, payload, masked=self._is_client))
+        send_nowait(self._writer, encode_frame(opcode, payload, masked=self._is_client))
 
     async def _send_frame(self, opcode: int, payload: bytes) -> None:
         try:

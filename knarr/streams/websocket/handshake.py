@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
+from knarr.streams.transport import send_nowait
 from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 
 _ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -69,10 +70,11 @@ async def _handshake(
     import base64
 
     key = base64.b64encode(os.urandom(16)).decode()
-    writer.write(
+    send_nowait(
+        writer,
         f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
         f"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: {', '.join(protocols)}\r\n"
-        f"Sec-WebSocket-Key: {key}\r\n\r\n".encode()
+        f"Sec-WebSocket-Key: {key}\r\n\r\n".encode(),
     )
     try:
         status, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")

@@ -18,6 +18,7 @@ from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.http2.channel import PING_INTERVAL_S, PING_TIMEOUT_S, Channel, Stream
 from knarr.rpc.http2.client_connection import ClientConnection
+from knarr.streams.transport import send, send_eof
 
 ID_HEADER = "x-docker-expose-session-uuid"
 KEY_HEADER = "x-docker-expose-session-sharedkey"
@@ -135,9 +136,8 @@ async def _to_client(reader: asyncio.StreamReader, stream: Stream) -> None:
 
 async def _from_client(stream: Stream, writer: asyncio.StreamWriter) -> None:
     async for message in stream:
-        writer.write(message.data)
-        await writer.drain()
-    writer.write_eof()
+        await send(writer, message.data)
+    send_eof(writer)
 
 
 async def find(session_id: str) -> Session:
