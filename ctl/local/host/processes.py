@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from knarr.ctl.local.state.components import Component
 
 TAIL_LINES = 15
+KILL_TIMEOUT_S = 10.0
+GROUP_POLL_S = 0.01
 
 ENVIRONMENT = {
     "PYTHONUNBUFFERED": "1",
@@ -205,7 +207,7 @@ async def stop(process: Process, grace_s: float, first: signal.Signals = signal.
     """Send the signal ``first``, and SIGKILL after ``grace_s`` seconds. Returns False if SIGKILL was needed."""
     import asyncio  # imported late, because commands such as 'ctl kind load' only need to read a pid file
 
-    for number, timeout_s in ((first, grace_s), (signal.SIGKILL, 10.0)):
+    for number, timeout_s in ((first, grace_s), (signal.SIGKILL, KILL_TIMEOUT_S)):
         if not _signal(process, number):
             return True
         try:
@@ -214,6 +216,27 @@ async def stop(process: Process, grace_s: float, first: signal.Signals = signal.
             return number != signal.SIGKILL
         except TimeoutError:
             continue
+    return False
+
+
+def stop_group(group: int, grace_s: float) -> None:
+    """Send SIGTERM to a process group, and SIGKILL after ``grace_s`` seconds. Wait until its processes have exited."""
+    for number, timeout_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_TIMEOUT_S)):
+        if not _is_group_running(group):
+            return
+        with suppress(ProcessLookupError):
+            os.killpg(group, number)
+        deadline = time.monotonic() + timeout_s
+        while _is_group_running(group) and time.monotonic() < deadline:
+            time.sleep(GROUP_POLL_S)
+
+
+def _is_group_running(group: int) -> bool:
+    # Sending signal 0 to the group would also find zombies, which the init process of a container may never reap.
+    for pid in procfs.pids():
+        with suppress(OSError):
+            if os.getpgid(pid) == group and identify(pid):
+                return True
     return False
 
 

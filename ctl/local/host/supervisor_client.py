@@ -29,6 +29,8 @@ from knarr.linux import compat, procfs
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
 TIMEOUT_S = 10.0
+JOB_GRACE_S = 10.0
+"""How long a job of the supervisor may take to clean up after SIGTERM."""
 WARM_S = 600.0
 """How long the fork server may take to import the components' modules."""
 FORKED_MIN = 3
@@ -138,7 +140,7 @@ def ensure(layout: Layout) -> bool:
 
 
 def stop(layout: Layout) -> None:
-    """Stop the supervisor, and leave the components running."""
+    """Stop the supervisor and its jobs, such as a backup, and leave the components running."""
     if (process := running(layout)) is not None:
         with suppress(ProcessLookupError):
             pidfd = compat.pidfd_open(process.pid)
@@ -148,6 +150,10 @@ def stop(layout: Layout) -> None:
                     select.select([pidfd], [], [])
             finally:
                 os.close(pidfd)
+        # Jobs are in the supervisor's process group, and components are not. The caller may be a job itself, because
+        # the one that applies an address change does all that 'ctl up' does.
+        if os.getpgrp() != process.pid:
+            processes.stop_group(process.pid, JOB_GRACE_S)
     layout.supervisor_socket.unlink(missing_ok=True)
     layout.pid_file(NAME).unlink(missing_ok=True)
 
