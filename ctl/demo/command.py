@@ -80,9 +80,11 @@ def _run_step(stage: DemoRun, number: int, total: int, step: Step) -> None:
     try:
         step.act(stage)
     except (StepFailed, OSError, subprocess.TimeoutExpired, LookupError, ValueError, CtlError) as err:
-        cli.echo(f"\nFAILED: step {number} of {total} ({step.title}): {err}", err=True)
-        cli.echo(f"The components' logs are in {stage.layout.logs} until the demo has cleaned up.", err=True)
-        _print_diagnostics(stage)
+        cli.echo(f"\nThe components' logs are in {stage.layout.logs} until the demo has cleaned up.", err=True)
+        try:
+            _print_diagnostics(stage)
+        finally:  # the cause comes last, because the diagnostics fill several screens
+            cli.echo(f"\nFAILED: step {number} of {total} ({step.title}): {err}", err=True)
         raise Failure(1) from err
     cli.echo(f"# step {number} ok ({time.monotonic() - started:.1f} s)")
 

@@ -68,7 +68,8 @@ class Markers:
 
     def learn(self, endpoint: str) -> None:
         """Add the IDs of the runtime's current sandboxes and of their pods."""
-        with grpc.insecure_channel(endpoint, [("grpc.default_authority", "localhost")]) as channel:
+        options = [("grpc.default_authority", "localhost"), ("grpc.enable_http_proxy", 0)]
+        with grpc.insecure_channel(endpoint, options) as channel:
             stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
             sandboxes = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
         for sandbox in sandboxes:

@@ -40,4 +40,5 @@ def test_the_demo_succeeds_and_leaves_nothing(state_dir: Path) -> None:
     assert result.returncode == 0, result.stdout
     assert "All 10 steps passed" in result.stdout
     assert f"nothing is left outside {state_dir}" in result.stdout
+    assert "http_proxy_mapper" not in result.stdout  # gRPC's complaint about the user's proxy
     assert not state_dir.exists()

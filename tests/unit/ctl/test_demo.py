@@ -9,11 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from knarr.ctl.demo import leaks
+from knarr.ctl.demo import command, leaks
 from knarr.ctl.demo.leaks import HostSnapshot, Markers, find_leaks
-from knarr.ctl.demo.runner import StepFailed, expect
+from knarr.ctl.demo.runner import DemoRun, StepFailed, expect
+from knarr.ctl.demo.steps import Step
 from knarr.ctl.demo.terminal import TerminalSession
 from knarr.ctl.demo.traffic import Traffic, http_get
+from knarr.ctl.lib.errors import Failure
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
@@ -96,6 +98,16 @@ def test_expect_fails_a_step_with_its_message() -> None:
     expect(1, "never said")
     with pytest.raises(StepFailed, match="what was seen"):
         expect([], "what was seen")
+
+
+def test_the_cause_of_a_failed_step_is_printed_after_the_logs(tmp_path, capfd, monkeypatch) -> None:
+    stage = DemoRun(tmp_path, 0, strict=False)
+    monkeypatch.setattr(stage, "argv", lambda *words: ["true"])
+    stage.layout.logs.mkdir()
+    stage.layout.log("store").write_text("a log line\n")
+    with pytest.raises(Failure):
+        command._run_step(stage, 2, 3, Step("a title", lambda stage: expect(False, "the cause")))
+    assert capfd.readouterr().err.endswith("a log line\n\nFAILED: step 2 of 3 (a title): the cause\n")
 
 
 def test_a_terminal_session_types_reads_and_resizes() -> None:
