@@ -44,6 +44,16 @@ def replace_file(
         file.write(content.encode() if isinstance(content, str) else content)
 
 
+def overwrite_file(path: Path, text: str) -> None:
+    """Write a file that is bind-mounted into containers, which would not see a replacement. Raises OSError.
+
+    This is neither atomic nor durable. But the file is truncated only after the write, so it never appears empty.
+    """
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT, 0o666), "wb") as file:
+        file.write(text.encode())
+        file.truncate()
+
+
 def write_all(fd: int, data: bytes | memoryview) -> None:
     """Write all of ``data``, retrying after partial writes so that a full disk raises OSError."""
     while data:

@@ -29,6 +29,7 @@ from knarr.control.kubelet.userns import shift_of
 from knarr.linux.trees import remove_tree
 from knarr.linux.unmounting import unmount
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.storage.files import overwrite_file
 
 log = logging.getLogger(__name__)
 
@@ -128,7 +129,7 @@ class Volumes:
         """Write the pod's /etc/hosts and return its path."""
         path = self.pod_dir(pod.metadata.uid) / "etc-hosts"
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(hosts_text(pod, hostname, ips, domain))
+        overwrite_file(path, hosts_text(pod, hostname, ips, domain))  # the pod's other containers may be reading it
         return path
 
     def message_file(self, pod: core.Pod, container: str, attempt: int) -> Path:

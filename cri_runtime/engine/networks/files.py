@@ -11,6 +11,7 @@ from knarr.cri_runtime.engine.networks.ports import exposed
 from knarr.cri_runtime.pod import files
 from knarr.linux import resolver
 from knarr.protos.cri import runtime_pb2 as cri
+from knarr.storage.files import overwrite_file
 
 NAMES = ("hosts", "resolv.conf")
 """The files in a container's /etc that the engine generates."""
@@ -57,7 +58,7 @@ def update(path: Path, before: str | None, after: str) -> None:
         current = path.read_text(errors="replace").splitlines()
         lines = [line for line in lines if line in current or line not in written]
         lines += [line for line in current if line not in written and line not in lines]
-    path.write_text("".join(f"{line}\n" for line in lines), "utf-8")
+    overwrite_file(path, "".join(f"{line}\n" for line in lines))
 
 
 def link_variables(owner: Container, alias: str, target: Container, ip: str) -> Sequence[str]:

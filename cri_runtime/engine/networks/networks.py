@@ -43,6 +43,7 @@ from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
 from knarr.protos.cri import runtime_pb2 as cri
+from knarr.storage.files import overwrite_file
 
 if TYPE_CHECKING:
     from knarr.cri_runtime.engine.networks.dns import View
@@ -127,7 +128,7 @@ class Networks:
         for name in files.NAMES:
             (container.directory / name).touch(0o644)
         hostname = container.directory / "hostname"  # programs find their id in its path
-        hostname.write_text(f"{container.config['Hostname']}\n", "utf-8")
+        overwrite_file(hostname, f"{container.config['Hostname']}\n")
         if HOST in container.endpoints:
             network = HOST
         elif container.endpoints.keys() & POD_NETWORKS:
