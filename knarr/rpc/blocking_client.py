@@ -137,9 +137,9 @@ class Service:
 
     def close(self) -> None:
         """Close the connection."""
-        if self._idle is not None:
-            self._idle.close()
-            self._idle = None
+        idle, self._idle = self._idle, None  # first, because Ctrl-C may arrive during the system call
+        if idle is not None:
+            idle.close()
 
     def _call(
         self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -220,3 +221,13 @@ def test_a_server_that_does_not_speak_grpc_is_reported(response: bytes | None, m
 def test_a_coroutine_that_needs_a_loop_is_refused() -> None:
     with pytest.raises(RuntimeError, match="needs an event loop"):
         run_blocking(asyncio.sleep(0))
+
+
+def test_ctrl_c_while_a_client_closes_is_not_reported_as_a_leak(recwarn: pytest.WarningsRecorder) -> None:
+    service = Service("unix:///nowhere", {})
+    service._idle = connection = Mock(**{"close.side_effect": [KeyboardInterrupt, None]})
+    with pytest.raises(KeyboardInterrupt):
+        service.close()
+    service.__del__()
+    assert not [warning for warning in recwarn if "nowhere" in str(warning.message)]
+    connection.close.assert_called_once()
