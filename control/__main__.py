@@ -11,6 +11,8 @@ import socket
 import sys
 from itertools import groupby
 
+from knarr.concurrency.tasks import TaskGroup
+
 if __name__ == "__main__":  # before the imports below
     gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
@@ -40,7 +42,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 async def _serve_together(components: list[argparse.Namespace]) -> None:
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         for args in components:
             tasks.create_task(_serve_when_reachable(args), name=args.component)
 

@@ -18,7 +18,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from knarr.concurrency.tasks import in_thread, start_task
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.cri_runtime import engine
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES
 from knarr.cri_runtime.build.pod_runner import PodRunner
@@ -153,7 +153,7 @@ async def serve(config: Config) -> None:
         stack.callback(execs.close)
         stack.callback(layers.close)
         stack.push_async_callback(_disconnect, runtime)
-        runtime.tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        runtime.tasks = await stack.enter_async_context(TaskGroup())
         streaming = StreamingServer(config.stream_listen)
         await streaming.start()
         stack.push_async_callback(streaming.aclose)  # before the tasks end: closing a stream starts one
@@ -186,9 +186,9 @@ async def serve(config: Config) -> None:
         log.info("serving", extra={"listen": config.listen, "cgroups": runtime.cgroups.version})
         stack.callback(runtime.events.close)  # otherwise the server would wait for the event streams
         stack.push_async_callback(images.workloads.aclose)  # and for the kubelet's prune stream
-        stack.callback(start_task(runtime.tasks, activator.serve(), name="aftercare").cancel)
+        stack.callback(runtime.tasks.create_task(activator.serve(), name="aftercare").cancel)
         if isinstance(runtime.cgroups, EmulatedCgroups):
-            start_task(runtime.tasks, runtime.cgroups.watch(), name="memory")
+            runtime.tasks.create_task(runtime.cgroups.watch(), name="memory")
         while True:
             await asyncio.sleep(RESERVE_S)
             await in_thread(fill_reserve, config.root)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from grpc_health.v1 import health_pb2
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.client import Client
 from knarr.dns.upstream import Upstream
 from knarr.protos.knarr import proxy_pb2_grpc
@@ -147,7 +148,7 @@ async def serve(
                         borrowed_ports,
                     )  # fmt: skip
                 try:
-                    async with asyncio.TaskGroup() as tasks:
+                    async with TaskGroup() as tasks:
                         tasks.create_task(source, name="services")
                         await ready.wait()
                         tasks.create_task(redirects.keep(), name="redirects")
@@ -185,7 +186,7 @@ async def _watch_apiserver(
     node_networks: NodeNetworks | None,
     borrowed_ports: Mapping[int, int] | None,
 ) -> None:
-    async with client, asyncio.TaskGroup() as tasks:
+    async with client, TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
         names = dns or ClusterDNS("")
         watch = ServiceWatch(

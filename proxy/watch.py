@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.leniencies import Leniency
 from knarr.control.api import meta
 from knarr.control.api.cluster.events import REFUSED
@@ -147,7 +148,7 @@ class ServiceWatch:
         self._services.add_handler(lambda old, new: self._mark(old, new, meta.key))
         self._slices.add_handler(lambda old, new: self._mark(old, new, service_of))
         self._endpoints.add_handler(lambda old, new: self._mark(old, new, meta.key))
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             policies_known = asyncio.Event()
             tasks.create_task(self._enforcer.run(policies_known, self._wake.set), name="policies")
             for informer in informers:

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.raftstore import limits
 from knarr.raftstore.command import Kind
@@ -100,7 +101,7 @@ class LeaseClock:
                 pass
             expired = self._deadlines.expired(_now())
             for start in range(0, len(expired), limits.LEASE_REVOCATIONS_MAX):
-                async with asyncio.TaskGroup() as tasks:
+                async with TaskGroup() as tasks:
                     for id in expired[start : start + limits.LEASE_REVOCATIONS_MAX]:
                         tasks.create_task(self._revoke(id), name="lease-revocation")
 

@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.processes.metrics import Histogram
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.knarr import raft_pb2
@@ -77,7 +77,7 @@ async def open_member(config: Config) -> AsyncIterator[Member]:
         if not member.is_bootstrapped:
             for other in (await find_members(config)).members:
                 member.peer_tracker.learn_urls(other.ID, other.peerURLs)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             running = tasks.create_task(member.run(), name="member")
             try:
                 yield member
@@ -174,7 +174,7 @@ class Member:
     async def run(self) -> None:
         """Run the member until canceled. Raises StorageError if the disk fails."""
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 tasks.create_task(self._watch_failure(), name="failure")
                 tasks.create_task(self.peers.run(), name="peers")
                 tasks.create_task(self._driver.run(), name="raft-core")

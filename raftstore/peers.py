@@ -18,7 +18,7 @@ from typing import IO, Any, TypeVar
 
 import grpc
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.etcd.rpc_pb2 import Member as MemberInfo
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.protos.knarr import raft_pb2_grpc as rpc
@@ -270,11 +270,11 @@ class Peers:
         self._context = context
         self.links: dict[MemberId, Link] = {}
         self._traffic: dict[MemberId, Traffic] = {}
-        self._tasks: asyncio.TaskGroup | None = None
+        self._tasks: TaskGroup | None = None
 
     async def run(self) -> None:
         """Keep the connections open until canceled."""
-        async with asyncio.TaskGroup() as self._tasks:
+        async with TaskGroup() as self._tasks:
             for link in self.links.values():
                 link.task = self._tasks.create_task(link.run(), name=f"peer-{link.id:x}")
             await asyncio.Event().wait()
@@ -303,7 +303,7 @@ class Peers:
     def _add(self, link: Link) -> None:
         self.links[link.id] = link
         if self._tasks is not None:
-            link.task = start_task(self._tasks, link.run(), name=f"peer-{link.id:x}")
+            link.task = self._tasks.create_task(link.run(), name=f"peer-{link.id:x}")
 
     def send(self, message: Message) -> bool:
         """Send a message. Returns False if it is dropped."""
@@ -314,7 +314,7 @@ class Peers:
             return link.send(message)
         if self._tasks is None or not link.connected_at:
             return False
-        start_task(self._tasks, link.send_snapshot(message), name=f"snapshot-to-{link.id:x}")
+        self._tasks.create_task(link.send_snapshot(message), name=f"snapshot-to-{link.id:x}")
         return True
 
     def called_by(self, id: MemberId) -> None:

@@ -5,12 +5,12 @@ RBAC objects instead. This controller therefore maintains a Role for the Secrets
 for pods and namespaces. It revokes access that is no longer needed.
 """
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.gateway import names
 from knarr.control.api.gateway.gateways import Gateway, certificate_secrets, resolve_gateways, selects_namespaces
@@ -91,7 +91,7 @@ class ProxyAccessController(Controller):
 
     async def run(self) -> None:
         """Reconcile until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._custom.run(), name="gateway informers")
             await super().run()
 

@@ -13,6 +13,7 @@ from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import errors
 from knarr.control.api.admission.normalization import FEATURE_GATES
 from knarr.control.apiserver.auth.authorization import authorize_path
@@ -175,7 +176,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
     signer = read_issuer(options.signing_key, options.issuer, options.audiences) if options.signing_key else None
     encryptor = read_encryptor(options.encryption) if options.encryption else NO_ENCRYPTION
     store = Client(options.store_endpoints, options.store_tls, namespace=options.store_prefix.encode())
-    async with store as etcd, asyncio.TaskGroup() as tasks:
+    async with store as etcd, TaskGroup() as tasks:
         feed = Feed(etcd, encryptor)
         webhook_client = WebhookClient(feed)
         storage = ConvertingStorage(etcd, encryptor, webhook_client)

@@ -5,7 +5,7 @@ import builtins
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.custom.definitions import kinds_of
 from knarr.control.api.kinds import define
 from knarr.control.client.client import Client
@@ -40,15 +40,15 @@ class CustomInformers:
 
     async def run(self) -> None:
         """Watch the API server until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for resource in self._resources:
                 tasks.create_task(self._watch_definition(resource, tasks), name=resource)
 
-    async def _watch_definition(self, resource: str, tasks: asyncio.TaskGroup) -> None:
+    async def _watch_definition(self, resource: str, tasks: TaskGroup) -> None:
         definitions = Informer(self._client, CustomResourceDefinition, field_selector=f"metadata.name={resource}")
         changed = asyncio.Event()
         definitions.add_handler(lambda old, new: changed.set())
-        start_task(tasks, definitions.run(), name="definition")
+        tasks.create_task(definitions.run(), name="definition")
         await definitions.synced()
         watched = None
         task = None
@@ -66,14 +66,14 @@ class CustomInformers:
                 self._messages.pop(resource, None)
                 self._on_change()
             elif message is not watched:
-                task = start_task(tasks, self._watch_objects(resource, message), name="objects")
+                task = tasks.create_task(self._watch_objects(resource, message), name="objects")
             watched = message
             await changed.wait()
 
     async def _watch_objects(self, resource: str, message: type[Any]) -> None:
         informer = Informer(self._client, message)
         informer.add_handler(lambda old, new: self._on_change())
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(informer.run(), name="informer")
             await informer.synced()  # until then, the objects of the previous version stay visible
             self._informers[resource] = informer

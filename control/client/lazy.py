@@ -1,9 +1,8 @@
 """Informers that start on first use, to avoid watching kinds that few clusters use."""
 
-import asyncio
 from typing import Any
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.client.informer import Informer
 
 
@@ -14,11 +13,11 @@ class LazyInformers:
         self._informers = informers
         self._is_running = False
 
-    async def ready(self, tasks: asyncio.TaskGroup) -> None:
+    async def ready(self, tasks: TaskGroup) -> None:
         """Start the informers if they are not running, and wait until they have synced."""
         if not self._is_running:
             self._is_running = True
             for informer in self._informers:
-                start_task(tasks, informer.run(), name="informer-late")
+                tasks.create_task(informer.run(), name="informer-late")
         for informer in self._informers:
             await informer.synced()

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from knarr.concurrency import clock
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import from_labels
 from knarr.control.api.meta import ApiObject
@@ -49,7 +49,7 @@ class Environment:
         self.queues: WeakSet[WorkQueue] = WeakSet()
         self._informers: dict[type[ApiObject], Informer[Any]] = {}
         self._running: dict[type[ApiObject], asyncio.Future[None]] = {}
-        self._tasks: asyncio.TaskGroup | None = None
+        self._tasks: TaskGroup | None = None
 
     def informer(self, cls: type[T]) -> Informer[T]:
         """Return the shared informer for a kind, creating it if necessary. Every informer has a "namespace" index."""
@@ -66,8 +66,8 @@ class Environment:
         if task := self._running.pop(cls, None):
             task.cancel()
 
-    def _start(self, tasks: asyncio.TaskGroup, cls: type[ApiObject]) -> None:
-        self._running[cls] = start_task(tasks, self._informers[cls].run(), name=f"informer-{cls.__name__}")
+    def _start(self, tasks: TaskGroup, cls: type[ApiObject]) -> None:
+        self._running[cls] = tasks.create_task(self._informers[cls].run(), name=f"informer-{cls.__name__}")
 
     def in_namespace(self, cls: type[T], namespace: str) -> list[T]:
         """The objects of a kind in a namespace."""
@@ -85,7 +85,7 @@ class Environment:
 
     async def run(self) -> None:
         """Run informers and recorder until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self.recorder.run(), name="events")
             tasks.create_task(clock.on_jump(self._clock_jumped), name="clock")
             self._tasks = tasks
@@ -155,7 +155,7 @@ class Controller(ABC):
     async def run(self) -> None:
         """Process the queue until canceled. The environment must run at the same time."""
         await self.env.synced()
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for number in range(self.workers):
                 tasks.create_task(self._work(), name=f"{self.name}-{number}")
 

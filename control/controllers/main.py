@@ -1,11 +1,11 @@
 """The controller manager, ``python -m knarr.control controllers``: one elected leader runs all controllers."""
 
 import argparse
-import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.client import Client, LeaderElector
 from knarr.control.client.election import identity_of
 from knarr.control.client.flags import add_client_flags, client_of
@@ -158,7 +158,7 @@ async def run_all(client: Client, args: argparse.Namespace, leading: list[Contro
 
 async def run_controllers(env: Environment, active: Iterable[Controller]) -> None:
     """Run controllers and their informers until canceled."""
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         tasks.create_task(env.run(), name="informers")
         for controller in active:
             tasks.create_task(controller.run(), name=controller.name)

@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.admission.normalization import FEATURE_GATES
 from knarr.control.apiserver import main as apiserver
 from knarr.control.apiserver.auth.issuer import ISSUER
@@ -45,7 +46,7 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
         address = f"unix://{private}/api"
         ready = asyncio.Event()
         options = replace(options, controllers=selected, insecure_listen=address)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(_run_controllers(address, selected & SELECTABLE.keys(), ready), name="controllers")
             tasks.create_task(apiserver.serve_options(options, ready), name="apiserver")
 

@@ -3,10 +3,9 @@
 import argparse
 import asyncio
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any, cast
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.cluster.nodes import HOLLOW
 from knarr.control.client import Client, Informer
 from knarr.control.client.events import EventRecorder
@@ -67,7 +66,7 @@ async def simulate(
     known: Informer[core.Node] = Informer(client, core.Node, label_selector=HOLLOW)
     pods: Informer[core.Pod] = Informer(client, core.Pod, field_selector="spec.nodeName!=")
     pacing = ReportPacing(lease_s, asyncio.Semaphore(WRITERS))
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         nodes: dict[str, HollowNode] = {}
         for index in range(number):
             runtime = HollowRuntime(
@@ -77,7 +76,7 @@ async def simulate(
             services = _services(client, runtime, recorder, identity.name)
             machine = with_capacity(_machine(identity.name), capacities[index] if index < len(capacities) else {})
             reporter = HollowReporter(services, identity, machine, known, pacing)
-            nodes[identity.name] = HollowNode(services, runtime, reporter, partial(start_task, tasks))
+            nodes[identity.name] = HollowNode(services, runtime, reporter, tasks.create_task)
 
         def pod_changed(old: core.Pod | None, new: core.Pod | None) -> None:
             pod = new if new is not None else old

@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.component_records import ComponentRecord
 from knarr.control.api import meta
 from knarr.control.api.pods.staticpods import MIRROR, is_mirror
@@ -64,7 +65,7 @@ class ComponentPods:
         """Keep the pods up to date until canceled."""
         if not self._records:
             return
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for record in self._records.values():
                 tasks.create_task(self._watch(record), name=f"component-{record.name}")
             while True:
@@ -128,7 +129,7 @@ class ComponentPods:
                 return
             age_s = procfs.uptime_s()[0] - stat.started_ticks / procfs.TICKS_PER_S
             run = Run(f"process://{stored['pid']}-{stat.started_ticks}", int(time.time() - age_s))
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 readiness = tasks.create_task(self._report_readiness(record, run))
                 await wait_readable(pidfd)
                 readiness.cancel()

@@ -4,14 +4,13 @@ Crash-only: all its state can be read back from the API and the runtime. On star
 pods are not disturbed.
 """
 
-import asyncio
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency import clock
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.component_records import ComponentRecord
 from knarr.containers.leniencies import Leniency
 from knarr.control.api.pods.staticpods import is_mirror
@@ -64,11 +63,11 @@ class Kubelet:
 
         Their admission waits for the end of the listing, so that running pods take precedence.
         """
-        self._tasks: asyncio.TaskGroup | None = None
+        self._tasks: TaskGroup | None = None
 
     async def run(self, service_informer: Informer[core.Service]) -> None:
         """Run until canceled. The pods keep running afterwards."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self.services.recorder.run(), name="events")
             tasks.create_task(self.reporter.run(), name="node")
@@ -113,7 +112,7 @@ class Kubelet:
 
     def _mirror_changed(self, mirror: core.Pod, is_gone: bool) -> None:
         assert self._tasks is not None
-        start_task(self._tasks, self.statics.on_mirror_change(mirror, is_gone), name="mirror")
+        self._tasks.create_task(self.statics.on_mirror_change(mirror, is_gone), name="mirror")
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if self.components.record_of(old):
@@ -188,7 +187,7 @@ class Kubelet:
             assert self._tasks is not None
             worker = self.workers[uid] = PodWorker(services or self.services, uid)
             worker.admit_resize = self._admit_resize
-            start_task(self._tasks, self._run_worker(worker), name=f"pod-{uid}")
+            self._tasks.create_task(self._run_worker(worker), name=f"pod-{uid}")
         return worker
 
     async def _run_worker(self, worker: PodWorker) -> None:

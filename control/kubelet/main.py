@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.component_records import read_records
 from knarr.containers.node_files import LOGINS, MOUNT_SYNTAX, POD_LOGS, NodeFiles, NodeMount
 from knarr.control.api.security import nodecertificates
@@ -166,7 +167,7 @@ async def serve(args: argparse.Namespace) -> None:
         add_NodeServicer_to_server(NodeService(kubelet, shared.http, tls is not None, args.apiservers_file), server)
         async with running(server, [args.listen], tls, services=[SERVICE]):
             log.info("kubelet started", extra={"node": args.node_name, "runtime": args.runtime_endpoint})
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 for certificate in rotated:
                     tasks.create_task(run_rotation(shared.client, args.node_name, certificate), name="rotation")
                 if args.apiservers_file:

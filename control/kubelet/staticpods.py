@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.pods.staticpods import MIRROR, is_mirror
 from knarr.control.client import Client, errors
@@ -174,7 +174,7 @@ class StaticPods:
         """Run until canceled."""
         if self._source is None:
             return
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while True:
                 self.scan(tasks)
                 await asyncio.sleep(POLL_S)
@@ -190,7 +190,7 @@ class StaticPods:
         if known is not None:
             known.wake()
 
-    def scan(self, tasks: asyncio.TaskGroup) -> None:
+    def scan(self, tasks: TaskGroup) -> None:
         """Reread changed manifests, start new static pods, and stop pods whose manifests have changed or are gone."""
         self._read()
         desired = {meta.key(pod): pod for pod in self._pods.values()}
@@ -207,7 +207,7 @@ class StaticPods:
                 mirror = self._mirrors[key] = Mirror(self._client, meta.copy_of(pod))
                 client = cast(Client, StaticClient(self._client, mirror))
                 mirror.worker = self._start(meta.copy_of(pod), client)
-                start_task(tasks, mirror.run(), name=f"mirror-{key}")
+                tasks.create_task(mirror.run(), name=f"mirror-{key}")
 
     def _read(self) -> None:
         """Read the files that have changed since the last scan."""

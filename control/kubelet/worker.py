@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread, start_task
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.control.api import meta
 from knarr.control.api.pods.waiting import FAILED_MOUNT
 from knarr.control.client import errors
@@ -183,7 +183,7 @@ class PodWorker:
     async def run(self) -> None:
         """Reconcile the pod until it is gone, and then clean up. An unexpected exception stops the whole kubelet."""
         pod_uid.set(self.uid)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             refreshing = tasks.create_task(self._executor.volumes.keep_updated(), name="refresh-volumes")
             wake_at: float | None = None
             while not self._is_finished():
@@ -211,7 +211,7 @@ class PodWorker:
             pass
         self._wake.clear()
 
-    async def _round(self, tasks: asyncio.TaskGroup) -> float | None:
+    async def _round(self, tasks: TaskGroup) -> float | None:
         """Reconcile the pod once, and return the time at which to reconcile again, if any."""
         stale = set(self._busy)
         try:
@@ -251,7 +251,7 @@ class PodWorker:
             await self._report(pod, runtime, view, now)
         for action in fresh:
             self._busy.add(action.key)
-            start_task(tasks, self._perform(action), name=" ".join(action.key))
+            tasks.create_task(self._perform(action), name=" ".join(action.key))
         replacements = self._replacement_deadlines(runtime, stale | self._busy, now)
         if pod is not None and not destroys and not replacements:
             await self._report(pod, runtime, view, now)
@@ -318,7 +318,7 @@ class PodWorker:
         except OSError:
             return ""
 
-    def _sync_probes(self, pod: core.Pod | None, runtime: PodRuntime, tasks: asyncio.TaskGroup) -> None:
+    def _sync_probes(self, pod: core.Pod | None, runtime: PodRuntime, tasks: TaskGroup) -> None:
         if pod is None or runtime.sandbox is None:
             self._prober.stop()
             return

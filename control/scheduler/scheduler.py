@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.cluster import events
 from knarr.control.api.pods import devices
@@ -80,7 +80,7 @@ class Scheduler:
 
     async def run(self) -> None:
         """Schedule until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self.recorder.run(), name="events")
             tasks.create_task(self.nodes.run(), name="informer-nodes")
             tasks.create_task(self.pods.run(), name="informer-pods")
@@ -94,7 +94,7 @@ class Scheduler:
             log.info("scheduling", extra={"nodes": len(self.nodes.list()), "pods": len(self.pods.list())})
             await self._schedule(tasks)
 
-    async def _schedule(self, tasks: asyncio.TaskGroup) -> None:
+    async def _schedule(self, tasks: TaskGroup) -> None:
         while True:
             self._changed.clear()
             entry = self.queue.pop(self.now())
@@ -123,7 +123,7 @@ class Scheduler:
         except TimeoutError:
             return
 
-    async def _schedule_pod(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> None:
+    async def _schedule_pod(self, pod: core.Pod, tasks: TaskGroup) -> None:
         started_at = time.perf_counter()
         nodes = self.cache.nodes()
         neighbors = NO_NEIGHBORS
@@ -141,10 +141,10 @@ class Scheduler:
         self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
             if plan := self.preemptor.plan(pod, record, seen):
-                start_task(tasks, self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")
+                tasks.create_task(self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")
             self._report_unschedulable(pod, decision, tasks)
             if claimed is not None and claimed.allocated:
-                start_task(tasks, self._deallocate(pod, claimed), name=f"devices-{record.key}")
+                tasks.create_task(self._deallocate(pod, claimed), name=f"devices-{record.key}")
             return
         # The binding runs in the background, and the next pod must not be given the same resources meanwhile.
         self.cache.assume(replace(bare, node=decision.node))
@@ -152,7 +152,7 @@ class Scheduler:
         if claimed is not None:
             self.devices.assume(claimed, decision.node)
         await self._slots.acquire()
-        start_task(tasks, self._bind(pod, decision.node, record.storage, claimed), name=f"bind-{record.key}")
+        tasks.create_task(self._bind(pod, decision.node, record.storage, claimed), name=f"bind-{record.key}")
 
     @property
     def devices(self) -> "DeviceBinder":
@@ -170,7 +170,7 @@ class Scheduler:
         obj = self.namespaces.get(namespace)
         return obj.metadata.labels if obj is not None else {}
 
-    def _report_unschedulable(self, pod: core.Pod, decision: Decision, tasks: asyncio.TaskGroup) -> None:
+    def _report_unschedulable(self, pod: core.Pod, decision: Decision, tasks: TaskGroup) -> None:
         key = meta.key(pod)
         self.queue.rest(key, decision.refused_by, self.now())
         self.recorder.warning(pod, "FailedScheduling", decision.message)
@@ -179,7 +179,7 @@ class Scheduler:
         node = self.preemptor.node_of(key)
         written = condition and (condition.message, condition.observedGeneration, pod.status.nominatedNodeName)
         if written != (decision.message, pod.metadata.generation, node):
-            start_task(tasks, self._write_condition(pod, decision.message, node), name=f"condition-{key}")
+            tasks.create_task(self._write_condition(pod, decision.message, node), name=f"condition-{key}")
 
     async def _write_condition(self, pod: core.Pod, message: str, node: str) -> None:
         """Mark the pod as unschedulable in its status, and set its nominated node."""

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.storage import claims
@@ -52,7 +53,7 @@ class VolumeBinder:
         self._changed = asyncio.Event()
         self._on_change()
 
-    async def prepare(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> None:
+    async def prepare(self, pod: core.Pod, tasks: TaskGroup) -> None:
         """Start the informers for CSI objects, if the pod has CSI volumes."""
         if self._volumes_of(pod):
             await self._csi_informers.ready(tasks)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import in_executor, in_thread
+from knarr.concurrency.tasks import TaskGroup, in_executor, in_thread
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.linux.links import Address, Interface, Link, mac_of
 from knarr.cri_runtime.network import ruleset
@@ -543,7 +543,7 @@ async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
             except NetworkError as err:
                 log.warning("cannot repair the pod network", extra={"cause": str(err)})
 
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         tasks.create_task(firewall.follow(bridges, check_filters), name="packet filters")
         with forwarding.Monitor() as changes:
             while True:

@@ -14,6 +14,7 @@ from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.linux.constants import IP_PKTINFO, IP_TRANSPARENT, SOL_IP
 
 log = logging.getLogger(__name__)
@@ -80,7 +81,7 @@ async def relay_connection(near: socket.socket, connect: Callable[[], Awaitable[
                 sock.setblocking(False)
                 sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            async with asyncio.TaskGroup() as both:
+            async with TaskGroup() as both:
                 both.create_task(_copy(near, remote))
                 both.create_task(_copy(remote, near))
         except* OSError:

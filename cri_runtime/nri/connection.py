@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.cri_runtime.nri.errors import CallFailed, PluginDisconnected
 from knarr.cri_runtime.nri.frames import PLUGIN, REQUEST, RESPONSE, RUNTIME, Decoder, FrameError, Message, encode
 from knarr.protos.cri import ttrpc_pb2 as ttrpc
@@ -59,7 +60,7 @@ class Connection:
         decoder = Decoder()
         limit = asyncio.Semaphore(CALLS_MAX)
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 while data := await self._reader.read(READ_BYTES):
                     for message in decoder.feed(data):
                         if message.connection == PLUGIN and message.kind == RESPONSE:

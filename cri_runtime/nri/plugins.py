@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.cri_runtime.nri.adjust import Adjuster, change_resources
 from knarr.cri_runtime.nri.connection import INVALID_ARGUMENT, Connection
 from knarr.cri_runtime.nri.errors import CallFailed, PluginDisconnected
@@ -96,7 +97,7 @@ class Plugins(Hooks):
         plugin = Plugin(Connection(reader, writer, handlers), REQUEST_S)
         self._connected += 1
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 admission = tasks.create_task(self._admit(plugin, registered))
                 await plugin.connection.run()
                 admission.cancel()

@@ -17,7 +17,7 @@ import socket
 from collections.abc import Sequence
 from contextlib import suppress
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.cri_runtime.pod.events import Kind, Lagging
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.cri_runtime.pod.state import RuntimeState
@@ -43,7 +43,7 @@ class EngineActivator:
     async def serve(self) -> None:
         """Start engines as needed until canceled. The runtime must already be serving, since engines connect to it."""
         loop = asyncio.get_running_loop()
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for program in self._programs.values():
                 program.listen(tasks)
             while True:
@@ -54,7 +54,7 @@ class EngineActivator:
                         if event.kind is Kind.STOPPED and event.id != event.sandbox_id:
                             loop.call_later(ACTIVATION_DELAY_S, self._activate_if_needed, event.sandbox_id, tasks)
 
-    def _activate_if_needed(self, sandbox_id: str, tasks: asyncio.TaskGroup) -> None:
+    def _activate_if_needed(self, sandbox_id: str, tasks: TaskGroup) -> None:
         """Wake the engine that owns a pod, unless a client has stopped the pod since its container exited."""
         sandbox = self._runtime.sandboxes.get(sandbox_id)
         if sandbox is None:
@@ -65,7 +65,7 @@ class EngineActivator:
         if sandbox.record.ready or has_died:
             self._call(sandbox.record.aftercare, tasks)
 
-    def _call(self, args: tuple[str, ...], tasks: asyncio.TaskGroup) -> None:
+    def _call(self, args: tuple[str, ...], tasks: TaskGroup) -> None:
         if not args:
             return
         program = self._programs.get(args)
@@ -84,7 +84,7 @@ class _Program:
         self._is_idle = asyncio.Event()
         self._is_idle.set()
 
-    def listen(self, tasks: asyncio.TaskGroup) -> None:
+    def listen(self, tasks: TaskGroup) -> None:
         """Watch the engine's sockets, and start the engine if a client connects while it is not running."""
 
         async def watch(listener: socket.socket) -> None:
@@ -94,15 +94,15 @@ class _Program:
                     self.call(tasks)
 
         for listener in self._sockets:
-            start_task(tasks, watch(listener), name="engine")
+            tasks.create_task(watch(listener), name="engine")
 
-    def call(self, tasks: asyncio.TaskGroup) -> None:
+    def call(self, tasks: TaskGroup) -> None:
         """Notify the engine that there is work, starting it first if necessary."""
         with suppress(BlockingIOError):  # the pipe is full of unread calls: one more adds nothing
             os.write(self._caller, b"\n")
         if self._is_idle.is_set():
             self._is_idle.clear()
-            start_task(tasks, self._run(), name="aftercare")
+            tasks.create_task(self._run(), name="aftercare")
 
     async def _run(self) -> None:
         failures = 0

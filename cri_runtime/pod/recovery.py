@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread, start_task
+from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.pod import lifecycle
 from knarr.cri_runtime.pod.containers import Containers
@@ -54,7 +54,7 @@ async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Conta
         for sandbox_id in live:  # an earlier release may have started it
             with _log_errors(sandbox_id):
                 await sandboxes.protect(runtime.sandboxes[sandbox_id].record)
-        start_task(runtime.tasks, runtime.network.keep(), name="packet filters")
+        runtime.tasks.create_task(runtime.network.keep(), name="packet filters")
 
 
 def _set_aside_damaged(runtime: RuntimeState, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:

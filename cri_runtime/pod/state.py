@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from knarr.concurrency.tasks import in_thread, start_task
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.cri_runtime.cgroups import Cgroups
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
@@ -161,7 +161,7 @@ class RuntimeState:
     """A lock held while populating volumes from an image, because two pods may share a new volume."""
     removals: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REMOVALS_MAX))
     """Limits how many directories are removed at the same time."""
-    tasks: asyncio.TaskGroup | None = None
+    tasks: TaskGroup | None = None
     """The task group for background work, or None if the runtime is not serving."""
 
     def __post_init__(self) -> None:
@@ -174,7 +174,7 @@ class RuntimeState:
 
         If the runtime is not serving, return None without running ``work``.
         """
-        if self.tasks is None or (task := start_task(self.tasks, _log_errors(work))).cancelled():
+        if self.tasks is None or (task := self.tasks.create_task(_log_errors(work))).cancelled():
             work.close()
             return None
         task.add_done_callback(lambda _: work.close())  # it has not started if the task was canceled immediately

@@ -19,7 +19,7 @@ from typing import BinaryIO
 
 import aiohttp
 
-from knarr.concurrency.tasks import in_thread, start_task
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.cri_runtime.images.client.bodies import decompress, encoding_of
 from knarr.cri_runtime.images.client.hosts import Endpoint
 from knarr.cri_runtime.images.client.remote import Remote, Session, read_bounded
@@ -106,9 +106,7 @@ class Download:
 class Mirror:
     """A pull-through cache for one upstream registry. Downloads run in the task group ``tasks``."""
 
-    def __init__(
-        self, repositories: Repositories, session: Session, endpoint: Endpoint, tasks: asyncio.TaskGroup
-    ) -> None:
+    def __init__(self, repositories: Repositories, session: Session, endpoint: Endpoint, tasks: TaskGroup) -> None:
         self._repositories = repositories
         self._session = session
         self._endpoint = endpoint
@@ -171,7 +169,7 @@ class Mirror:
         """
         key = (repository.name, digest)
         if key not in self._downloads:
-            if start_task(self._tasks, self._fetch(repository, digest), name=f"mirror-{digest[:19]}").cancelled():
+            if self._tasks.create_task(self._fetch(repository, digest), name=f"mirror-{digest[:19]}").cancelled():
                 raise RegistryUnavailable(self._endpoint.url, "the mirror is stopping")
             self._downloads[key] = asyncio.get_running_loop().create_future()
         downloaded = await asyncio.shield(self._downloads[key])

@@ -13,7 +13,7 @@ from typing import cast
 
 from aiohttp import web
 
-from knarr.concurrency.tasks import in_thread, start_task
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.cri_runtime.images.client.hosts import Endpoint, Registries
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.registry.app import Registry
@@ -107,23 +107,23 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
                 f"cannot listen on {listen}: {err.strerror or err}; stop the process using it, or choose another"
             ) from err
         stack.callback(server.close)
-        start_task(tasks, collector.run(), name="collector")
+        tasks.create_task(collector.run(), name="collector")
         bound_port = server.sockets[0].getsockname()[1]
         yield f"[{host}]:{bound_port}" if ":" in host else f"{host}:{bound_port}", collector
 
 
 @asynccontextmanager
-async def _task_group() -> AsyncIterator[asyncio.TaskGroup]:
+async def _task_group() -> AsyncIterator[TaskGroup]:
     """Yield a task group whose tasks are canceled when the ``with`` block exits."""
-    ready: asyncio.Future[asyncio.TaskGroup] = asyncio.get_running_loop().create_future()
+    ready: asyncio.Future[TaskGroup] = asyncio.get_running_loop().create_future()
 
     async def parent() -> None:
-        async with asyncio.TaskGroup() as children:
+        async with TaskGroup() as children:
             ready.set_result(children)
             await asyncio.Event().wait()
 
     try:
-        async with asyncio.TaskGroup() as outer:
+        async with TaskGroup() as outer:
             task = outer.create_task(parent(), name="registry-children")
             try:
                 yield await ready

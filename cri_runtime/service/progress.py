@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import grpc
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.knarr import images_pb2 as pb
 
 Offer = Callable[[pb.Progress], None]
@@ -59,7 +60,7 @@ async def stream_progress(context: grpc.aio.ServicerContext, operation: Callable
             mailbox.close()
 
     try:
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             worker = tasks.create_task(work())
             async for progress in mailbox:
                 await context.write(progress)

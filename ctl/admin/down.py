@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.stop_plan import TIMEOUT_S
 from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.ctl.client import cluster_kubeconfig
@@ -346,7 +347,7 @@ async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, r
             if (count := await asyncio.to_thread(_stop_containers, files, report, 0)) and keep:
                 report(f"stopped {count} container{'s' if count > 1 else ''}, which 'ctl container start' starts again")
             sandboxes = [sandbox for sandbox in sandboxes if not (keep and sandbox in containers)]
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for sandbox in sandboxes:
                 tasks.create_task(_remove_sandbox(stub, sandbox.id))
     if sandboxes:

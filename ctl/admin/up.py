@@ -13,7 +13,7 @@ from pathlib import Path
 from socket import IPPROTO_TCP
 from typing import TYPE_CHECKING, Any
 
-from knarr.concurrency.tasks import expected_errors
+from knarr.concurrency.tasks import TaskGroup, expected_errors
 from knarr.control.client.config import read_config
 from knarr.control.client.kubeconfig import extension
 from knarr.ctl.admin import address_change
@@ -383,7 +383,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
 
     async def nodes_are_ready(started: Sequence[str]) -> None:
         async with client_of(cluster) as client:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 for node in all_nodes if settings.has_node else ():
                     since_s = started_at if node.kubelet in (*started, *renewed) else 0
                     tasks.create_task(wait_for_node(client, cluster, node, since_s))

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.client import errors
 from knarr.cri_runtime.linux.mount_members import members, stop_members
 from knarr.ctl.intercept.program import Program
@@ -112,7 +113,7 @@ class Session:
         loop.add_reader(stand_in, signals.stop.set)
         traffic.forward_to_host(host_ports)  # first, because a debugger connects as soon as the program starts
         self._program.start()
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             followers = [
                 tasks.create_task(_follow_ports(traffic)),
                 tasks.create_task(self._follow_replicas(traffic, primary)),

@@ -1,12 +1,20 @@
-"""Runs and stops groups of asyncio tasks, and the work that they do in threads."""
+"""Gives every asyncio task an owner, which waits for the task and sees its failure.
+
+No other module creates tasks directly. docs/internals/conventions.md explains which owner to choose.
+"""
 
 import asyncio
 import contextvars
-from collections.abc import Callable, Coroutine, Sequence
+import logging
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Executor
-from contextlib import suppress
+from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, Self, TypeVar
+
+from knarr.concurrency.cancellation import await_protected, current_task, wait_until_stopped
+
+log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -32,51 +40,207 @@ def _leaves(error: BaseException) -> list[BaseException]:
     return [error]
 
 
-def start_task(tasks: asyncio.TaskGroup, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Future[T]:
-    """Start a task in a task group, or return a canceled future if the group is shutting down or has finished.
+class TaskSet:
+    """Owns tasks that are independent of each other, such as one for each connection.
 
-    Use this in code outside the group's own ``async with`` block. Such code can outlive the group, because cancellation
-    takes one loop iteration for each level of nested groups, and never reaches timers or request handlers.
+    A task that fails does not affect the others or the owner. Its error goes to ``on_error``, or else to the log. The
+    owner must call :meth:`close`, or use the set in an ``async with`` statement.
+    """
+
+    def __init__(self, on_error: Callable[[BaseException], object] | None = None) -> None:
+        self._on_error = on_error
+        self._tasks: dict[asyncio.Task[Any], bool] = {}
+        """The tasks in the order of their start, and whether this set reports each one's error."""
+        self.is_closed = False
+
+    def __len__(self) -> int:
+        return len(self._tasks)
+
+    def __iter__(self) -> Iterator[asyncio.Task[Any]]:
+        return iter(list(self._tasks))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def start(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+        """Start a task. If the set is closed, the task is canceled before it runs."""
+        task = self.submit(work, name)
+        self._tasks[task] = True
+        return task
+
+    def submit(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+        """Like :meth:`start`, for a task whose result the caller will read. The set does not report its error."""
+        task = asyncio.create_task(work, name=name)
+        self._tasks[task] = False
+        task.add_done_callback(self._remove)
+        if self.is_closed:
+            task.cancel()
+        return task
+
+    async def wait(self) -> None:
+        """Wait until all tasks have finished, including any that start meanwhile."""
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def cancel(self) -> None:
+        """Cancel all present and future tasks. A second call does nothing, so that it cannot interrupt a cleanup."""
+        if not self.is_closed:
+            self.is_closed = True
+            for task in self:
+                task.cancel()
+
+    async def close(self) -> None:
+        """Cancel all present and future tasks, and wait for them, as :func:`cancel_and_wait` does."""
+        self.cancel()
+        tasks = list(self)
+        try:
+            await wait_until_stopped(tasks)
+        finally:
+            for task in tasks:
+                if task.done():  # its callback may not have run yet
+                    self._remove(task)
+
+    def _remove(self, task: asyncio.Task[Any]) -> None:
+        is_reported = self._tasks.pop(task, False)
+        error = None if task.cancelled() else task.exception()
+        if error is None or not is_reported:
+            return
+        if self._on_error is None:
+            log.error("a task failed", extra={"task": task.get_name()}, exc_info=error)
+        else:
+            self._on_error(error)
+
+
+class TaskGroup:
+    """Owns tasks that fail together. It works like ``asyncio.TaskGroup``, with these differences:
+
+    - Waiting for the canceled tasks has a deadline.
+    - If the owner is canceled while a task fails, the cancellation is raised, and the error is logged. Before Python
+      3.13, asyncio drops that cancellation, and a failure can also leave the owner's ``cancelling()`` count too high.
+    - A task that is created after the group has begun to shut down is canceled, where asyncio raises RuntimeError.
+      Timers and request handlers can do that, because no cancellation reaches them.
+    """
+
+    def __init__(self) -> None:
+        self._tasks = TaskSet(self._fail)
+        self._errors: list[BaseException] = []
+        self._has_canceled_owner = False
+
+    async def __aenter__(self) -> Self:
+        self._owner = current_task()
+        self._earlier_cancellations = self._owner.cancelling()
+        return self
+
+    async def __aexit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None and not isinstance(error, asyncio.CancelledError):
+            self._errors.append(error)
+        try:
+            async with self._tasks:
+                if error is None and not self._errors:
+                    await self._tasks.wait()
+        except asyncio.CancelledError:
+            if not self._errors:
+                raise
+        if self._has_canceled_owner:
+            self._owner.uncancel()
+        if self._errors:
+            raise self._outcome()
+
+    def create_task(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+        """Start a task. If it fails, the other tasks and the block are canceled."""
+        return self._tasks.start(work, name)
+
+    def cancel(self) -> None:
+        """Cancel all present and future tasks, but not the block."""
+        self._tasks.cancel()
+
+    def _fail(self, error: BaseException) -> None:
+        self._errors.append(error)
+        if not self._tasks.is_closed:
+            self._tasks.cancel()
+            self._has_canceled_owner = self._owner.cancel()
+
+    def _outcome(self) -> BaseException:
+        """Return the exception that the group raises after a failure."""
+        errors, self._errors = self._errors, []
+        for error in errors:
+            if isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit):
+                return error
+        if self._owner.cancelling() > self._earlier_cancellations:
+            log.info("a task failed while its owner was being canceled", extra={"cause": repr(errors)})
+            return asyncio.CancelledError()
+        group = BaseExceptionGroup("unhandled errors in a TaskGroup", errors)
+        group.__suppress_context__ = True
+        return group
+
+
+@asynccontextmanager
+async def background(*coroutines: Coroutine[Any, Any, Any]) -> AsyncIterator[None]:
+    """Run coroutines during the block, and cancel them when it ends.
+
+    If one fails, the block is canceled. The first error is raised itself, not as a group. The block must not ``yield``
+    items from a generator, because that cancellation would hit the generator's consumer. Use a TaskSet there.
     """
     try:
-        return tasks.create_task(work, name=name)
-    except RuntimeError:  # a TaskGroup has no public attribute for its state
-        work.close()
-        refused: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        refused.cancel()
-        return refused
+        async with TaskGroup() as tasks:
+            for work in coroutines:
+                tasks.create_task(work)
+            yield
+            tasks.cancel()
+    except BaseExceptionGroup as group:
+        first = group.exceptions[0]
+        raise first from first.__cause__
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
-    """Cancel the tasks and wait until they have finished. Their results and errors are discarded."""
+    """Cancel tasks before their owner does, and wait until they have finished. Their outcomes are left to the owner.
+
+    The wait has a deadline, and a cancellation of the caller is raised only afterwards (see ``cancellation.py``).
+    """
     for task in tasks:
         task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+    await wait_until_stopped(tasks)
 
 
-async def race(*coroutines: Coroutine[Any, Any, Any]) -> None:
-    """Run coroutines until the first one finishes, and raise its error if any. The others are canceled."""
-    tasks = [asyncio.create_task(work) for work in coroutines]
+async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
+    """Return the result or raise the error of the coroutine that finishes first. The others are canceled.
+
+    If several finish together, the earliest argument wins.
+    """
+    async with TaskSet() as tasks:
+        racing = [tasks.submit(work) for work in coroutines]
+        await asyncio.wait(racing, return_when=asyncio.FIRST_COMPLETED)
+        return next(task for task in racing if task.done()).result()
+
+
+async def gather(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+    """Run coroutines concurrently, and return their results in order.
+
+    The first failure cancels the others and is raised itself, not as a group.
+    """
     try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        done.pop().result()
-    finally:
-        await cancel_and_wait(*tasks)
-
-
-async def gather(work: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """Run coroutines concurrently. The first failure cancels the others and is raised itself, not as a group."""
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            for coroutine in work:
-                tasks.create_task(coroutine)
+        async with TaskGroup() as tasks:
+            started = [tasks.create_task(coroutine) for coroutine in work]
     except BaseExceptionGroup as group:
-        raise group.exceptions[0] from None
+        first = group.exceptions[0]
+        raise first from first.__cause__
+    return [task.result() for task in started]
+
+
+async def outcomes(work: Sequence[Coroutine[Any, Any, T]]) -> list[T | BaseException]:
+    """Run all coroutines concurrently to completion, and return the result or the error of each, in order."""
+    async with TaskSet() as tasks:
+        started = [tasks.submit(coroutine) for coroutine in work]
+        await tasks.wait()
+    return [task.result() if (error := task.exception()) is None else error for task in started]
 
 
 async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
     """Run all coroutines concurrently to completion, and then raise the first error in argument order, if any."""
-    for outcome in await asyncio.gather(*coroutines, return_exceptions=True):
+    for outcome in await outcomes(coroutines):
         if outcome is not None:
             raise outcome
 
@@ -86,14 +250,7 @@ async def shielded(work: Coroutine[Any, Any, T]) -> T:
 
     Use it for a step that could not be undone if it were half finished.
     """
-    task = asyncio.ensure_future(work)
-    try:
-        return await asyncio.shield(task)
-    except asyncio.CancelledError:
-        await asyncio.wait([task])
-        if not task.cancelled():
-            task.exception()  # mark it as retrieved; the caller gets CancelledError
-        raise
+    return await await_protected(asyncio.create_task(work))
 
 
 async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -107,13 +264,4 @@ async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
 
 async def in_executor(executor: Executor | None, function: Callable[..., T], *args: object) -> T:
     """Like :func:`in_thread`, but use a thread from ``executor``."""
-    running = asyncio.get_running_loop().run_in_executor(executor, function, *args)
-    try:
-        return await asyncio.shield(running)
-    except asyncio.CancelledError:
-        while not running.done():
-            with suppress(asyncio.CancelledError):  # a task can be canceled more than once
-                await asyncio.wait([running])
-        if not running.cancelled():
-            running.exception()  # mark it as retrieved; the caller gets CancelledError
-        raise
+    return await await_protected(asyncio.get_running_loop().run_in_executor(executor, function, *args))

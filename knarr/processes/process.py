@@ -15,6 +15,7 @@ import time
 from collections.abc import Coroutine
 from typing import Any
 
+from knarr.concurrency.cancellation import when_stuck
 from knarr.concurrency.tasks import expected_errors
 from knarr.formats.redaction import redact
 from knarr.installation import portable
@@ -136,12 +137,18 @@ def run(service: Coroutine[Any, Any, None]) -> None:
 
     raise_open_file_limit()  # a login or systemd allows only 1,024
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with when_stuck(_exit_at_once), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_until_signaled(service))
     except OSError as err:
         sys.exit(f"error: {err}")
     except BaseExceptionGroup as group:
         sys.exit("error: " + "; ".join(str(err) for err in expected_errors(group, OSError)))
+
+
+def _exit_at_once() -> None:
+    """Exit without any cleanup, which would wait for the tasks that are stuck. The supervisor starts a new process."""
+    print("error: canceled tasks did not stop in time; their stacks are logged above", file=sys.stderr, flush=True)
+    os._exit(1)
 
 
 async def _until_signaled(service: Coroutine[Any, Any, None]) -> None:

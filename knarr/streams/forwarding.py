@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskGroup, cancel_and_wait
 from knarr.streams.channels import CLOSE, ChannelProtocol, Messages, WebSocketChannels
 
 log = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ class ChannelForwarder:
         await self._websocket.close()
 
     async def _forward_all(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for index, port in enumerate(self._ports):
                 tasks.create_task(self._forward(index, port), name=f"forward-{port}")
 

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
+
 
 class Handover:
     """Runs the built-in DNS server only while no DNS pod, such as CoreDNS, is ready to serve the address."""
@@ -31,7 +33,7 @@ class Handover:
                 continue
             self._free.clear()
             try:
-                async with asyncio.TaskGroup() as tasks:
+                async with TaskGroup() as tasks:
                     serving = tasks.create_task(serve(), name="cluster DNS")
                     await self._changed.wait()
                     serving.cancel()

@@ -16,6 +16,7 @@ import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.proxy.hosts import arp
 from knarr.proxy.hosts.heartbeats import INTERVAL_S, SILENCE_S, Heartbeats
 from knarr.proxy.hosts.routes import AnyIPRoutes, RouteError
@@ -100,7 +101,7 @@ class LanAddresses:
             await self._has_peers.wait()
             return await self._heartbeats.run()
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 tasks.create_task(self._announce_again(), name="announcements")
                 tasks.create_task(arp.respond(self._on_arp_request), name="ARP")
                 return await self._heartbeats.run()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from knarr.concurrency.tasks import in_executor
+from knarr.concurrency.tasks import TaskGroup, in_executor
 from knarr.control.api import meta
 from knarr.control.api.cluster.nodes import HOLLOW, ROOTLESS, TUNNEL, host_address
 from knarr.control.client import Client, Informer
@@ -97,7 +97,7 @@ class NodeRoutes:
     async def run(self) -> None:
         """Keep the routes up to date until canceled. They are left in place, because nftables rules rely on them."""
         self._nodes.add_handler(self._node_changed)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._nodes.run(), name="nodes")
             await self._nodes.synced()
             while True:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.gateway import names
 from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
@@ -102,7 +102,7 @@ class IngressWatch:
         """Watch the cluster and run the HTTP server whenever it is needed, until canceled."""
         for informer in (self._ingresses, self._classes):
             informer.add_handler(lambda old, new: self.wake())
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._ingresses.run(), name="ingresses")
             tasks.create_task(self._follow_gateways(), name="gateways")
             await self._ingresses.synced()
@@ -119,7 +119,7 @@ class IngressWatch:
         await self._has_gateways.wait()
         await self._gateway_api.run()
 
-    async def _plan(self, tasks: asyncio.TaskGroup) -> Plan:
+    async def _plan(self, tasks: TaskGroup) -> Plan:
         ingresses = self._ingresses.list()
         classes = {obj.metadata.name: obj for obj in self._classes.list()}
         gateways = resolve_gateways(self)
@@ -137,7 +137,7 @@ class IngressWatch:
         self.hostnames = planner.hostnames
         return planner.result()
 
-    async def _update_watches(self, scopes: set[Scope], tasks: asyncio.TaskGroup) -> None:
+    async def _update_watches(self, scopes: set[Scope], tasks: TaskGroup) -> None:
         """Start and stop the Secret and Namespace watches to match ``scopes``, and cache their objects."""
         for scope in self._watches.keys() - scopes:
             self._watches.pop(scope)[1].cancel()
@@ -145,7 +145,7 @@ class IngressWatch:
         for cls, namespace, selector in scopes - self._watches.keys():
             informer = Informer(self._client, cls, namespace, field_selector=selector)
             informer.add_handler(lambda old, new: self.wake())
-            self._watches[cls, namespace, selector] = informer, start_task(tasks, informer.run(), name=cls.__name__)
+            self._watches[cls, namespace, selector] = informer, tasks.create_task(informer.run(), name=cls.__name__)
             started.append(informer)
         with suppress(TimeoutError):
             async with asyncio.timeout(SYNC_S):
@@ -163,7 +163,7 @@ class IngressWatch:
         self._addresses.on_unavailable(router, address, cause)
         self.wake()
 
-    async def _serve(self, tasks: asyncio.TaskGroup) -> None:
+    async def _serve(self, tasks: TaskGroup) -> None:
         """Run server processes for as long as there is something to serve."""
         workers = Workers(self._on_first, self.wake, on_unavailable=self._on_unavailable)
         first = workers.all[0]

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import reduce
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.networking.isolation import Isolation, isolate
 from knarr.control.client import Client, Informer
 from knarr.network import ranges
@@ -53,7 +54,7 @@ class Enforcer:
             wake()
 
         self._policies.add_handler(note)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._policies.run(), name="policies")
             await self._policies.synced()
             following: asyncio.Task[None] | None = None
@@ -72,7 +73,7 @@ class Enforcer:
     async def _watch_selected(self, ready: asyncio.Event, note: Callable[[Any, Any], None]) -> None:
         """Watch the pods, namespaces and nodes that policies select, until canceled."""
         others: list[Informer[Any]] = [Informer(self._client, kind) for kind in (Pod, Namespace, Node)]
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for informer in others:
                 tasks.create_task(informer.run(), name="policies' objects")
             for informer in others:

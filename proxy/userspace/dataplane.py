@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.linux.conntrack import End
 from knarr.network import ranges
 from knarr.proxy.kernel.rules import Counts
@@ -283,7 +284,7 @@ async def running(
 ) -> AsyncIterator[DataPlane]:
     """Run a data plane for the duration of the block. Afterwards open connections have ``grace_s`` seconds to drain."""
     plane = DataPlane(on_address, processes, redirects)
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         supervisor = tasks.create_task(plane.workers.run(), name="data-plane")
         try:
             await plane.started.wait()

@@ -28,6 +28,7 @@ from functools import cache
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple, Self
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.linux import conntrack, nft
 from knarr.linux import redirects as table
 from knarr.linux.firewall import kernel
@@ -213,7 +214,7 @@ class Redirects:
         """Keep the table up to date, and restore it when another program changes it. Runs until canceled."""
         if self._socket is None:
             return
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             self._write()
             tasks.create_task(kernel.follow([self._name], self._verify), name="check of redirects")
             while True:

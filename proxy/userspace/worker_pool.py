@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.linux import procfs
 from knarr.processes.subprocesses import Process, start, wait_for_exit
 from knarr.streams.transport import send_nowait
@@ -150,7 +150,7 @@ class Workers:
 
     async def run(self) -> None:
         """Keep the first worker running and add workers as needed, until canceled or stopped."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while not self._is_stopping:
                 self._first = worker = await self._start()
                 self._on_start()
@@ -214,7 +214,7 @@ class Workers:
             worker.send_message({"op": "share"})
         return worker
 
-    async def _listen(self, worker: Worker, tasks: asyncio.TaskGroup) -> None:
+    async def _listen(self, worker: Worker, tasks: TaskGroup) -> None:
         async for message in worker.messages():
             if "load" in message:
                 worker.load = message["load"]
@@ -222,16 +222,16 @@ class Workers:
             elif worker is self._first or message.keys() & {"first", "refused", "retried"}:
                 self._on_message(message)
 
-    def _grow(self, tasks: asyncio.TaskGroup) -> None:
+    def _grow(self, tasks: TaskGroup) -> None:
         """Start another process if all are busy and a CPU is idle."""
         workers = self._all()
         idle = self._cpus.idle()
         is_busy = min(worker.load for worker in workers) >= BUSY <= idle
         if is_busy and len(workers) < self._processes_max and not self._is_growing:
             self._is_growing = True
-            start_task(tasks, self._run_another(tasks), name="data-plane-other")
+            tasks.create_task(self._run_another(tasks), name="data-plane-other")
 
-    async def _run_another(self, tasks: asyncio.TaskGroup) -> None:
+    async def _run_another(self, tasks: TaskGroup) -> None:
         try:
             self._is_sharing = True
             self.send_message({"op": "share"})

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 
 from google.protobuf.message import DecodeError
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.raftstore.raft import wire
 from knarr.raftstore.raft.message import Message
@@ -68,7 +69,7 @@ class Peers:
         server = await asyncio.start_server(self._accept, *address)
         try:
             listening.set_result(None)
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 for connection in self._outgoing.values():
                     tasks.create_task(connection.run(), name=f"to {connection.to:x}")
         finally:
@@ -169,7 +170,7 @@ class _OutgoingConnection:
     async def _run_connection(self) -> None:
         reader, writer = await asyncio.open_connection(*self._address)
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 tasks.create_task(self._write(writer))
                 await reader.read(1)  # the node sends nothing here: this returns when it disconnects
                 raise ConnectionResetError("the node disconnected")

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.raftstore.driver import Driver
 from knarr.raftstore.errors import InvariantBroken, NoLeader
 from knarr.raftstore.raft.errors import ProposalDropped
@@ -140,7 +141,7 @@ class Replica:
         return self._task is not None and not self._task.done()
 
     async def _run(self, listening: "asyncio.Future[None]") -> None:
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._peers.run(self._addresses[self.id], listening), name="peers")
             tasks.create_task(self._watch(), name="failure")
             tasks.create_task(self._tick(), name="clock")

@@ -1,12 +1,12 @@
 """Run a member with its servers: the etcd services on the client URLs, and the Raft service on the peer URLs."""
 
-import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.etcd import election_pb2_grpc, lock_pb2_grpc, rpc_pb2_grpc
 from knarr.protos.knarr import raft_pb2_grpc
 from knarr.raftstore.config import Config
@@ -74,7 +74,7 @@ async def serve(config: Config) -> None:
         await stack.enter_async_context(running(server, secure, _tls(config, config.tls), SERVICES, insecure=plain))
         stack.callback(member.drain)
         stack.push_async_callback(member.hand_over)  # runs first, so that clients need not wait for an election
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(compact_repeatedly(member), name="compaction")
             tasks.create_task(compare_repeatedly(member, config.compare_interval_s), name="comparison")
 

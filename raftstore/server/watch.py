@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import grpc
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
 from knarr.raftstore.identity import ANONYMOUS, Identity
@@ -88,7 +89,7 @@ class WatchStream:
         """Serve the stream until the client disconnects. Watches continue if the client merely stops sending."""
         self._send_nowait = getattr(context, "write_nowait", self._send_nowait)
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 tasks.create_task(self._read(requests), name="watch-reader")
                 tasks.create_task(self._notify_progress(), name="watch-progress")
                 await self._write(context)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import errors, meta
 from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject
@@ -91,7 +92,7 @@ async def run_namespace_lifecycle(registry: Registry) -> None:
         active.discard(uid)
 
     await registry.feed.ready.wait()
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         while True:
             for name, uid in cache.tally(_terminating):
                 if uid not in active:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from contextlib import aclosing
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import errors, meta
 from knarr.control.apiserver.identity import LOCAL
 from knarr.control.apiserver.objects.pods import PODS
@@ -28,7 +29,7 @@ Further pods are dropped, so that a slow collector cannot affect the API server.
 async def run_export(registry: Registry, endpoint: str) -> None:
     """Trace pods until canceled. Each trace is sent once, and not retried if the collector does not respond."""
     waiting: asyncio.Queue[tuple[float, pb.ObjectRef]] = asyncio.Queue(WAITING_MAX)
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         tasks.create_task(_send(registry, endpoint, waiting), name="export-traces")
         while True:
             try:

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.formats import times
 from knarr.control.api.gateway import names, status
@@ -83,7 +84,7 @@ class GatewayController(Controller):
         await installed.wait()
         for informer in self._built_in.values():
             informer.add_handler(lambda old, new: self.queue.add(KEY))
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._custom.run(), name="gateway informers")
             await super().run()
 

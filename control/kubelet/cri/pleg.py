@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from knarr.control.kubelet.decisions.state import POD_UID
 
@@ -43,7 +44,7 @@ class Listener:
 
     async def run(self) -> None:
         """Watch the container runtime for pod changes until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._relist_forever(), name="relist")
             tasks.create_task(self._listen(), name="container-events")
 

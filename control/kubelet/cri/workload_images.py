@@ -9,6 +9,7 @@ import asyncio
 import logging
 from contextlib import aclosing, suppress
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.pods.images import LIST_KEY, LIST_NAME, LIST_NAMESPACE
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
@@ -54,7 +55,7 @@ class WorkloadImages:
 
     async def _serve(self) -> None:
         known = await self._report()
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             following = tasks.create_task(self._follow(known), name="workload-images")
             async with aclosing(self._runtime.prunes()) as prunes:
                 async for number in prunes:

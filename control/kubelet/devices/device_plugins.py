@@ -14,6 +14,7 @@ from typing import Any
 
 import grpc
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.pods.resources import amounts
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.decisions.restart import is_sidecar
@@ -85,7 +86,7 @@ class DevicePlugins(RegistrationServicer):
         watchers: dict[str, asyncio.Task[None]] = {}
         with Held(os.open(self._socket_dir, O_PATH | os.O_CLOEXEC)) as directory:
             base_url = f"unix:///proc/self/fd/{directory}"  # the real path may be too long for a socket's address
-            async with running(server, [f"{base_url}/kubelet.sock"]), asyncio.TaskGroup() as tasks:
+            async with running(server, [f"{base_url}/kubelet.sock"]), TaskGroup() as tasks:
                 while True:
                     request = await self._registered.get()
                     if (earlier := watchers.get(request.resource_name)) is not None:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 
 from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.kubelet.config.settings import EvictionPolicy
 from knarr.control.kubelet.config.thresholds import DISK, SIGNALS, Threshold
 from knarr.control.kubelet.cri.runtime import RuntimeCallError
@@ -66,7 +67,7 @@ class Evictor:
 
     async def run(self) -> None:
         """Monitor node pressure and storage limits until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._watch_node(), name="node-pressure")
             tasks.create_task(self._watch_limits(), name="storage-limits")
 

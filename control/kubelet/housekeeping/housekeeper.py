@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.leniencies import Leniency
 from knarr.control.kubelet.config.settings import Settings
 from knarr.control.kubelet.config.thresholds import DISK, MEMORY, PIDS
@@ -69,7 +70,7 @@ class Housekeeper:
 
     async def run(self) -> None:
         """Run until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self.rotator.run(), name="log-rotation")
             tasks.create_task(self.collector.run(), name="image-collection")
             tasks.create_task(self.evictor.run(), name="eviction")

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Iterable
 from contextlib import suppress
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.kind import REAL_KIND, boundary, differences
 from knarr.containers.node_files import NodeFiles
 from knarr.control.client import Client, Informer, errors
@@ -42,7 +43,7 @@ class DifferenceReporter:
         self._record(f"the setting {name} in the kubelet's config.yaml has no effect" for name in unused)
         pods.add_handler(self._on_pod)
         services.add_handler(self._on_service)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._scan_files(pods), name="ignored-files")
             await self._publish_changes()
 

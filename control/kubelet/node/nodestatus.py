@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.cluster.nodes import (
     LEASE_NAMESPACE,
@@ -297,7 +298,7 @@ class NodeReporter:
 
     async def run(self) -> None:
         """Report until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._report_status(), name="node-status")
             tasks.create_task(self._renew_lease(), name="node-lease")
 

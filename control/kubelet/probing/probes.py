@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.containers import interception
 from knarr.control.api import meta
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
@@ -99,7 +99,7 @@ class Prober:
         """The number of probe results by (container, probe kind, result), for metrics."""
         self._is_terminating = False
 
-    def sync(self, pod: core.Pod, running: Mapping[str, Container], ip: str, tasks: asyncio.TaskGroup) -> None:
+    def sync(self, pod: core.Pod, running: Mapping[str, Container], ip: str, tasks: TaskGroup) -> None:
         """Start and stop probe tasks to match the running containers.
 
         A terminating pod keeps only its readiness probes, because a Service may still route to the pod.
@@ -114,7 +114,7 @@ class Prober:
             if container is not None and container.id not in self._tasks and _has_probe(spec):
                 self.results[container.id] = _initial_state(pod, spec, container)
                 probing = self._probe(spec, container, ip)
-                self._tasks[container.id] = start_task(tasks, probing, name=f"probe-{spec.name}")
+                self._tasks[container.id] = tasks.create_task(probing, name=f"probe-{spec.name}")
 
     def stop(self) -> None:
         """Stop all probes."""
@@ -126,7 +126,7 @@ class Prober:
         waits = spec.HasField("startupProbe") and not self.results[container.id].started
         if waits and not await self._until_started(spec, container, ip):
             return
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             if spec.HasField("livenessProbe"):
                 tasks.create_task(self._follow(spec, container, ip, "Liveness", spec.livenessProbe))
             if spec.HasField("readinessProbe"):

@@ -4,12 +4,11 @@ The directory is removed when the volume is released. Every node does this for i
 to know its paths. The results are ordinary local PersistentVolumes.
 """
 
-import asyncio
 import logging
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.containers.id_sharing import record_path
 from knarr.control.api import meta
 from knarr.control.api.cluster.events import reference_to
@@ -42,7 +41,7 @@ class Provisioner:
 
     async def run(self) -> None:
         """Provision and remove volumes until canceled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self.claims.run(), name="informer-claims")
             tasks.create_task(self.volumes.run(), name="informer-volumes")
             await self.claims.synced()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.pods import devices
 from knarr.control.client import Client, Informer, errors
@@ -45,7 +46,7 @@ class DeviceBinder:
         self._inventory = None
         self._on_change()
 
-    async def claimed(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> PodClaims:
+    async def claimed(self, pod: core.Pod, tasks: TaskGroup) -> PodClaims:
         """The resource claims of a pod."""
         await self._lazy_informers.ready(tasks)
         claims = {}

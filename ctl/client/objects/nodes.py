@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.kinds import by_message
 from knarr.control.api.pods.staticpods import is_mirror
 from knarr.control.client import Client, errors
@@ -95,7 +96,7 @@ async def drain_node(client: Client, node: str, pod_selector: str, rules: Rules,
         raise CtlError("\n  ".join(["", *_format_reasons(planned.refusals)]))
     for warning in _format_reasons(planned.warnings):
         cli.echo(f"Warning: {warning}", err=True)
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         for pod in planned.evicted:
             tasks.create_task(removal.remove(pod))
 

@@ -5,7 +5,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from knarr.concurrency.tasks import shielded
+from knarr.concurrency.tasks import TaskGroup, shielded
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
 from knarr.ctl.local.host.ports import check_available
@@ -161,7 +161,7 @@ async def converge(
         return started[-1]
 
     try:
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for component in supervisor_client.in_load_order(desired):
                 if component in absent and not supervisor_client.loads_itself(component, absent):
                     async with fork_server:  # if it were still importing, it would outlive a failed start

@@ -139,9 +139,9 @@ def _instant_ns(text: str) -> int:
 
 async def _follow(client: Client, requests: Sequence[stream.LogRequest], prefix: bool, ignores: bool) -> None:
     """Follow all logs at the same time."""
-    import asyncio
+    from knarr.concurrency.tasks import TaskGroup
 
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         for request in requests:
             tasks.create_task(_copy(client, request, prefix, ignores))
 

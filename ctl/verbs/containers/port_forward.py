@@ -10,6 +10,7 @@ from functools import partial
 
 import grpc
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.client import Client, errors
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
@@ -65,7 +66,7 @@ async def port_forward(
     # Report invalid names and ports now, not at the first connection.
     pod = await resolve_pod(client, name, namespace)
     service = await service_of(client, name, namespace)
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         for forward in forwards:
             port, target = find_port(forward.remote, pod, service)
             local = port if forward.local is None else forward.local

@@ -274,9 +274,9 @@ class Table:
 
 async def _watch(client: Client, requests: Sequence[Request], options: Options, only_changes: bool) -> None:
     """Print the objects of each kind, then their changes, until Ctrl-C."""
-    import asyncio
+    from knarr.concurrency.tasks import TaskGroup
 
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         for request in requests:
             if len(request.names) > 1:
                 raise CtlError("you may only watch a single object or all of a kind")

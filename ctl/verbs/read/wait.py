@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any, Unpack
 
+from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.codec import to_json
 from knarr.control.api.formats import jsonpath
 from knarr.control.api.kind import Kind
@@ -122,7 +123,7 @@ async def wait(
             if index == len(goals) - 1:
                 cli.echo("".join(f"{_met(target)}\n" for target in targets), nl=False)
             continue
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for target in targets:
                 tasks.create_task(_wait(client, target, goal, deadline, seconds == 0, index == len(goals) - 1))
 

@@ -7,7 +7,7 @@ import asyncio
 import logging
 from dataclasses import dataclass, field
 
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.streams.forwarding import INBOX_CHUNKS, ForwardConnection
 from knarr.streams.spdy.codec import REFUSED_STREAM, Data, Opened, Reset
 from knarr.streams.spdy.link import SpdyLink
@@ -43,7 +43,7 @@ class SpdyForwarder:
 
     async def serve(self) -> None:
         """Run until the client disconnects. Raises ConnectionError if the connection breaks."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while (event := await self._link.next_event()) is not None:
                 if isinstance(event, Opened):
                     await self._open(event, tasks)
@@ -54,7 +54,7 @@ class SpdyForwarder:
             for task in self._running:
                 task.cancel()
 
-    async def _open(self, event: Opened, tasks: asyncio.TaskGroup) -> None:
+    async def _open(self, event: Opened, tasks: TaskGroup) -> None:
         kind = event.headers.get("streamtype", "").lower()
         port = event.headers.get("port", "")
         request = event.headers.get("requestid", "") or f"port {port}"
@@ -67,7 +67,7 @@ class SpdyForwarder:
         self._by_stream[event.stream] = pair
         await self._link.send(self._link.codec.reply(event.stream))
         if len(pair.streams) == 2:
-            task = start_task(tasks, self._forward(request, pair), name=f"forward-{port}")
+            task = tasks.create_task(self._forward(request, pair), name=f"forward-{port}")
             self._running.add(task)
             task.add_done_callback(self._running.discard)
         if event.fin:

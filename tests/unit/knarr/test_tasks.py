@@ -3,13 +3,12 @@
 import ast
 import asyncio
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.waiting import run_ready_tasks, until_async
 
-from knarr.concurrency.tasks import expected_errors, in_thread, start_task
+from knarr.concurrency.tasks import TaskGroup, expected_errors, in_thread
 from tests.unit.test_imports import PACKAGES
 
 TOP = Path(__file__).parents[3]
@@ -57,41 +56,16 @@ async def test_a_group_that_is_shutting_down_or_has_finished_starts_nothing() ->
         try:
             await asyncio.Event().wait()
         finally:
-            assert start_task(tasks, note("shutting down")).cancelled()
+            assert tasks.create_task(note("shutting down")).cancelling()
 
     with pytest.raises(ExceptionGroup) as raised:
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(start_when_canceled())
-            await start_task(tasks, note("running"))
+            await tasks.create_task(note("running"))
             raise KeyError
     assert [type(error) for error in raised.value.exceptions] == [KeyError]
-    assert start_task(tasks, note("finished")).cancelled()
+    assert tasks.create_task(note("finished")).cancelling()
     assert started == ["running"]
-
-
-def _unguarded_starts(node: ast.AST, own_groups: frozenset[str] = frozenset()) -> Iterator[int]:
-    """The lines that use a group's ``create_task`` outside the block that has entered the group."""
-    if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
-        own_groups = frozenset()
-    elif isinstance(node, ast.AsyncWith):
-        own_groups |= {ast.unparse(item.optional_vars) for item in node.items if item.optional_vars}
-    elif isinstance(node, ast.Attribute) and node.attr == "create_task":
-        owner = ast.unparse(node.value)
-        if owner not in own_groups and not owner.endswith(("asyncio", "loop", "loop()")):
-            yield node.lineno
-    for child in ast.iter_child_nodes(node):
-        yield from _unguarded_starts(child, own_groups)
-
-
-def test_code_outside_the_block_of_a_group_uses_start_task() -> None:
-    unguarded = [
-        f"{path}:{line}"
-        for package in PACKAGES
-        for path in (TOP / package).rglob("*.py")
-        if "create_task" in (text := path.read_text()) and path != TOP / "knarr/concurrency/tasks.py"
-        for line in _unguarded_starts(ast.parse(text))
-    ]
-    assert unguarded == []
 
 
 @pytest.mark.parametrize("fails", [False, True])

@@ -15,7 +15,7 @@ from pathlib import Path
 from socket import IPPROTO_TCP
 
 from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import start_task
+from knarr.concurrency.tasks import TaskGroup
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay
 from knarr.ctl.local.host.port_forwarder import gateway, sockets
@@ -62,7 +62,7 @@ DUMMY_ADDRESS = "192.0.0.8"
 async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Callable[[], None]) -> None:
     """Forward ports for the network ``namespace`` until the process ``keeper_pidfd`` exits. Raises OSError."""
     asyncio.get_running_loop().add_reader(keeper_pidfd, os._exit, 0)  # the kernel frees everything this process created
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         forwarder = Forwarder(namespace, report, tasks)
         forwarder.reconcile()
         on_ready()
@@ -132,7 +132,7 @@ class Relays:
 class Forwarder:
     """Relays traffic between the network namespaces of the host, the cluster and the cluster's gateway."""
 
-    def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, namespace: int, report: Path, tasks: TaskGroup) -> None:
         """Give the cluster the host's addresses and a default route. Raises OSError."""
         first = source_for(DEFAULT_ROUTE_PROBE)
         addresses = [DUMMY_ADDRESS if is_loopback(first) else first, *(str(address.ip) for address in interfaces())]
@@ -160,7 +160,7 @@ class Forwarder:
         self._lowest_port = os.open(LOWEST_PORT, os.O_RDONLY)
         self._reconciled: object = None
         """The inputs of the last complete reconciliation, or None if another pass is needed."""
-        start_task(tasks, self._gateway.serve_uplink(), name="uplink")
+        tasks.create_task(self._gateway.serve_uplink(), name="uplink")
 
     def poll(self) -> None:
         """Update the relays if any ports or settings have changed. Raises OSError."""
