@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from knarr.concurrency import clock
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import from_labels
@@ -164,7 +165,8 @@ class Controller(ABC):
             key = await self.queue.get()
             steps = Steps(self.sync(key))
             try:
-                await steps
+                with keep_cancellation():
+                    await steps
                 self.queue.forget(key)
             except errors.ApiError as err:
                 self._retry(key, err)

@@ -9,8 +9,9 @@ import heapq
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-BACKOFF_INITIAL_S = 1.0
-BACKOFF_MAX_S = 10.0
+from knarr.concurrency.backoff import Backoff
+
+BACKOFF = Backoff(1.0, 10.0)
 RETRY_AFTER_S = 300.0
 IMMEDIATE_RETRIES = 3
 """The number of retries before back-off starts.
@@ -89,8 +90,7 @@ class Queue:
         entry.attempts += 1
         entry.refused_by = frozenset(refused_by)
         failures = entry.attempts - (IMMEDIATE_RETRIES if entry.refused_by else 0)
-        doublings = min(failures - 1, 32)  # an unbounded power of two would eventually overflow a float
-        entry.ready_at = now + (min(BACKOFF_INITIAL_S * 2**doublings, BACKOFF_MAX_S) if failures > 0 else 0)
+        entry.ready_at = now + BACKOFF.delay_s(failures)
         # If a relevant change happened during the attempt, retry after the back-off instead of waiting for another
         # change.
         missed = self._missed.pop(key, set())

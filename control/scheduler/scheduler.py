@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
 from knarr.control.api.cluster import events
@@ -106,7 +107,8 @@ class Scheduler:
                 self.queue.remove(entry.key)
                 continue
             try:
-                await Steps(self._schedule_pod(pod, tasks))
+                with keep_cancellation():
+                    await Steps(self._schedule_pod(pod, tasks))
             except Exception as err:  # any exception: one bad pod must not block all others
                 log.exception("scheduling failed, will retry", extra={"pod": entry.key})
                 self.recorder.warning(pod, "FailedScheduling", f"the scheduler failed on this pod: {err}")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskGroup, gather
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.storage import claims
@@ -105,14 +105,14 @@ class VolumeBinder:
         or a rejection, the claims can be bound on another node.
         """
         try:
-            selected = await asyncio.gather(*(self._select(pod, name, node) for name in storage.waiting))
+            selected = await gather([self._select(pod, name, node) for name in storage.waiting])
             async with asyncio.timeout(PROVISION_S):
                 while not all((claim := self._claim(pod, n)) and claims.is_bound(claim) for n in storage.waiting):
                     if any(_is_rejected(self._claim(pod, claim.metadata.name), claim) for claim in selected):
                         raise errors.Conflict(f"provisioning failed for {meta.key(pod)} on node {node}")
                     await self._changed.wait()
         except TimeoutError as err:
-            await asyncio.gather(*(self._select(pod, name, None) for name in storage.waiting))
+            await gather([self._select(pod, name, None) for name in storage.waiting])
             raise errors.Timeout(f"no volumes on {node} for {meta.key(pod)} within {PROVISION_S:.0f} s") from err
         finally:
             for name in storage.waiting:

@@ -6,13 +6,14 @@ This module is pure (it does no I/O).
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from knarr.concurrency.backoff import Backoff
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import number
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
-BACKOFF_S, BACKOFF_MAX_S = 10.0, 600.0
-"""The initial and maximum delay in seconds before a failed pod is replaced.
+BACKOFF = Backoff(10.0, 600.0)
+"""The delays before a failed pod is replaced.
 
 Each consecutive failure doubles the delay.
 """
@@ -93,8 +94,7 @@ def backoff_left_of_index(failed: core.Pod, now: float) -> float:
 
 
 def _remaining_delay(failures: int, last: float, now: float) -> float:
-    delay = min(BACKOFF_S * 2 ** min(failures - 1, 10), BACKOFF_MAX_S) if failures else 0.0
-    return max(0.0, last + delay - now)
+    return max(0.0, last + BACKOFF.delay_s(failures) - now)
 
 
 def failures_before(pod: core.Pod) -> int:

@@ -1,14 +1,14 @@
 """The Job controller, and a controller that removes the Job tracking finalizer from orphaned pods."""
 
-import asyncio
 import logging
 
+from knarr.concurrency.tasks import run_all
 from knarr.control.api import meta
 from knarr.control.client import Client, errors
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.jobs.job_plan import expires_in, finished_condition, is_managed, reconcile
 from knarr.control.controllers.jobs.tracking import TRACKING, is_tracked
-from knarr.control.controllers.workloads.pod_owner import PodOwner
+from knarr.control.controllers.workloads.pod_owner import PodOwner, followed_by
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -31,15 +31,17 @@ class JobController(PodOwner):
             await self._expire(job)
             return
         actions = reconcile(job, self.pods_for(job), self.settled(key), self.env.now())
-        try:
+
+        async def report() -> None:
+            if actions.status is not None and actions.status != job.status:
+                await self._report(job, actions.status)
+
+        async with followed_by(report):
             await self.claim(job, actions.claim)
-            await asyncio.gather(*(remove_tracking_finalizer(self.client, pod) for pod in actions.free))
+            await run_all(*(remove_tracking_finalizer(self.client, pod) for pod in actions.free))
             await self.change(job, actions.create, actions.delete)
             for leniency, subject in actions.leniencies:
                 self.recorder.not_portable(job, leniency, subject)
-        finally:
-            if actions.status is not None and actions.status != job.status:
-                await self._report(job, actions.status)
         if actions.requeue_after_s is not None:
             self.queue.add_after(key, actions.requeue_after_s)
 

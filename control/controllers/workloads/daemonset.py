@@ -4,7 +4,8 @@ import logging
 
 from knarr.control.api import meta
 from knarr.control.controllers.controller import Environment
-from knarr.control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
+from knarr.control.controllers.workloads.daemonset_plan import Actions, ReplacementDelays, node_of, reconcile
+from knarr.control.controllers.workloads.pod_owner import followed_by
 from knarr.control.controllers.workloads.revision_owner import RevisionedOwner
 from knarr.control.controllers.workloads.revisions import HASH_LABEL
 from knarr.protos.k8s import apps_v1_pb2 as apps
@@ -21,7 +22,7 @@ class DaemonSetController(RevisionedOwner):
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self.backoff = Backoff()
+        self.backoff = ReplacementDelays()
         self.nodes = env.informer(core.Node)
         self.nodes.add_handler(self._node_changed)
 
@@ -49,10 +50,8 @@ class DaemonSetController(RevisionedOwner):
             now,
             lambda node: self.backoff.wait_s(f"{owner.metadata.uid}/{node}", now),
         )
-        try:
+        async with followed_by(lambda: self.report(owner, actions.status)):
             await self._apply(owner, actions)
-        finally:
-            await self.report(owner, actions.status)
         used = {pod.metadata.labels.get(HASH_LABEL) for pod in actions.claim.owned}
         await self.forget(owner, history, {f"{owner.metadata.name}-{mark}" for mark in used})
         if actions.requeue_after_s is not None:

@@ -10,6 +10,7 @@ This module is pure (it does no I/O).
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from knarr.concurrency.backoff import Backoff
 from knarr.control.api import meta
 from knarr.control.controllers.workloads.ownership import Claim, claim, pod_from, scaled_value
 from knarr.control.controllers.workloads.revisions import HASH_LABEL, PodChecker
@@ -33,8 +34,7 @@ NO_NETWORK = ("node.kubernetes.io/network-unavailable", "NoSchedule")
 BURST = 250
 """The maximum number of pods created, and of pods deleted, in one sync."""
 
-BACKOFF_S = 1.0
-BACKOFF_MAX_S = 900.0
+BACKOFF = Backoff(1.0, 900.0)
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ class DaemonNode:
         return [pod for pod in self.pods if not meta.is_deleting(pod)]
 
 
-class Backoff:
+class ReplacementDelays:
     """Delays the replacement of a node's failed pod, with exponential backoff from 1 second to 15 minutes.
 
     The first replacement is immediate. The backoff resets after 30 minutes without a failure.
@@ -89,9 +89,9 @@ class Backoff:
 
     def replaced(self, key: str, now: float) -> None:
         """Record that a failed pod is being replaced, and double the next delay."""
-        self._last = {key: last for key, last in self._last.items() if now - last[0] < 2 * BACKOFF_MAX_S}
-        _, delay_s = self._last.get(key, (now, BACKOFF_S / 2))
-        self._last[key] = (now, min(2 * delay_s, BACKOFF_MAX_S))
+        self._last = {key: last for key, last in self._last.items() if now - last[0] < 2 * BACKOFF.max_s}
+        _, delay_s = self._last.get(key, (now, 0.0))
+        self._last[key] = (now, BACKOFF.after(delay_s))
 
 
 def reconcile(

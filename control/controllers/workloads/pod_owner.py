@@ -3,11 +3,12 @@
 Requests that the cache does not reflect yet are tracked as expectations (see ``expectations.py``).
 """
 
-import asyncio
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
+from knarr.concurrency.tasks import outcomes, run_all
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
 from knarr.control.client import errors
@@ -18,6 +19,20 @@ from knarr.control.controllers.workloads.ownership import Claim, Owner, selector
 from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
+
+
+@asynccontextmanager
+async def followed_by(report: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Report an owner's status after the block, even if a write in the block fails.
+
+    Unlike ``finally``, this does nothing after a cancellation, which means that this process no longer leads.
+    """
+    try:
+        yield
+    except Exception:
+        await report()
+        raise
+    await report()
 
 
 class PodOwner(Controller):
@@ -68,17 +83,14 @@ class PodOwner(Controller):
         self.expectations.expect(key, len(create), [pod.metadata.uid for pod in delete], self.env.now())
         self.queue.add_after(key, TIMEOUT_S)
         deletions = (self._delete(key, owner, pod) for pod in delete)
-        results = await asyncio.gather(self._create(key, owner, create), *deletions, return_exceptions=True)
-        for err in results:
-            if isinstance(err, BaseException):
-                raise err
+        await run_all(self._create(key, owner, create), *deletions)
 
     async def _create(self, key: str, owner: Owner, pods: Sequence[core.Pod]) -> None:
         started = 0
         for size in slow_start_batches(len(pods)):
             batch = pods[started : started + size]
             started += size
-            results = await asyncio.gather(*map(self.client.create, batch), return_exceptions=True)
+            results = await outcomes([self.client.create(pod) for pod in batch])
             failures = [err for err in results if isinstance(err, BaseException)]
             for pod in results:
                 if not isinstance(pod, BaseException):

@@ -7,6 +7,7 @@ from knarr.control.api import meta
 from knarr.control.client import errors
 from knarr.control.controllers.controller import Environment
 from knarr.control.controllers.indexers import list_by_stem
+from knarr.control.controllers.workloads.pod_owner import followed_by
 from knarr.control.controllers.workloads.revision_owner import RevisionedOwner
 from knarr.control.controllers.workloads.revisions import HASH_LABEL
 from knarr.control.controllers.workloads.statefulset_plan import Actions, reconcile
@@ -48,10 +49,8 @@ class StatefulSetController(RevisionedOwner):
         claims = [claim for stem in stems for claim in list_by_stem(self.claims, namespace, stem)]
         pods = list_by_stem(self.pods, namespace, name)
         actions = reconcile(owner, history, pods, claims, self.settled(key), self.env.now())
-        try:
+        async with followed_by(lambda: self.report(owner, actions.status)):
             await self._apply(owner, actions)
-        finally:
-            await self.report(owner, actions.status)
         if meta.is_deleting(owner):
             return
         used = {pod.metadata.labels.get(HASH_LABEL, "") for pod in actions.claim.owned}

@@ -1,10 +1,9 @@
 """Watches resource claims and slices, and writes the allocation of a pod's claims before the pod is bound."""
 
-import asyncio
 import contextlib
 from collections.abc import Callable
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskGroup, run_all
 from knarr.control.api import meta
 from knarr.control.api.pods import devices
 from knarr.control.client import Client, Informer, errors
@@ -81,7 +80,7 @@ class DeviceBinder:
         new = [(claim, self._assumed[meta.key(claim)][1]) for claim in claimed.unallocated]
         old = [(claim, claim.status.allocation) for claim in claimed.allocated]
         try:
-            await asyncio.gather(*(self._reserve(claim, allocation, pod) for claim, allocation in (*new, *old)))
+            await run_all(*(self._reserve(claim, allocation, pod) for claim, allocation in (*new, *old)))
         except errors.ApiError:
             for claim in claimed.unallocated:
                 self._assumed.pop(meta.key(claim), None)

@@ -264,7 +264,7 @@ class StatefulSet(Revisioned):
 
 class DaemonSet(Revisioned):
     def new_owner(self):
-        self.revisions, self.backoff = {}, daemonset_plan.Backoff()
+        self.revisions, self.backoff = {}, daemonset_plan.ReplacementDelays()
         self.resize(3)
         surge, unavailable = self.random.choice(((1, 0), (0, 1), (0, "50%"), ("100%", 0)))
         strategy = {"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}}

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from knarr.control.api import meta
 from knarr.control.api.codec import from_json
 from knarr.control.api.defaults import set_defaults
-from knarr.control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
+from knarr.control.controllers.workloads.daemonset_plan import Actions, ReplacementDelays, node_of, reconcile
 from knarr.control.controllers.workloads.ownership import is_active
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -47,7 +47,7 @@ class FakeCluster:
         self.mark = "v1"
         self.pods: list[core.Pod] = []
         self.births = 0
-        self.backoff = Backoff()
+        self.backoff = ReplacementDelays()
 
     def step(self, now: float = NOW) -> Actions:
         actions = reconcile(
@@ -244,7 +244,7 @@ def test_each_node_converges_to_one_pod_after_any_sequence_of_events(
         cluster.step()
         running = Counter(node_of(pod) for pod in cluster.pods if is_active(pod))
         assert max(running.values(), default=0) <= (2 if bounds[0] else 1)
-    cluster.backoff = Backoff()
+    cluster.backoff = ReplacementDelays()
     cluster.run()
     assert cluster.placed == {f"n{number}": cluster.mark for number in range(3)}
 
