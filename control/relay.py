@@ -11,12 +11,12 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.protos.knarr import stream_pb2 as pb
 from knarr.streams.channels import STDOUT
 from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient
 from knarr.streams.status import exit_code_of
-from knarr.streams.transport import flush, in_background
+from knarr.streams.transport import flush, in_background, log_stream_error
 
 if TYPE_CHECKING:
     import aiohttp
@@ -146,14 +146,12 @@ async def remote_command(
     try:
         async with _connect(http, url, heartbeat_s) as socket:
             process = CommandClient(socket)
-            sending = asyncio.create_task(_send(process, socket, requests, stdin), name="stream-input")
-            try:
+            async with TaskSet(log_stream_error) as tasks:
+                tasks.start(_send(process, socket, requests, stdin), name="stream-input")
                 async for channel, data in process.output():
                     yield pb.StreamResponse(stdout=data) if channel == STDOUT else pb.StreamResponse(stderr=data)
                 if process.status is not None:
                     yield pb.StreamResponse(exit=exit_of(process.status))
-            finally:
-                await cancel_and_wait(sending)
     except http_error() as err:
         raise StreamFailed(f"the stream failed: {err}") from err
 
@@ -177,12 +175,10 @@ async def port_forward(
     try:
         async with _connect(http, url, heartbeat_s=30) as socket:
             pod = PortForwardClient(socket)
-            sending = asyncio.create_task(_send_data(pod, requests), name="forward-input")
-            try:
+            async with TaskSet(log_stream_error) as tasks:
+                tasks.start(_send_data(pod, requests), name="forward-input")
                 async for data in pod.output():
                     yield pb.PortForwardResponse(data=data)
-            finally:
-                await cancel_and_wait(sending)
     except ForwardFailed as err:
         raise StreamFailed(str(err)) from None
     except http_error() as err:

@@ -10,13 +10,14 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet, background
 from knarr.control.relay import StreamFailed, exit_of
 from knarr.protos.knarr import stream_pb2 as pb
 from knarr.streams.client import unverified_tls
 from knarr.streams.spdy.codec import Data, GoAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
+from knarr.streams.transport import log_stream_error
 
 COMMAND = "v4.channel.k8s.io"
 FORWARD = "portforward.k8s.io"
@@ -38,8 +39,8 @@ async def command(
     streams = {"error": ERROR, **{name: number for name, number in channels.items() if getattr(start, name)}}
     streams |= {"resize": RESIZE} if start.tty else {}
     await link.send(b"".join(link.codec.open(number, {"streamtype": name}) for name, number in streams.items()))
-    sending = asyncio.create_task(_send(link, set(streams.values()), requests), name="stream-input")
-    try:
+    async with TaskSet(log_stream_error) as tasks:
+        tasks.start(_send(link, set(streams.values()), requests), name="stream-input")
         status = b""
         while (event := await link.next_event()) is not None and not isinstance(event, GoAway):
             if isinstance(event, Data) and event.stream == STDOUT and event.data:
@@ -53,8 +54,6 @@ async def command(
         if not status:
             raise StreamFailed("the stream ended without an exit code")
         yield pb.StreamResponse(exit=exit_of(status))
-    finally:
-        await cancel_and_wait(sending)
 
 
 def _is_complete_json(text: bytes) -> bool:
@@ -107,8 +106,8 @@ async def connection(
     headers = {"port": str(port), "requestid": "0"}
     error = link.codec.open(ERROR, {**headers, "streamtype": "error"}, fin=True)
     await link.send(error + link.codec.open(STDIN, {**headers, "streamtype": "data"}))
-    sending = asyncio.create_task(_send_connection(link, requests), name="forward-input")
-    try:
+    async with TaskSet(log_stream_error) as tasks:
+        tasks.start(_send_connection(link, requests), name="forward-input")
         while (event := await link.next_event()) is not None and not isinstance(event, GoAway):
             if isinstance(event, Data) and event.stream == ERROR and event.data:
                 raise StreamFailed(event.data.decode(errors="replace"))
@@ -116,20 +115,15 @@ async def connection(
                 yield pb.PortForwardResponse(data=event.data)
             if isinstance(event, Reset) or (isinstance(event, Data) and event.stream == STDIN and event.fin):
                 return
-    finally:
-        await cancel_and_wait(sending)
 
 
 async def _send_connection(link: SpdyLink, requests: AsyncIterator[pb.PortForwardRequest]) -> None:
     """Send the client's data, and then half-close the connection."""
-    keepalive = asyncio.create_task(_keep_alive(link), name="forward-keepalive")
-    try:
+    async with background(_keep_alive(link)):
         async for request in requests:
             if request.WhichOneof("message") == "closed":
                 break
             await _send_data(link, STDIN, request.data)
-    finally:
-        keepalive.cancel()
     await link.send(link.codec.data(STDIN, b"", fin=True))
 
 

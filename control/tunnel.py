@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.streams import bearer
-from knarr.streams.transport import LosslessProtocol, flush, in_background, send, send_nowait
+from knarr.streams.transport import LosslessProtocol, flush, in_background, log_stream_error, send, send_nowait
 
 CHUNK_BYTES = 64 << 10
 READ_AHEAD_BYTES = 4 << 20
@@ -135,9 +135,9 @@ StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 async def _pipe(client: StreamPair, server: StreamPair) -> None:
     """Copy data in both directions until either side closes. The server receives everything that the client sent."""
-    inward, outward = (
-        asyncio.create_task(_copy(*direction)) for direction in ((client[0], server[1]), (server[0], client[1]))
-    )
+    copies = TaskSet(log_stream_error)
+    inward = copies.start(_copy(client[0], server[1]))
+    outward = copies.start(_copy(server[0], client[1]))
     try:
         # WebSocket and SPDY end their streams with messages, so EOF on either side ends the whole connection.
         await asyncio.wait([inward, outward], return_when=asyncio.FIRST_COMPLETED)
@@ -147,7 +147,7 @@ async def _pipe(client: StreamPair, server: StreamPair) -> None:
             await asyncio.wait([outward], timeout=LINGER_S)
     finally:
         server[1].close()
-        await cancel_and_wait(inward, outward)
+        await copies.close()
 
 
 async def _half_close(writer: asyncio.StreamWriter) -> None:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import grpc
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.protos.etcd.rpc_pb2 import Member
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.protos.knarr import raft_pb2_grpc as rpc
@@ -98,17 +99,14 @@ async def _query_peers(config: Config, timeout_s: float, accept: Callable[[Clust
     Lagging peers may have outdated lists. If no list is accepted, return the last one, or None if no peer responded.
     """
     urls = [url for name, urls in config.members().items() if name != config.name for url in urls]
-    tasks = [asyncio.create_task(_query_peer(config, url, timeout_s)) for url in urls]
     known = None
-    try:
+    async with TaskSet() as queries:
+        tasks = [queries.submit(_query_peer(config, url, timeout_s)) for url in urls]
         for pending in asyncio.as_completed(tasks):
             known = await pending or known
             if known is not None and accept(known):
                 break
         return known
-    finally:
-        for task in tasks:
-            task.cancel()
 
 
 async def _query_peer(config: Config, url: str, timeout_s: float) -> ClusterInfo | None:

@@ -13,6 +13,7 @@ from typing import Self, TypeVar
 import grpc
 from google.protobuf.message import Message
 
+from knarr.concurrency.tasks import TaskSet, gather
 from knarr.protos.etcd import rpc_pb2 as etcd
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.protos.knarr import raft_pb2_grpc as rpc
@@ -94,17 +95,14 @@ class Members:
 
         The first URL that responds determines the cluster: an address may now belong to a member of another cluster.
         """
-        tasks = [asyncio.create_task(self._query_members(url)) for url in self._urls]
-        try:
+        async with TaskSet() as queries:
+            tasks = [queries.submit(self._query_members(url)) for url in self._urls]
             await tasks[0]
             for pending in asyncio.as_completed(tasks):
                 if await pending:
                     break
             await asyncio.wait(tasks, timeout=STRAGGLER_WAIT_S)  # only briefly, since lost hosts never respond
             known = [view for task in tasks if task.done() and (view := task.result())]
-        finally:
-            for task in tasks:
-                task.cancel()
         if not known:
             raise Unavailable(f"no member of the store is responding at {', '.join(self._urls)}")
         self._cluster_id = known[0][0].cluster_id
@@ -134,7 +132,7 @@ class Members:
     async def reports(self) -> Sequence[Report]:
         """Return the status of each member, sorted by name. Raises Unavailable if none responds."""
         members = sorted(await self.list(), key=lambda member: (member.name, member.ID))
-        return await asyncio.gather(*map(self._report, members))
+        return await gather([self._report(member) for member in members])
 
     async def keeps_leader(self) -> bool:
         """Return whether the cluster has a leader that is not about to step down.
@@ -159,15 +157,12 @@ class Members:
 
     async def _report(self, member: etcd.Member) -> Report:
         urls = dict.fromkeys([*member.peerURLs, *self._urls])  # a member may have moved and not reported it yet
-        tasks = [asyncio.create_task(self._report_at(member, url)) for url in urls]
-        try:
+        async with TaskSet() as queries:
+            tasks = [queries.submit(self._report_at(member, url)) for url in urls]
             for pending in asyncio.as_completed(tasks):
                 if report := await pending:
                     return report
             return Report(member)
-        finally:
-            for task in tasks:
-                task.cancel()
 
     async def _report_at(self, member: etcd.Member, url: str) -> Report | None:
         try:

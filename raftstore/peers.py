@@ -18,6 +18,8 @@ from typing import IO, Any, TypeVar
 
 import grpc
 
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.etcd.rpc_pb2 import Member as MemberInfo
 from knarr.protos.knarr import raft_pb2 as pb
@@ -55,6 +57,7 @@ _OPTIONS = [
 ]
 
 _STEP = "/knarr.raft.v1.Raft/Step"
+_RECONNECTS = Backoff(0.05, PEER_RETRY_S_MAX)
 _PROBE_TIMEOUT_S = 5.0
 _REMOVED_PEER_LINGER_S = 2.0
 """How long the stream to a removed member stays open."""
@@ -143,7 +146,7 @@ class Link:
 
     async def run(self) -> None:
         """Keep the stream open until canceled, reconnecting when it ends."""
-        pause_s = 0.05
+        pause_s = _RECONNECTS.first_s
         attempt = 0
         logged_kind = ""
         while True:
@@ -152,7 +155,8 @@ class Link:
             started = time.monotonic()
             self._contacted.clear()
             try:
-                cause = await self._run_stream(url)
+                with keep_cancellation():
+                    cause = await self._run_stream(url)
             except grpc.aio.AioRpcError as err:
                 cause = err.details() or str(err.code())
             except (OSError, asyncio.InvalidStateError, grpc.aio.UsageError) as err:
@@ -162,7 +166,7 @@ class Link:
             if REMOVED in cause:
                 self.context.removed()
             uptime_s = time.monotonic() - started
-            pause_s = 0.05 if uptime_s > PEER_RETRY_S_MAX else min(2 * pause_s, PEER_RETRY_S_MAX)
+            pause_s = _RECONNECTS.after(0 if uptime_s > PEER_RETRY_S_MAX else pause_s)
             kind = cause.partition(":")[0]  # the rest of gRPC's message differs each time
             if kind != logged_kind or uptime_s > PEER_RETRY_S_MAX:
                 logged_kind = kind
@@ -170,7 +174,7 @@ class Link:
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s * (0.5 + random.random())):
                     await self._contacted.wait()
-                    pause_s = 0.05
+                    pause_s = _RECONNECTS.first_s
 
     def reconnect_now(self) -> None:
         """Skip the reconnect delay, because the peer has just contacted this member.

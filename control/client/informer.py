@@ -8,6 +8,8 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Any, Generic, TypeVar
 
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.control.api import errors, meta
 from knarr.control.api.kinds import type_name
 from knarr.control.api.meta import ApiObject
@@ -22,8 +24,8 @@ Handler = Callable[[Any | None, Any | None], None]
 PAGE = 500
 """The page size for the informer's initial list request."""
 
-BACKOFF_S, BACKOFF_S_MAX = 0.1, 5.0
-"""The initial and the maximum delay after a failure, in seconds."""
+BACKOFF = Backoff(0.1, 5.0)
+"""The delays after failures."""
 
 
 class Informer(Generic[T]):
@@ -100,29 +102,30 @@ class Informer(Generic[T]):
     async def run(self) -> None:
         """List and watch until canceled, and retry after server errors. An exception in a handler propagates."""
         loop = asyncio.get_running_loop()
-        backoff_s = BACKOFF_S
+        backoff_s = BACKOFF.first_s
         short_watches = 0
         while True:
             started_at = loop.time()
             try:
-                if not self.resource_version:
-                    await self._list()
-                await self._watch()
+                with keep_cancellation():
+                    if not self.resource_version:
+                        await self._list()
+                    await self._watch()
             except errors.Expired:
                 self.resource_version = ""
             except errors.ApiError as err:
-                if loop.time() - started_at > BACKOFF_S_MAX:  # it worked for a while: this is a new failure
-                    backoff_s = BACKOFF_S
+                if loop.time() - started_at > BACKOFF.max_s:  # it worked for a while: this is a new failure
+                    backoff_s = BACKOFF.first_s
                     self._logged_failure = ""
                 self._log(err, backoff_s)
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
-                backoff_s = min(backoff_s * 2, BACKOFF_S_MAX)
+                backoff_s = BACKOFF.after(backoff_s)
                 continue
             # A watch may end, or its version expire, at any time. If that happens several times in a row, pause before
             # the next request.
-            short_watches = short_watches + 1 if loop.time() - started_at < BACKOFF_S_MAX else 0
+            short_watches = short_watches + 1 if loop.time() - started_at < BACKOFF.max_s else 0
             if short_watches > 1:
-                await asyncio.sleep(min(BACKOFF_S * 2 ** min(short_watches - 2, 10), BACKOFF_S_MAX))
+                await asyncio.sleep(BACKOFF.delay_s(short_watches - 1))
 
     def _log(self, err: errors.ApiError, backoff_s: float) -> None:
         _, kind = type_name(self._cls) or ("", self._cls.__name__)

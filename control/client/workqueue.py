@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections import deque
 
+from knarr.concurrency.backoff import Backoff
 from knarr.control.client.rate_limiter import KeyRateLimiter
 
 BASE_DELAY_S, MAX_DELAY_S = 0.005, 60.0
@@ -26,8 +27,7 @@ class WorkQueue:
     """
 
     def __init__(self, base_delay_s: float = BASE_DELAY_S, max_delay_s: float = MAX_DELAY_S) -> None:
-        self._base_delay_s = base_delay_s
-        self._max_delay_s = max_delay_s
+        self._backoff = Backoff(base_delay_s, max_delay_s)
         self._queue: deque[str] = deque()
         self._dirty: set[str] = set()
         self._processing: set[str] = set()
@@ -72,9 +72,8 @@ class WorkQueue:
     def add_rate_limited(self, key: str) -> None:
         """Add ``key`` after a delay that doubles with each call until ``forget``."""
         self.retries += 1
-        failures = self._failures.get(key, 0)
-        self._failures[key] = failures + 1
-        self.add_after(key, min(self._base_delay_s * 2 ** min(failures, 60), self._max_delay_s))
+        self._failures[key] = self.failures(key) + 1
+        self.add_after(key, self._backoff.delay_s(self._failures[key]))
 
     def failures(self, key: str) -> int:
         """How many times ``key`` was rate limited since the last ``forget``."""

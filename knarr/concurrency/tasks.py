@@ -18,6 +18,7 @@ log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 T = TypeVar("T")
+U = TypeVar("U")
 E = TypeVar("E", bound=BaseException)
 
 
@@ -228,6 +229,12 @@ async def gather(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
         first = group.exceptions[0]
         raise first from first.__cause__
     return [task.result() for task in started]
+
+
+async def both(first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]) -> tuple[T, U]:
+    """Like :func:`gather`, for two coroutines whose results have different types."""
+    results: list[Any] = await gather([first, second])
+    return results[0], results[1]
 
 
 async def outcomes(work: Sequence[Coroutine[Any, Any, T]]) -> list[T | BaseException]:

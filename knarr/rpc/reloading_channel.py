@@ -4,7 +4,6 @@ grpcio reads certificates once, when a channel is created. And after a failed co
 with the error of that attempt until its backoff has passed, even if the server is back. Only a new channel helps.
 """
 
-import asyncio
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -13,6 +12,7 @@ from weakref import WeakSet
 
 import grpc
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.rpc.tls import TLS, Reloading
 
 CALL_KINDS = frozenset({"unary_unary", "unary_stream", "stream_unary", "stream_stream"})
@@ -36,7 +36,7 @@ class ReloadingChannel:
         self._credentials = self._reloading.current() if self._reloading else None
         self._channel = connect(self._credentials)
         self._calls: dict[grpc.aio.Channel, WeakSet[grpc.aio.Call]] = {self._channel: WeakSet()}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = TaskSet()
         self._is_closed = False
 
     def __del__(self) -> None:
@@ -52,9 +52,9 @@ class ReloadingChannel:
     async def close(self, grace: float | None = None) -> None:
         """Close the current channel and the replaced ones."""
         self._is_closed = True
-        for channel in self._calls:
+        for channel in list(self._calls):
             await channel.close(grace)
-        await asyncio.gather(*self._closing)
+        await self._closing.wait()
 
     def __getattr__(self, name: str) -> Any:
         """Delegate to the current grpcio channel. RPC methods select the channel again for each call."""
@@ -85,6 +85,4 @@ class ReloadingChannel:
     def _close_unused(self) -> None:
         for channel in [channel for channel, calls in self._calls.items() if all(call.done() for call in calls)]:
             del self._calls[channel]
-            task = asyncio.create_task(channel.close(), name="close-channel")
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
+            self._closing.start(channel.close(), name="close-channel")

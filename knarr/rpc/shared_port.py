@@ -40,7 +40,7 @@ class SharedServer(http2.Server):
 
     def new_protocol(self) -> asyncio.Protocol:
         """Create a protocol that detects whether a new connection uses gRPC or HTTP/1."""
-        return _ProtocolDetector(super().new_protocol, self._load_http)
+        return _ProtocolDetector(super().new_protocol, lambda: self.tasks.submit(self._load_http(), name="load-http"))
 
     async def stop(self, grace: float | None) -> None:
         """Stop the gRPC server, and then the HTTP/1 server if it was started."""
@@ -61,7 +61,9 @@ class SharedServer(http2.Server):
 class _ProtocolDetector(asyncio.Protocol):
     """Waits for a connection's first bytes, then passes it to the gRPC or the HTTP/1 protocol."""
 
-    def __init__(self, grpc: Callable[[], asyncio.Protocol], http: Callable[[], Any]) -> None:
+    def __init__(
+        self, grpc: Callable[[], asyncio.Protocol], http: Callable[[], asyncio.Task[asyncio.Protocol]]
+    ) -> None:
         self._grpc = grpc
         self._http = http
         self._data = b""
@@ -86,7 +88,7 @@ class _ProtocolDetector(asyncio.Protocol):
                 self._hand_over(self._grpc())
         elif not _HTTP2.startswith(self._data):
             self._transport.pause_reading()
-            self._loading = self._loop.create_task(self._http(), name="load-http")
+            self._loading = self._http()
             self._loading.add_done_callback(self._to_http)
 
     def _to_http(self, loading: "asyncio.Task[asyncio.Protocol]") -> None:

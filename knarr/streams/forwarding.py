@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from knarr.concurrency.tasks import TaskGroup, cancel_and_wait
+from knarr.concurrency.tasks import TaskGroup, race
 from knarr.streams.channels import CLOSE, ChannelProtocol, Messages, WebSocketChannels
 
 log = logging.getLogger(__name__)
@@ -49,13 +49,7 @@ class ChannelForwarder:
         for index, port in enumerate(self._ports):
             for channel in (2 * index, 2 * index + 1):
                 await self._send(channel, port.to_bytes(2, "little"))
-        client = asyncio.create_task(self._receive(), name="forward-input")
-        ports = asyncio.create_task(self._forward_all(), name="forward-ports")
-        try:
-            await asyncio.wait((client, ports), return_when=asyncio.FIRST_COMPLETED)
-            (ports if ports.done() else client).result()
-        finally:
-            await cancel_and_wait(client, ports)
+        await race(self._forward_all(), self._receive())
         await self._websocket.close()
 
     async def _forward_all(self) -> None:

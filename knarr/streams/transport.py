@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
 
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.tasks import TaskSet
 from knarr.installation import portable
 
 if TYPE_CHECKING:
@@ -23,23 +25,22 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 READ_BYTES = 64 << 10
-FLUSH_POLL_S = 0.01, 0.5
-"""The initial and maximum polling intervals while waiting for a socket's send buffer to empty."""
-_background: set[asyncio.Task[Any]] = set()
+FLUSH_POLLS = Backoff(0.01, 0.5)
+"""The polling intervals while waiting for a socket's send buffer to empty."""
+
+
+def log_stream_error(error: BaseException) -> None:
+    """Log the failure of a task that copies a stream. Such failures are routine, because any peer may disconnect."""
+    log.debug("a stream ended with an error", extra={"cause": repr(error)})
+
+
+_deliveries = TaskSet(log_stream_error)
+"""The tasks that belong to the whole process. The event loop's runner cancels and awaits them when it exits."""
 
 
 def in_background(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Start a task that may outlive the handler of a request. Await it through ``asyncio.shield``."""
-    task = asyncio.create_task(coroutine, name="stream-delivery")
-    _background.add(task)
-    task.add_done_callback(_on_task_done)
-    return task
-
-
-def _on_task_done(task: asyncio.Task[Any]) -> None:
-    _background.discard(task)
-    if not task.cancelled() and (err := task.exception()):
-        log.debug("a stream ended with an error", extra={"cause": repr(err)})
+    return _deliveries.start(coroutine, name="stream-delivery")
 
 
 class LosslessProtocol(asyncio.StreamReaderProtocol):
@@ -124,10 +125,10 @@ async def flush(sock: "TransportSocket | None") -> None:
 
     If the socket were closed earlier, the next byte from the peer would make the kernel discard the unsent data.
     """
-    delay, longest = FLUSH_POLL_S
-    while sock and not _has_peer_closed(sock) and portable.unsent_bytes(sock):
-        await asyncio.sleep(delay)
-        delay = min(2 * delay, longest)
+    for delay_s in FLUSH_POLLS.delays():
+        if not sock or _has_peer_closed(sock) or not portable.unsent_bytes(sock):
+            return
+        await asyncio.sleep(delay_s)
 
 
 class SocketStream:

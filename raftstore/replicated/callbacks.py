@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.raftstore.replicated.config import Configuration
 
 log = logging.getLogger(__name__)
@@ -17,7 +18,8 @@ class Callbacks:
         self._settings = settings
         self._address = address
         self._reported: bool | None = None
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet(self._report)
+        """The callbacks that are running. They outlive the node, because a callback may stop the node and go on."""
 
     def announce(self, leads: bool, known: bool) -> None:
         """Schedule a callback if this node's role has changed. ``known`` tells whether any leader is known."""
@@ -32,12 +34,8 @@ class Callbacks:
         """Run a callback. If it fails, the event loop's exception handler is called."""
         result = callback()
         if asyncio.iscoroutine(result):
-            task = asyncio.get_running_loop().create_task(result)
-            self._tasks.add(task)
-            task.add_done_callback(self._on_callback_done)
+            self._tasks.start(result)
 
-    def _on_callback_done(self, task: "asyncio.Task[Any]") -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (err := task.exception()) is not None:
-            text = f"on_leader or on_follower of {self._address} failed"
-            task.get_loop().call_exception_handler({"message": text, "exception": err, "task": task})
+    def _report(self, error: BaseException) -> None:
+        text = f"on_leader or on_follower of {self._address} failed"
+        asyncio.get_running_loop().call_exception_handler({"message": text, "exception": error})

@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping
 
 from google.protobuf.message import DecodeError
 
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.raftstore.raft import wire
@@ -29,8 +31,8 @@ FRAME_BYTES_MAX = 256 << 20
 WAITING_MAX = 4096
 """The maximum number of unsent messages to one node. Further messages are dropped."""
 
-RECONNECT_S = (0.05, 1.0)
-"""The initial and maximum delay between connection attempts."""
+RECONNECTS = Backoff(0.05, 1.0)
+"""The delays between connection attempts."""
 
 Address = tuple[str, int]
 Receive = Callable[[Message, bytes], None]
@@ -147,19 +149,17 @@ class _OutgoingConnection:
 
     async def run(self) -> None:
         """Keep a connection open and send the queued messages."""
-        pause = RECONNECT_S[0]
+        delays = RECONNECTS.delays()
         while True:
             try:
-                await self._run_connection()
+                with keep_cancellation():
+                    await self._run_connection()
             except* OSError as err:
                 log.debug("cannot connect to a node", extra={"peer": self._address, "cause": str(err.exceptions[0])})
             if self._connected:
-                pause = RECONNECT_S[0]
+                delays = RECONNECTS.delays()
             self._disconnect()
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                raise asyncio.CancelledError  # Python 3.11's TaskGroup drops it if a child fails at the same time
-            await asyncio.sleep(pause)
-            pause = min(pause * 2, RECONNECT_S[1])
+            await asyncio.sleep(next(delays))
 
     def _disconnect(self) -> None:
         self._connected = False

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.raftstore.driver import Driver
 from knarr.raftstore.errors import InvariantBroken, NoLeader
 from knarr.raftstore.raft.errors import ProposalDropped
@@ -79,6 +79,7 @@ class Replica:
         self.state_machine = StateMachine(self._serializer)
         self.on_change: Callable[[], None] = lambda: None
         """Called when this node learns of another leader, and when it has stopped."""
+        self._tasks = TaskSet()
         self._task: asyncio.Task[None] | None = None
         self._callbacks = Callbacks(settings, address)
         self._applied: tuple[Index, int] = (0, 0)
@@ -115,7 +116,7 @@ class Replica:
             self._peers.on_lost = self._on_lost
             self._peers.on_sent = self._on_snapshot_sent
             listening = asyncio.get_running_loop().create_future()
-            self._task = asyncio.create_task(self._run(listening), name=f"node {self.address}")
+            self._task = self._tasks.submit(self._run(listening), name=f"node {self.address}")
             self._task.add_done_callback(lambda task: self._on_stop(task, resources))
         except BaseException:
             resources.close()

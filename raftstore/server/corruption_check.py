@@ -8,6 +8,7 @@ import logging
 
 import grpc
 
+from knarr.concurrency.tasks import gather
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.knarr import raft_pb2, raft_pb2_grpc
 from knarr.raftstore.command import Kind
@@ -40,7 +41,7 @@ async def compare(member: Member) -> None:
     revision = member.store.revision
     await asyncio.sleep(2 * member.config.heartbeat_interval_ms / 1000)  # so that the others have applied the revision
     others = sorted(member.node.conf_state.members - {member.id})
-    responses = await asyncio.gather(*(_fetch_hash(member, id, revision) for id in others))
+    responses = await gather([_fetch_hash(member, id, revision) for id in others])
     try:
         reports = [await hash_of(member, revision), *(report for report in responses if report is not None)]
     except EtcdError:
@@ -71,7 +72,7 @@ async def check_at_start(member: Member) -> None:
         return
     own = await hash_of(member, member.store.revision)
     others = [other for id, other in sorted(member.state_machine.membership.members.items()) if id != member.id]
-    responses = await asyncio.gather(*(_fetch_hash_by_url(member, other, own.revision) for other in others))
+    responses = await gather([_fetch_hash_by_url(member, other, own.revision) for other in others])
     if member.id in suspects([own, *(report for report in responses if report is not None)]):
         raise StorageError(
             f"--data-dir {member.config.data_dir}: at revision {own.revision} the data differ from those of the other "

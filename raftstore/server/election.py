@@ -1,6 +1,5 @@
 """v3electionpb.Election: elect one leader among the candidates of a named election."""
 
-import asyncio
 from collections.abc import AsyncIterator
 
 import grpc
@@ -14,7 +13,7 @@ from knarr.raftstore.errors import EtcdError, MissingLeader, NoElection, NotElec
 from knarr.raftstore.member import Member
 from knarr.raftstore.server.calls import unary
 from knarr.raftstore.server.errors import refuse
-from knarr.raftstore.server.queue import Queue, leave
+from knarr.raftstore.server.queue import Queue, abandon, leave
 
 
 class Election(rpc.ElectionServicer):
@@ -39,7 +38,7 @@ class Election(rpc.ElectionServicer):
                 await _proclaim(queue, leader, request.value)
             await queue.wait_for_turn(key, created)
         except BaseException:
-            await asyncio.shield(leave(queue, key, created))
+            await abandon(queue, key, created)
             raise
         return pb.CampaignResponse(header=response.header, leader=leader)
 

@@ -1,7 +1,5 @@
 """etcd's Lock service. Locks are stored as ordinary keys, and the server waits for them on the client's behalf."""
 
-import asyncio
-
 import grpc
 
 from knarr.protos.etcd import lock_pb2 as pb
@@ -11,7 +9,7 @@ from knarr.raftstore.command import Kind
 from knarr.raftstore.member import Member
 from knarr.raftstore.server.calls import unary
 from knarr.raftstore.server.identity import identify
-from knarr.raftstore.server.queue import Queue, leave
+from knarr.raftstore.server.queue import Queue, abandon
 
 
 class Lock(rpc.LockServicer):
@@ -29,7 +27,7 @@ class Lock(rpc.LockServicer):
         try:
             await queue.wait_for_turn(key, created)
         except BaseException:
-            await asyncio.shield(leave(queue, key, created))
+            await abandon(queue, key, created)
             raise
         return pb.LockResponse(header=response.header, key=key)
 

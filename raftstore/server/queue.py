@@ -7,14 +7,16 @@ in the queue. All requests run with the caller's identity, so the caller's permi
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from knarr.concurrency.tasks import shielded
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd.kv_pb2 import KeyValue
 from knarr.raftstore.command import Kind
-from knarr.raftstore.errors import SessionExpired
+from knarr.raftstore.errors import EtcdError, SessionExpired
 from knarr.raftstore.member import Member
 from knarr.raftstore.mvcc.range import read_range
 from knarr.raftstore.server.identity import identify
@@ -121,6 +123,12 @@ class _ChangeSignal:
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         self.wakeup.set()
+
+
+async def abandon(queue: Queue, key: bytes, create_revision: int) -> None:
+    """Leave the queue after a failure or a cancellation. If that fails too, the key expires with its lease."""
+    with suppress(EtcdError):
+        await shielded(leave(queue, key, create_revision))
 
 
 async def leave(queue: Queue, key: bytes, create_revision: int) -> pb.TxnResponse:

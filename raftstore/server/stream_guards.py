@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from knarr.concurrency.tasks import background
 from knarr.raftstore.errors import NoLeader, Stopped
 from knarr.raftstore.member import Member
 
@@ -33,28 +34,15 @@ async def while_running(member: Member) -> AsyncIterator[None]:
 @asynccontextmanager
 async def while_leader_known(member: Member) -> AsyncIterator[None]:
     """Interrupt the block with NoLeader if the member has no leader for several election timeouts."""
-    body = asyncio.current_task()
-    assert body is not None
-    lost = False
 
     async def guard() -> None:
-        nonlocal lost
         missed = 0
         while missed < _TIMEOUTS:
             if not missed:
                 await member.leaderless.wait()
             await asyncio.sleep(member.config.election_timeout_ms / 1000)
             missed = 0 if member.node.leader else missed + 1
-        lost = True
-        body.cancel()
+        raise NoLeader("this member lost its leader")
 
-    watching = asyncio.create_task(guard(), name="leader-guard")
-    try:
+    async with background(guard()):
         yield
-    except asyncio.CancelledError:
-        if not lost:
-            raise
-        body.uncancel()
-        raise NoLeader("this member lost its leader") from None
-    finally:
-        watching.cancel()

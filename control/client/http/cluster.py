@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
+from knarr.concurrency.backoff import Backoff
 from knarr.control.api import errors
 from knarr.control.api.codec import from_json, to_envelope, to_json
 from knarr.control.api.custom.definitions import is_named
@@ -61,8 +62,8 @@ RETRIES_MAX = 10
 """The maximum number of retries when the server sends Retry-After, as in client-go."""
 SHORT_WATCH_S = 1.0
 """A watch that ends within this many seconds was probably closed by a gateway, and is restarted after a delay."""
-PAUSE_S, PAUSE_S_MAX = 0.1, 5.0
-"""The initial and maximum delay before restarting a watch that ended immediately, in seconds."""
+BACKOFF = Backoff(0.1, 5.0)
+"""The delays before restarting a watch that ended immediately."""
 
 
 class HttpCluster:
@@ -70,7 +71,7 @@ class HttpCluster:
 
     def __init__(self, transport: "BlockingTransport | AsyncTransport") -> None:
         self._transport = transport
-        self._pause_s = PAUSE_S
+        self._pause_s = 0.0
 
     # -- reading -------------------------------------------------------------------------------------------------
 
@@ -129,10 +130,10 @@ class HttpCluster:
         async for event in events:
             yield event
         if time.monotonic() - started_at < SHORT_WATCH_S:
+            self._pause_s = BACKOFF.after(self._pause_s)
             await self._transport.pause(self._pause_s)
-            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         else:
-            self._pause_s = PAUSE_S
+            self._pause_s = 0.0
 
     # -- writing -------------------------------------------------------------------------------------------------
 

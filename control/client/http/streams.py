@@ -8,11 +8,13 @@ from urllib.parse import urlencode
 
 import grpc
 
+from knarr.concurrency.cancellation import current_task
 from knarr.control.api.errors import InternalError
 from knarr.control.api.kinds import by_name
 from knarr.control.client.http.paths import object_path
 from knarr.control.relay import StreamFailed, port_forward, remote_command
 from knarr.protos.knarr import stream_pb2 as pb
+from knarr.streams.transport import in_background
 
 if TYPE_CHECKING:
     import aiohttp
@@ -33,7 +35,7 @@ class Call:
     def __init__(self, relay: Relay) -> None:
         self._requests: asyncio.Queue[Any] = asyncio.Queue(QUEUE_MAX)
         self._responses: asyncio.Queue[Any] = asyncio.Queue(QUEUE_MAX)
-        self._task = asyncio.create_task(self._run(relay), name="http-stream")
+        self._task = in_background(self._run(relay))  # like a gRPC call, this one has no method that closes it
 
     async def write(self, request: "Message") -> None:
         """Send a message, waiting while the peer is slow."""
@@ -65,8 +67,8 @@ class Call:
 
     async def details(self) -> str:
         """The reason why the call ended."""
-        [reason] = await asyncio.gather(self._task, return_exceptions=True)
-        return str(reason or "")
+        await asyncio.wait([self._task])
+        return "" if self._task.cancelled() else str(self._task.exception() or "")
 
     async def _run(self, relay: Relay) -> None:
         try:
@@ -75,6 +77,8 @@ class Call:
         except StreamFailed as err:
             raise InternalError(str(err)) from err
         finally:
+            if current_task().cancelling() and self._responses.full():  # no reader may be left to make room
+                self._responses.get_nowait()
             await self._responses.put(None)
 
     async def _iter_requests(self) -> AsyncIterator[Any]:

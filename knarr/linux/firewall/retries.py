@@ -3,10 +3,11 @@
 import threading
 from collections.abc import Callable
 
+from knarr.concurrency.backoff import Backoff
+
 WAIT_S = 5.0
 """How long the caller waits for the first attempt. After that, containers start even if the firewall blocks them."""
-FIRST_DELAY_S = 2.0
-MAX_DELAY_S = 60.0
+BACKOFF = Backoff(2.0, 60.0)
 
 
 class RetriedCall:
@@ -29,10 +30,8 @@ class RetriedCall:
         self._thread.join(WAIT_S)
 
     def _repeat(self) -> None:
-        delay_s = FIRST_DELAY_S
-        while True:
+        for delay_s in BACKOFF.delays():
             has_succeeded = self._attempt()
             self._attempted.set()
             if has_succeeded or self._canceled.wait(delay_s):
                 return
-            delay_s = min(delay_s * 2, MAX_DELAY_S)

@@ -190,8 +190,8 @@ class Call(Stream, ABC):
             self._task.cancel()
 
     def run(self, handling: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
-        """Run the handler as a task of the connection."""
-        self._task = self.connection.start_task(self._guard(handling, *args))
+        """Run the handler as a task of the server."""
+        self._task = self.connection.server.tasks.start(self._guard(handling, *args))
 
     async def _guard(self, handling: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
         # Catch everything, like a main function: an error in the handler must end this call and no other.

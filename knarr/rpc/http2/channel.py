@@ -14,6 +14,7 @@ from typing import Any, Self
 
 import grpc
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.rpc.http2 import headers
 from knarr.rpc.http2.client_connection import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
@@ -57,6 +58,7 @@ class Channel:
         self._ping_interval_s = ping_interval_s
         self._target = target_of(address)
         self._tls = Reloading(tls, tls.client_context) if tls is not None else None
+        self._tasks = TaskSet()
         self._connecting: asyncio.Task[ClientConnection] | None = None
         self._heads: dict[tuple[Any, ...], bytes] = {}
         self._is_closed = False
@@ -75,10 +77,9 @@ class Channel:
     async def close(self, grace: float | None = None) -> None:
         """Close the connection, which aborts all running calls."""
         self._is_closed = True
-        if self._connecting is not None:
-            self._connecting.cancel()
         if self._caller is not None:
             self._caller.close()
+        await self._tasks.close()
 
     # -- what generated stubs call -------------------------------------------------------------------------------
 
@@ -208,7 +209,7 @@ class Channel:
             if self._caller is not None and self._caller.is_open:  # another call has connected while this one waited
                 return self._caller
             if self._connecting is None:
-                self._connecting = loop.create_task(self._connect(), name="connect")
+                self._connecting = self._tasks.submit(self._connect(), name="connect")
                 self._connecting.add_done_callback(self._on_connect_done)
             try:
                 async with asyncio.timeout_at(deadline):
@@ -225,8 +226,6 @@ class Channel:
 
     def _on_connect_done(self, task: "asyncio.Task[ClientConnection]") -> None:
         self._connecting = None
-        if not task.cancelled():
-            task.exception()  # mark it as retrieved, since all calls may have timed out
 
     async def _connect(self) -> ClientConnection:
         """Open a new connection to the server. Raises ConnectionError."""

@@ -9,7 +9,6 @@ import fcntl
 import logging
 import ssl
 import termios
-from collections.abc import Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -51,7 +50,6 @@ class Connection(asyncio.Protocol):
         """Whether new calls are refused."""
         self._transport: Any = None
         self._tls: ssl.SSLObject | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
         self._held = 0
         self._has_only_sessions = False
         self._last_received_at = self.loop.time()
@@ -119,13 +117,6 @@ class Connection(asyncio.Protocol):
         return False
 
     # -- for calls -----------------------------------------------------------------------------------------------
-
-    def start_task(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Run a call's handler as a task, and keep a reference to the task until it finishes."""
-        task = self.loop.create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     def hold(self, size: int) -> None:
         """Add ``size``, which may be negative, to the count of buffered bytes. Raises H2StreamError above the limit."""

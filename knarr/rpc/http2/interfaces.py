@@ -1,9 +1,10 @@
 """Protocol classes through which the gRPC server, its connections and its calls refer to each other."""
 
 import asyncio
-from collections.abc import Coroutine, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.rpc.http2.headers import Head
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ class ServerLike(Protocol):
     keepalive_interval_s: float
     keepalive_timeout_s: float
     connections: set[Any]
+    tasks: TaskSet
     handlers_by_path: dict[str, Any]
 
     @property
@@ -80,9 +82,6 @@ class ConnectionLike(Protocol):
     @property
     def sender(self) -> SenderLike:
         """Sends the responses of calls."""
-
-    def start_task(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Run a handler as a task."""
 
     def hold(self, size: int) -> None:
         """Add ``size``, which may be negative, to the count of buffered bytes. Raises H2StreamError above the limit."""

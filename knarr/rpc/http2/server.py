@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.rpc.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from knarr.rpc.http2.headers import Head
 from knarr.rpc.http2.listeners import BACKLOG, Listener, listeners
@@ -35,6 +36,8 @@ class Server:
         self.keepalive_interval_s = keepalive_interval_s
         self.keepalive_timeout_s = keepalive_timeout_s
         self.connections: set[Connection] = set()
+        self.tasks = TaskSet()
+        """The handlers that are running. A handler may still be cleaning up after its connection has closed."""
         self.handled: defaultdict[str, list[int]] = defaultdict(lambda: [0] * len(grpc.StatusCode))
         """The number of completed calls, by method and status code."""
         self.received_bytes = self.sent_bytes = 0
@@ -85,6 +88,7 @@ class Server:
         for connection in list(self.connections):
             connection.close()
         await self._until_closed(1.0)
+        await self.tasks.close()
 
     # -- for connections -----------------------------------------------------------------------------------------
 

@@ -109,7 +109,7 @@ def test_a_firewall_cmd_that_fails_or_hangs_is_reported_and_repeated(
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(kernel, "read", lambda _: [Table(nft.NFPROTO_INET, "firewalld", chains, is_owned=True)])
     monkeypatch.setattr(retries, "WAIT_S", 0.05)
-    monkeypatch.setattr(retries, "FIRST_DELAY_S", 0.01)
+    monkeypatch.setattr(retries.BACKOFF, "first_s", 0.01)
     firewall = kernel.Firewall("pods", None)
     remaining = firewall.open(PODS)
     program.with_suffix(".released").touch()
