@@ -38,6 +38,7 @@ from knarr.control.kubelet.decisions.env import ConfigError, Sources, environmen
 from knarr.control.kubelet.decisions.plan import grace_of
 from knarr.control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
 from knarr.control.kubelet.fetching import fetch
+from knarr.control.kubelet.launches import Launches
 from knarr.control.kubelet.logs.paths import link_log, link_name, remove_log
 from knarr.control.kubelet.pod_volumes import PodVolumes
 from knarr.control.kubelet.probing.hooks import HookFailed, describe_pre_stop, run_hook
@@ -63,6 +64,7 @@ class Executor:
         self.subject = subject
         self.services = subject.services
         self.volumes = PodVolumes(subject)
+        self.launches = Launches()
         self._prefetched: set[str] = set()
         self._hooked: set[str] = set()
         self._stopped: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)  # by container id
@@ -139,6 +141,8 @@ class Executor:
         spec = self._spec(action.name)
         container_id = action.created or await self._create(self._pod(), spec, action)
         await self._limit_new_pod(action.sandbox_id)
+        if not self.launches.is_open(action.sandbox_id):
+            return
         self._link_log(action, container_id)  # first, so that a collector finds its own log as soon as it runs
         has_hook = spec.lifecycle.HasField("postStart")
         if has_hook:
@@ -148,7 +152,8 @@ class Executor:
         # If the kubelet was restarted during the hook, the container is already running.
         known = self.subject.runtime.containers if self.subject.runtime is not None else ()
         if not any(container.id == container_id and container.running for container in known):
-            await self.services.runtime.call("StartContainer", cri.StartContainerRequest(container_id=container_id))
+            with self.launches.track():
+                await self.services.runtime.call("StartContainer", cri.StartContainerRequest(container_id=container_id))
             self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
         if has_hook:
             await self._run_post_start(spec, container_id)

@@ -1,9 +1,9 @@
 """Reads the objects that a pod refers to from the API."""
 
-import asyncio
 from collections.abc import Iterable
 from typing import Any
 
+from knarr.concurrency.tasks import gather
 from knarr.control.api.storage import claims
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.authorizer_lag import when_authorized
@@ -20,7 +20,7 @@ async def fetch(client: Client, cls: type[Any], names: Iterable[str], namespace:
             return None
 
     ordered = sorted(set(names))
-    objects = await asyncio.gather(*(fetch_one(name) for name in ordered))
+    objects = await gather([fetch_one(name) for name in ordered])
     return dict(zip(ordered, objects, strict=True))
 
 

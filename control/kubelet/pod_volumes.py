@@ -9,11 +9,13 @@ Volumes are updated every minute, before a container starts, and when the pod's 
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.tasks import gather, in_thread, run_all
 from knarr.control.api import meta
 from knarr.control.api.pods.references import containers_of
 from knarr.control.api.pods.waiting import FAILED_MOUNT
@@ -90,9 +92,10 @@ class PodVolumes:
         jitter = random.uniform(0.9, 1)
         while True:
             try:
-                await asyncio.wait_for(self._is_due.wait(), self._interval_s * jitter)
+                async with asyncio.timeout(self._interval_s * jitter):
+                    await self._is_due.wait()
             except TimeoutError:
-                self._interval_s = min(2 * self._interval_s, REFRESH_S)
+                self._interval_s = Backoff(REFRESH_S_MIN, REFRESH_S).after(self._interval_s)
             self._is_due.clear()
             await self._update()
 
@@ -122,11 +125,12 @@ class PodVolumes:
         claiming = [volume for volume in volumes if claims.name_for(pod, volume)]
         projected = [volume for volume in volumes if is_projected(volume)]
         others = [volume for volume in volumes if volume not in (*claiming, *projected)]
-        results = await asyncio.gather(
+        set_ups = [
             self._set_up_claims(pod, claiming),
             self._set_up_projected(pod, projected),
             *(self._try(pod, volume, self._sources()) for volume in others),
-        )
+        ]
+        results = await gather(set_ups)
         failures = {}
         for name, cause in (item for result in results for item in result.items()):
             failures[name] = f'MountVolume.SetUp failed for volume "{name}" : {cause}'
@@ -176,7 +180,7 @@ class PodVolumes:
             except SETUP_ERRORS as err:
                 failures[volume.name] = str(err)
 
-        await asyncio.gather(*map(fetch_for, volumes))
+        await run_all(*map(fetch_for, volumes))
         for volume in volumes:
             if volume.name in fetched:
                 failures |= await self._try(pod, volume, fetched[volume.name])
@@ -186,11 +190,12 @@ class PodVolumes:
         """Fetch the ConfigMaps, Secrets and tokens of one volume."""
         client = self._services.client
         map_names, secret_names = objects_of_volumes([volume])
-        maps, secrets, tokens = await asyncio.gather(
+        fetches: list[Coroutine[Any, Any, Any]] = [
             fetch(client, core.ConfigMap, map_names, pod.metadata.namespace),
             fetch(client, core.Secret, secret_names, pod.metadata.namespace),
             self._tokens.of(_with_volumes(pod, [volume])),
-        )
+        ]
+        maps, secrets, tokens = await gather(fetches)
         return replace(self._sources(), config_maps=maps, secrets=secrets, tokens=tokens)
 
     def _sources(self) -> Sources:

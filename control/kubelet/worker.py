@@ -7,11 +7,11 @@ runtime before that other action finished, because the observation is stale.
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.control.api import meta
 from knarr.control.api.pods.waiting import FAILED_MOUNT
@@ -31,6 +31,7 @@ from knarr.control.kubelet.decisions.actions import (
     RunSandbox,
     StartContainer,
     StopContainer,
+    StopSandbox,
 )
 from knarr.control.kubelet.decisions.container_statuses import IMAGE_BACKOFF_SHOWS_AFTER_S
 from knarr.control.kubelet.decisions.env import ConfigError
@@ -48,10 +49,10 @@ from knarr.control.kubelet.decisions.plan import (
 )
 from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.decisions.resize import PendingResize, requests_more
-from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime
+from knarr.control.kubelet.decisions.state import Limits, PodRuntime
 from knarr.control.kubelet.execute import Executor
 from knarr.control.kubelet.logs.paths import remove_logs
-from knarr.control.kubelet.logs.reader import last_output
+from knarr.control.kubelet.logs.termination_message import termination_message
 from knarr.control.kubelet.pod_volumes import MountError, affects_volumes
 from knarr.control.kubelet.probing.probes import Prober
 from knarr.control.kubelet.resizing import sync_cpu_weight
@@ -61,17 +62,15 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
-RETRY_S, RETRY_MAX_S = 1.0, 10.0
-"""The initial and maximum retry delays after a failed action, in seconds."""
+RETRY_S = 1.0
+RETRIES = Backoff(RETRY_S, 10.0)
+"""The delays between attempts at an action that fails."""
 RESIZE_RETRY_S = 30.0
 """The interval between retries of a pending resize, in seconds."""
 REPLACEMENT_S = 1.0
 """How long status updates are held back while a container is replaced after a spec change, in seconds."""
 RESIZE_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
 FORCED_GRACE_S = 1
-MESSAGE_BYTES_MAX = 4096
-LOG_LINES_MAX, LOG_BYTES_MAX = 80, 2048
-"""The maximum amount of log output to use as a termination message (FallbackToLogsOnError)."""
 
 
 class PodWorker:
@@ -214,6 +213,7 @@ class PodWorker:
     async def _round(self, tasks: TaskGroup) -> float | None:
         """Reconcile the pod once, and return the time at which to reconcile again, if any."""
         stale = set(self._busy)
+        launched = self._executor.launches.finished
         try:
             runtime = await self._observe()
         except RuntimeCallError as err:
@@ -241,6 +241,9 @@ class PodWorker:
         if pod is not None and is_terminal(pod) and not any(container.running for container in runtime.containers):
             await self._unmount()
         plan = plan_pod(pod, runtime, view, now)
+        stopping = [action.id for action in plan.actions if isinstance(action, StopSandbox | RemoveSandbox)]
+        if stopping and not self._executor.launches.close(stopping, launched):
+            return now + RETRY_S  # no status is reported either, because it would say that the pod has terminated
         if not any(isinstance(action, ResizeContainer | ResizePod) for action in plan.actions):
             self._resize_error = ""
         idle = [action for action in plan.actions if action.key not in stale | self._busy]
@@ -292,31 +295,19 @@ class PodWorker:
         times, retry_at = self._tried.get(action, (0, 0.0))
         if now < retry_at:
             return False
-        self._tried[action] = (times + 1, now + min(RETRY_S * 2**times, RETRY_MAX_S))
+        self._tried[action] = (times + 1, now + RETRIES.delay_s(times + 1))
         return True
 
     async def _observe(self) -> PodRuntime:
         runtime = await self.services.runtime.observe(self.uid)
         exited = [c for c in runtime.containers if c.over and c.message_path and not c.message]
         if exited:
-            messages = await asyncio.to_thread(lambda: {c.id: self._termination_message(c) for c in exited})
+            messages = await asyncio.to_thread(
+                lambda: {c.id: termination_message(c, self.subject.spec(c.name)) for c in exited}
+            )
             containers = tuple(replace(c, message=messages.get(c.id, c.message)) for c in runtime.containers)
             runtime = replace(runtime, containers=containers)
         return replace(runtime, grace_s=FORCED_GRACE_S) if self._forced else runtime
-
-    def _termination_message(self, container: Container) -> str:
-        """The termination message of an exited container: from its file, or from its log if the spec requests that."""
-        try:
-            with Path(container.message_path).open("rb") as file:
-                file.seek(max(0, file.seek(0, os.SEEK_END) - MESSAGE_BYTES_MAX))
-                message = file.read(MESSAGE_BYTES_MAX).decode(errors="replace")
-            spec = self.subject.spec(container.name)
-            falls_back = spec is not None and spec.terminationMessagePolicy == "FallbackToLogsOnError"
-            if message or not falls_back or not container.exit_code or not container.log_path:
-                return message
-            return last_output(Path(container.log_path), LOG_LINES_MAX, LOG_BYTES_MAX)
-        except OSError:
-            return ""
 
     def _sync_probes(self, pod: core.Pod | None, runtime: PodRuntime, tasks: TaskGroup) -> None:
         if pod is None or runtime.sandbox is None:
@@ -380,7 +371,7 @@ class PodWorker:
         if runtime is not None:
             self._replaced -= {container.id for container in runtime.instances(name)}
         if retry_at is None:
-            delay = self._delays[name] = min(2 * self._delays.get(name, RETRY_S / 2), RETRY_MAX_S)
+            delay = self._delays[name] = RETRIES.after(self._delays.get(name, 0))
             retry_at = now + delay
         previous = self._failures.get(name)
         at = (

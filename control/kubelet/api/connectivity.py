@@ -103,7 +103,8 @@ def _classify(received: bytes, protocol: str) -> Attempt:
 async def _is_reset(reader: asyncio.StreamReader) -> bool:
     try:
         with suppress(TimeoutError):
-            await asyncio.wait_for(reader.read(1), RESET_S)
+            async with asyncio.timeout(RESET_S):
+                await reader.read(1)
     except OSError:
         return True
     return False

@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 
 import grpc
 
+from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import in_thread
 from knarr.containers.leniencies import REASON, Leniency
 from knarr.control.kubelet.cri.keyring import credentials
@@ -24,8 +25,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
-BACKOFF_INITIAL_S = 10.0
-BACKOFF_MAX_S = 300.0
+BACKOFF = Backoff(10.0, 300.0)
 
 RecordEvent = Callable[[str, str, str], None]
 """A callback that records a Kubernetes event, given its type, reason and message."""
@@ -59,13 +59,13 @@ class Image:
 
 
 @dataclass
-class _Backoff:
+class _FailedPull:
     delay_s: float
     until: float
     message: str
 
 
-Backoffs = dict[str, _Backoff]
+Backoffs = dict[str, _FailedPull]
 """The failed pulls of one pod, by image."""
 
 
@@ -168,7 +168,7 @@ class Images:
         """Record why an image is not pulled at all, and return the error."""
         record_event("Warning", event, message)
         record_event("Warning", "Failed", f"Error: {reason}")
-        return ImagePullError(reason, message, self._now() + BACKOFF_INITIAL_S)
+        return ImagePullError(reason, message, self._now() + BACKOFF.first_s)
 
     async def _status(self, name: str) -> cri.Image | None:
         response = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
@@ -222,7 +222,7 @@ class Images:
             raise self._record_failure(name, err, record_event, backoffs) from err
         backoffs.pop(name, None)
         if present is None:
-            raise ImagePullError("ErrImagePull", f"{name} was pulled but is missing", self._now() + BACKOFF_INITIAL_S)
+            raise ImagePullError("ErrImagePull", f"{name} was pulled but is missing", self._now() + BACKOFF.first_s)
         self._runtime.spans.add_image_size(name, present.size_bytes)
         now = self._now()
         record_event(
@@ -271,8 +271,8 @@ class Images:
         self, name: str, err: RuntimeCallError, record_event: RecordEvent, backoffs: Backoffs
     ) -> ImagePullError:
         previous = backoffs.get(name)
-        delay = BACKOFF_INITIAL_S if previous is None else min(2 * previous.delay_s, BACKOFF_MAX_S)
-        backoff = backoffs[name] = _Backoff(delay, self._now() + delay, str(err))
+        delay = BACKOFF.after(0 if previous is None else previous.delay_s)
+        backoff = backoffs[name] = _FailedPull(delay, self._now() + delay, str(err))
         record_event("Warning", "Failed", f'Failed to pull image "{name}": {err}')
         record_event("Warning", "Failed", "Error: ErrImagePull")
         log.info("image pull failed", extra={"image": name, "cause": str(err), "retry_s": delay})

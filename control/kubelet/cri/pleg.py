@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from knarr.control.kubelet.decisions.state import POD_UID
@@ -21,8 +22,7 @@ RELIST_S = 1.0
 BACKSTOP_S = 30.0
 """How often to list all containers in case an event was lost, in seconds."""
 
-RETRY_S = 0.1
-RETRY_MAX_S = 1.0
+RETRIES = Backoff(0.1, 1.0)
 
 
 class Listener:
@@ -49,14 +49,14 @@ class Listener:
             tasks.create_task(self._listen(), name="container-events")
 
     async def _listen(self) -> None:
-        retry_s = RETRY_S
+        delays = RETRIES.delays()
         while True:
             try:
                 # Relist immediately, to find the changes that happened while there was no event stream.
                 self._every_s = BACKSTOP_S
                 self._relist_now.set()
                 async for event in self._runtime.events():
-                    retry_s = RETRY_S
+                    delays = RETRIES.delays()
                     status = event.pod_sandbox_status
                     if status.labels and POD_UID not in status.labels:  # a container of Docker's API
                         continue
@@ -80,8 +80,7 @@ class Listener:
                 )
             self._every_s = RELIST_S
             self._relist_now.set()
-            await asyncio.sleep(retry_s)
-            retry_s = min(2 * retry_s, RETRY_MAX_S)
+            await asyncio.sleep(next(delays))
 
     async def _relist_forever(self) -> None:
         while True:

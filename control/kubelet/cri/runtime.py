@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
+from knarr.concurrency.tasks import both, gather
 from knarr.containers import containerd
 from knarr.control.kubelet.cri.spans import Spans
 from knarr.control.kubelet.decisions.state import (
@@ -190,7 +191,7 @@ class Runtime:
 
         Comparing hashes reveals changed pods.
         """
-        sandboxes, containers = await asyncio.gather(
+        sandboxes, containers = await both(
             self.call("ListPodSandbox", cri.ListPodSandboxRequest()),
             self.call("ListContainers", cri.ListContainersRequest()),
         )
@@ -207,13 +208,13 @@ class Runtime:
     async def observe(self, uid: str) -> PodRuntime:
         """Read the current state of a pod's sandboxes and containers."""
         labels = {POD_UID: uid}
-        sandboxes, containers = await asyncio.gather(
+        sandboxes, containers = await both(
             self.call("ListPodSandbox", cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(label_selector=labels))),
             self.call("ListContainers", cri.ListContainersRequest(filter=cri.ContainerFilter(label_selector=labels))),
         )
-        sandbox_statuses, container_statuses = await asyncio.gather(
-            asyncio.gather(*(self._sandbox(item) for item in sandboxes.items)),
-            asyncio.gather(*(self._container(item) for item in containers.containers)),
+        sandbox_statuses, container_statuses = await both(
+            gather([self._sandbox(item) for item in sandboxes.items]),
+            gather([self._container(item) for item in containers.containers]),
         )
         runtime = pod_runtime(uid, _present(sandbox_statuses), _present(container_statuses))
         if sandboxes.items:

@@ -38,7 +38,7 @@ from knarr.control.kubelet.decisions.resize import (
     pod_needs_resize,
 )
 from knarr.control.kubelet.decisions.restart import (
-    BACKOFF_INITIAL_S,
+    BACKOFF,
     CYCLE_MIN_S,
     Restarts,
     is_backing_off,
@@ -355,7 +355,7 @@ class _Planner:
 
     def _restart(self, spec: core.Container, last: Container) -> None:
         if is_outdated(self.pod, spec, last, self.view):
-            self._start(spec, last.attempt + 1, BACKOFF_INITIAL_S)
+            self._start(spec, last.attempt + 1, BACKOFF.first_s)
         elif is_backing_off(last, self.now):
             self.wakes.append(restart_at(last))
         else:

@@ -19,14 +19,14 @@ This module is pure (it does no I/O).
 
 from collections.abc import Collection
 
+from knarr.concurrency.backoff import Backoff
 from knarr.control.api.pods.annotations import KEEP_COMPLETED
 from knarr.control.api.pods.restarts import RESTART_ALL, can_restart_all, rule_action, should_restart
 from knarr.control.kubelet.decisions.state import Container, PodRuntime
 from knarr.protos.k8s import core_v1_pb2 as core
 
-BACKOFF_INITIAL_S = 10.0
-BACKOFF_MAX_S = 300.0
-RESET_AFTER_S = 2 * BACKOFF_MAX_S
+BACKOFF = Backoff(10.0, 300.0)
+RESET_AFTER_S = 2 * BACKOFF.max_s
 CYCLE_MIN_S = 1.0
 """The minimum time from a container's start until its exit may restart all containers of the pod."""
 LOST_EXIT_CODE = 137
@@ -133,8 +133,8 @@ def is_backing_off(container: Container, now: float) -> bool:
 def successor_backoff_s(container: Container) -> float:
     """Return the back-off delay that applies if the container exits again after its restart."""
     if _ran_long(container) or container.backoff_s == 0:
-        return BACKOFF_INITIAL_S
-    return min(2 * container.backoff_s, BACKOFF_MAX_S)
+        return BACKOFF.first_s
+    return BACKOFF.after(container.backoff_s)
 
 
 def _ran_long(container: Container) -> bool:

@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from knarr.concurrency.tasks import both
 from knarr.control.kubelet.config.settings import ImagePolicy
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.control.kubelet.housekeeping.image_gc_policy import (
@@ -84,7 +85,7 @@ class ImageCollector:
 
         An image is kept if any container uses it, even a stopped container.
         """
-        images, containers = await asyncio.gather(
+        images, containers = await both(
             self._runtime.call("ListImages", cri.ListImagesRequest()),
             self._runtime.call("ListContainers", cri.ListContainersRequest()),
         )

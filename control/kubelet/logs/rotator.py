@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import in_thread, run_all
 from knarr.control.kubelet.config.settings import LogPolicy
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.control.kubelet.logs.rotation_plan import Rotation, plan_rotation
@@ -54,7 +54,7 @@ class Rotator:
         """Check all logs once and rotate those that are due."""
         logs = list(self._logs())
         due = await asyncio.to_thread(self._due, logs) if logs else []
-        await asyncio.gather(*(self._rotate(running_log) for running_log in due))
+        await run_all(*(self._rotate(running_log) for running_log in due))
 
     def _due(self, logs: list[RunningLog]) -> list[RunningLog]:
         """The logs that are too large, or missing because a kubelet exited between renaming and reopening them."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from cryptography import x509
 
 from knarr.concurrency import clock
+from knarr.concurrency.backoff import Backoff
 from knarr.control.api.security import nodecertificates
 from knarr.control.client import Client, errors
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
@@ -23,7 +24,7 @@ from knarr.storage.files import replace_file
 log = logging.getLogger(__name__)
 
 RENEW_AFTER = 0.8
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
+RETRIES = Backoff(1.0, 60.0)
 SIGNING_S = 300.0
 """The number of seconds to wait for a certificate request to be signed."""
 
@@ -50,18 +51,18 @@ class NodeCertificate:
 
 async def run_rotation(client: Client, node: str, certificate: NodeCertificate) -> None:
     """Keep a certificate valid until canceled."""
-    retry_s = RETRY_S_MIN
+    delays = RETRIES.delays()
     while True:
         try:
             if certificate.renew_at() <= time.time():
                 await renew(client, node, certificate)
             if (wait_s := certificate.renew_at() - time.time()) <= 0:
                 raise ValueError("the new certificate is due as well: compare this host's clock with the cluster's")
-            retry_s = RETRY_S_MIN
+            delays = RETRIES.delays()
         except (errors.ApiError, OSError, ValueError, TimeoutError) as err:
             fields = {"file": str(certificate.cert), "cause": str(err) or type(err).__name__}
             log.warning("cannot renew a certificate of this node, will retry", extra=fields)
-            wait_s, retry_s = retry_s, min(2 * retry_s, RETRY_S_MAX)
+            wait_s = next(delays)
         await clock.sleep(wait_s)
 
 

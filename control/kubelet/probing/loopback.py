@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
+from knarr.concurrency.tasks import race
 from knarr.control.kubelet.probing.http import Http
 from knarr.linux import netns, resolver
 
@@ -30,11 +31,11 @@ async def _run_in(path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
 
     async def send() -> T:
         async with Http() as http:
-            sending = asyncio.ensure_future(request(http))
-            waiting = asyncio.create_task(cancelled.wait())
-            await asyncio.wait((sending, waiting), return_when=asyncio.FIRST_COMPLETED)
-            sending.cancel()
-            return await sending
+            return await request(http)
+
+    async def abort() -> T:
+        await cancelled.wait()
+        raise asyncio.CancelledError
 
     def run() -> T:
         with (
@@ -42,7 +43,7 @@ async def _run_in(path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
             netns.opened(path) as namespace,
             netns.entered(namespace),
         ):
-            return runner.run(send())
+            return runner.run(race(send(), abort()))
 
     thread = ThreadPoolExecutor(1, "loopback")
     try:
