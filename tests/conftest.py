@@ -13,7 +13,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``support`` or ``chaos``
 
-from support import event_loops, isolation, parts, programs, scheduling, stopping
+from support import abilities, event_loops, isolation, parts, programs, scheduling, stopping
 
 TESTS = Path(__file__).parent
 
@@ -81,8 +81,8 @@ def _fixture_group(item: pytest.Item) -> str:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if os.geteuid() != 0 and item.get_closest_marker("root"):
-        pytest.skip("needs root")
+    if item.get_closest_marker("root"):
+        abilities.require_root()
     for marker in item.iter_markers("needs"):
         programs.require(*marker.args)
 

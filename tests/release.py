@@ -175,7 +175,7 @@ def report(jobs: list[Job]) -> int:
     for job in jobs:
         if job.outcome != "NOT RUN" and job.file("xml").exists():
             results.add(job.file("xml"))
-    summarize(results, is_ci=False)
+    summarize(results, is_strict=False)
     remaining = [job for job in jobs if job.outcome != "passed"]
     for job in remaining:
         print(f"{job.outcome}: {job.name}" + (f", see {job.file('log')}" if job.outcome == "FAILED" else ""))

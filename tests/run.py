@@ -1,9 +1,8 @@
 """``python -m tests.run quick|rest``: run a part of the tests, and report what was skipped and how to run it.
 
-If the variable ``CI`` is set, a skip that ``support/skips.py`` does not declare fails the run.
+With ``KNARR_TEST_STRICT=1``, a skip that ``support/skips.py`` does not declare fails the run.
 """
 
-import os
 import subprocess
 import sys
 import tempfile
@@ -72,7 +71,7 @@ def main(part: str, *flags: str) -> int:
             if report.exists():
                 results.add(report)
     print(f"\n{OTHERS[part]} run the other tests.")
-    codes.append(summarize(results, is_ci=os.environ.get("CI", "") not in ("", "false", "0")))
+    codes.append(summarize(results, is_strict=skips.is_strict()))
     return int(any(codes))
 
 
@@ -82,12 +81,12 @@ def compile_packages() -> None:
     subprocess.run([sys.executable, "-m", "compileall", "-q", "-j0", *directories], check=False)
 
 
-def summarize(results: Results, is_ci: bool) -> int:
+def summarize(results: Results, is_strict: bool) -> int:
     """Print the reasons for skipping and the totals. Return the number of tests that count as failed."""
     failed = results.failed
     skipped = 0
     for reason, names in sorted(results.skipped.items()):
-        if is_ci and not skips.is_declared(reason):
+        if is_strict and not skips.is_declared(reason):
             failed += len(names)
             print(f"FAILED, because tests/support/skips.py does not declare the skip {reason!r}:", *names, sep="\n  ")
         else:

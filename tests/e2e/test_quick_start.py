@@ -1,12 +1,11 @@
 """The README's app runs in a real cluster of the user who runs the tests, with or without root."""
 
-import os
-import subprocess
 from contextlib import closing
 from urllib.request import urlopen
 
 import docker
 import pytest
+from support.abilities import require_containers
 from support.waiting import until
 
 from knarr import TemporaryCluster
@@ -16,8 +15,7 @@ pytestmark = [pytest.mark.quick, pytest.mark.timeout(300)]
 
 @pytest.fixture(scope="module")
 def cluster():
-    if os.geteuid() != 0 and subprocess.run(["unshare", "--map-root-user", "--net", "true"]).returncode:
-        pytest.skip("this user may not create user namespaces")
+    require_containers()
     with TemporaryCluster() as cluster:
         with cluster.namespace() as knarr:
             knarr.ctl("image", "from-host", "python3", "--tag", "python:host")

@@ -1,7 +1,9 @@
-"""The declared reasons for skipping a test. In CI, a test that is skipped for any other reason fails the run. Pure.
+"""The declared reasons for skipping a test. In our CI, a skip for any other reason fails the run.
 
 Declare only what a host cannot install, such as a feature of its kernel. A program belongs in ``tests/judges.sh``.
 """
+
+import os
 
 GUEST = "make test-long K=guest-cgroup2 runs them in a virtual machine"
 OTHER_KERNEL = "run them on a kernel that has this feature"
@@ -30,12 +32,19 @@ DECLARED = {
 """How to run the tests, by the start of the reason."""
 
 AVOIDABLE = {
+    "needs root outside": "run this command as the host's own root user",
+    "needs containers": ".venv/bin/ctl --state-dir /tmp/knarr doctor explains how to allow them",
     "needs root": "run this command as root",
-    "this user may not create user namespaces": "ctl doctor explains how to allow them",
+    "this user may not create user namespaces": "run this command as root, outside of a container",
     "needs Debian's Python": "on Debian, run make clean, and pass PYTHON=/usr/bin/python3 to make",
     "needs the commit": "run them in a clone with the whole history",
 }
 """The same for reasons that CI must not have."""
+
+
+def is_strict() -> bool:
+    """Whether undeclared skips are failures. ``CI`` cannot decide this, because every hosted runner sets it."""
+    return os.environ.get("KNARR_TEST_STRICT", "") not in ("", "0")
 
 
 def is_declared(reason: str) -> bool:

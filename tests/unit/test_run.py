@@ -95,13 +95,13 @@ def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pyt
     results = Results()
     results.add(tmp_path / "report.xml")
 
-    assert summarize(results, is_ci=False) == 2
+    assert summarize(results, is_strict=False) == 2
     cpu, programs, totals = capsys.readouterr().out.splitlines()
     assert cpu == "Skipped 2 (needs x86-64): run them on such a host."
     assert programs.startswith("Skipped 1 (not installed: no-such-program, /no/such/file): as root, make judges")
     assert totals == "1 passed, 2 failed, 3 skipped"
 
-    assert summarize(results, is_ci=True) == 3
+    assert summarize(results, is_strict=True) == 3
     assert capsys.readouterr().out.endswith("test_a.test_lacks_programs\n1 passed, 3 failed, 2 skipped\n")
 
 

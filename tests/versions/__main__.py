@@ -18,6 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``versions``
 
+from support import skips
 from versions.interpreters import Interpreter, Missing, find
 from versions.requirements import PROJECT, oldest
 
@@ -74,7 +75,7 @@ def _passes(workdir: Path, version: str, constraints: Sequence[str], quick: bool
         summary = _try(workdir, find(version, workdir), constraints, quick)
     except Missing as err:
         print(f"{title}: skipped: {err}", flush=True)
-        return not os.environ.get("CI")
+        return not skips.is_strict()
     except Failed as err:
         print(f"{title}: FAILED\n{err}", flush=True)
         return False

@@ -18,7 +18,7 @@ CONDA = "conda-"
 
 ENTER = """
 root=$1; shift
-mount --bind "$root" "$root" && cd "$root" && mkdir -p .before
+mount --rbind "$root" "$root" && cd "$root" && mkdir -p .before
 for place in dev proc sys; do mount --rbind "/$place" "$place"; done
 for place in run tmp; do mount -t tmpfs tmpfs "$place"; done
 mkdir -p "./$1" && mount --rbind "$1" "./$1" && shift

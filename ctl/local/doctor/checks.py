@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from knarr.ctl.local.doctor.finding import Check, Finding, Result, cannot_import, run_checks
+from knarr.ctl.local.doctor.finding import Check, Finding, Level, Result, cannot_import, run_checks
 
 if TYPE_CHECKING:
     from knarr.ctl.local.doctor.facts import Facts
@@ -22,6 +22,17 @@ def examine(checks: Iterable[Check], layout: "Layout", settings: "Settings | Non
     except Exception as err:
         return [Result("python-dependencies", cannot_import(err))]
     return run_checks(checks, Facts(layout, settings))
+
+
+def find_obstacles(layout: "Layout") -> list[Result]:
+    """Return the reasons why this user cannot run containers in ``layout``. The list is empty if none is known."""
+    results = examine((check for check in CHECKS if check.name in ESSENTIAL), layout)
+    return list(filter(is_obstacle, results))
+
+
+def is_obstacle(result: Result) -> bool:
+    """Return whether a result shows that no container can run. A check that was skipped shows nothing."""
+    return result.check in ESSENTIAL and result.finding.level is Level.ERROR and not result.finding.is_skipped
 
 
 def _check(name: str, function: str, is_quick: bool = False) -> Check:
@@ -87,6 +98,24 @@ CHECKS = (
     _check("cluster-keys", "cluster.keys"),
     _check("cluster-https", "cluster.local_ca"),
 )
+
+ESSENTIAL = (
+    "place-kind",
+    "place-rights",
+    "kernel-version",
+    "kernel-overlay",
+    "kernel-namespaces",
+    "kernel-seccomp",
+    "kernel-network",
+    "cgroup-version",
+    "limit-files",
+    "disk-overlay",
+    "python-syscalls",
+)
+"""The checks whose errors mean that this host cannot run a node.
+
+A full disk is not among them, because the user may need a running cluster to delete what fills the disk.
+"""
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)
 """The quick checks, which ``ctl up`` also runs before it starts a cluster."""

@@ -25,6 +25,7 @@ from typing import Any
 
 import grpc
 import pytest
+from support.abilities import require_root
 from support.leftovers import pooled_sandboxes
 from support.reservations import NetworkNumber
 from support.waiting import TIMEOUT_FACTOR, until
@@ -421,8 +422,7 @@ def runtime_name() -> str:
 
 
 def _new_runtime(kind: type[Runtime] = Runtime) -> Runtime:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     return kind(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
 
 

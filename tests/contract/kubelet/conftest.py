@@ -7,7 +7,6 @@ import argparse
 import asyncio
 import contextlib
 import dataclasses
-import os
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -16,6 +15,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from support.abilities import require_root
 from support.kubelet_images import write_image
 from support.kubelet_runtimes import CGROUP_ROOT, IMAGE, RuntimeProcess, containerd, cri_runtime, running, spawn
 from support.reservations import NetworkNumber, free_port
@@ -55,8 +55,7 @@ def image_tar(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def work() -> Iterator[Path]:
     """The directory of a module's node."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     directory = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))  # short, because socket paths are limited in length
     yield directory
     shutil.rmtree(directory, ignore_errors=True)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.abilities import require_root
 
 from knarr.control.api import meta
 from knarr.control.kubelet.housekeeping import evictor, image_gc
@@ -42,8 +43,7 @@ Manifest = Callable[..., core.Pod]
 @pytest.fixture(scope="module")
 def work() -> Iterator[Path]:
     """A small disk."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     directory = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", directory], check=True)
     yield directory

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 import pytest
 from support import preloaded
+from support.abilities import require_root
 
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lab import cluster as lab
@@ -76,8 +77,7 @@ def cluster(
 
     It has as many nodes as the module's ``NODES`` says, or one, and serves the HTTP API if the module has ``REST``.
     """
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     project = tmp_path_factory.mktemp("project")
     for name in ("knarr", *PACKAGES):  # a user's own packages, which must not shadow knarr's
         (project / name).mkdir()

@@ -5,7 +5,6 @@ server's certificate only in the last test, which ends at the real time. The tes
 """
 
 import json
-import os
 import time
 from base64 import urlsafe_b64decode
 from collections.abc import Iterator
@@ -13,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from support.abilities import require_root
 from support.machines import Machine, Machines
 from support.waiting import until
 from support.web_pods import start_web
@@ -106,8 +106,7 @@ def kill(host: Machine, component: str, signal: str = "KILL") -> None:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     clock = tmp_path_factory.mktemp("clock") / "offset"
     write_clock(clock, START)
     clock.with_name("sitecustomize.py").write_text(SLEEP)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import pytest
+from support.abilities import require_root
 from support.waiting import until
 
 from knarr.ctl.lab.cluster import Cluster
@@ -22,8 +23,7 @@ NODE_NAME = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeN
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     with Cluster(nodes=2) as running:
         yield running
 

@@ -19,6 +19,7 @@ from typing import Any
 import grpc
 import pytest
 from support import preloaded, reservations
+from support.abilities import require_root
 from support.leftovers import pooled_sandboxes
 from support.waiting import until
 
@@ -123,8 +124,7 @@ class Node:
 @pytest.fixture(scope="session")
 def nodes() -> Iterator[tuple[Node, Node]]:
     """Two nodes; the first has the images busybox and python:host."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     if shutil.which("busybox") is None:
         pytest.skip("the host has no busybox to make an image of")
     both = (Node(0), Node(1))

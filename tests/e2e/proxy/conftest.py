@@ -23,6 +23,7 @@ import pytest
 import pytest_asyncio
 import yaml
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from support.abilities import require_root
 from support.pod_servers import VIP
 from support.waiting import until_async
 
@@ -42,8 +43,7 @@ class Namespace:
     """
 
     def __init__(self) -> None:
-        if os.geteuid() != 0:
-            pytest.skip("needs root")
+        require_root()
         self._thread = ThreadPoolExecutor(1, initializer=self._enter)
         self.run("ip", "link", "set", "lo", "up")
         self.run("ip", "route", "add", "local", PODS, "dev", "lo")

@@ -17,6 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from support.abilities import require_root
 from support.reservations import free_port, reserve_port
 from support.stores import store_command
 
@@ -257,8 +258,7 @@ def _free_port() -> int:
 @pytest.fixture(scope="session")
 def address() -> Iterator[str]:
     """An address on the loopback interface outside 127.0.0.0/8, for servers that stand in for pods."""
-    if os.geteuid():
-        pytest.skip("needs root")
+    require_root()
     ip = f"198.51.{100 + os.getpid() // 250 % 100}.{1 + os.getpid() % 250}"
     subprocess.run(["ip", "address", "replace", f"{ip}/32", "dev", "lo"], check=True)  # a killed run may leave it
     yield ip

@@ -1,7 +1,6 @@
 """The machines of ``ctl lab``, without a cluster: connectivity, lifecycle and cleanup."""
 
 import asyncio
-import os
 import socket
 import subprocess
 import sys
@@ -10,6 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+from support.abilities import require_root
 from support.waiting import until
 
 from knarr.ctl.lab import timeline
@@ -30,8 +30,7 @@ PORT = 4000
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     lab = Lab(tmp_path_factory.mktemp("lab"), is_verbose=False)
     try:
         assert lab.start(3) == ["a", "b", "c"]

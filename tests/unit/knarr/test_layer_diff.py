@@ -5,14 +5,14 @@ import stat
 from pathlib import Path
 
 import pytest
+from support.abilities import require_root
 
 from knarr.linux.layer_diff import changes, visible
 
 
 @pytest.mark.root
 def test_changes_of_a_layer(tmp_path: Path) -> None:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     lower, upper = tmp_path / "lower", tmp_path / "upper"
     for path in ("etc/old", "etc/gone", "dir/hidden", "dir/again"):
         (lower / path).parent.mkdir(parents=True, exist_ok=True)
@@ -49,8 +49,7 @@ def test_an_opaque_directory_in_the_image_hides_lower_files_at_any_depth(tmp_pat
     for path in ("base/app/lib/old", "top/app/lib/new", "upper/app/lib/old", "upper/app/lib/new"):
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text("")
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     os.setxattr(tmp_path / "top/app", "trusted.overlay.opaque", b"y")
     differences = list(changes(tmp_path / "upper", [tmp_path / "top", tmp_path / "base"]))
     assert differences == [("C", "/app"), ("C", "/app/lib"), ("C", "/app/lib/new"), ("A", "/app/lib/old")]

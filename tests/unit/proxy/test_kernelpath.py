@@ -9,6 +9,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 import pytest
+from support.abilities import require_root
 
 from knarr.linux import nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
@@ -48,8 +49,7 @@ def test_logged_packets_decode_to_first_connections_and_unresponsive_pods() -> N
 @pytest.fixture
 def machine() -> Iterator[None]:
     """Run this thread in its own network namespace."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.unshare(0x40000000) == 0

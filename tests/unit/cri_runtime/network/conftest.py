@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from support.abilities import require_root
 
 from knarr.cri_runtime.linux.links import set_link_up
 from knarr.cri_runtime.network import BridgeNetwork
@@ -63,8 +64,7 @@ class within:
 @pytest.fixture
 def node() -> Iterator[None]:
     """The test's own thread, and every thread it starts, in a fresh network namespace: nothing can be left behind."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require_root()
     original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     assert _libc.unshare(CLONE_NEWNET) == 0
     with Netlink() as kernel:
