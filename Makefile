@@ -12,12 +12,12 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long release-check lint bench judges docs screenshot protos clean
 
 help:
-	@echo 'make demo        install everything and run the demo'
+	@echo 'make demo        install everything and run the demo, on simulated nodes if this host cannot run containers'
 	@echo 'make check       lint and test the files that changed since main, or FILE=..., in about a minute'
-	@echo 'make test        test every package, in about 6 minutes; without root, some tests are skipped'
+	@echo 'make test        test every package, in about 6 minutes; tests that this host cannot run are skipped'
 	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 30 minutes (root)'
 	@echo 'make test-races  repeat make test in random order beside busy processes; takes PART=rest, ROUNDS= and SEED='
-	@echo 'make test-fresh  run make test in a minimal Debian root that has never run it (root)'
+	@echo 'make test-fresh  run make demo and make test in a minimal Debian; takes ON=container, runner or no-userns (root)'
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
 	@echo 'make release-check run the long tests, with a sample of the slowest, for up to four hours; takes SEED= and FILE= (root)'
@@ -30,7 +30,7 @@ help:
 	@echo 'make clean       remove the virtual environment and all generated files'
 
 demo: $(VENV)/knarr
-	@$(BIN)/ctl demo
+	@$(BIN)/ctl demo $(if $(filter-out 0,$(KNARR_TEST_STRICT)),--containers)
 
 docs: $(VENV)/tests
 	$(BIN)/python tools/generate_compatibility.py
@@ -42,7 +42,7 @@ screenshot: $(VENV)/tests
 	$(BIN)/python tools/screenshot.py
 
 # kubectl is installed from PyPI into the virtual environment, and tests/judges.sh puts docker's plugins there.
-test test-rest test-races test-long release-check bench: export PATH := $(PATH):/usr/sbin:$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/tools/bin
+test test-rest test-races test-fresh test-long release-check bench: export PATH := $(PATH):/usr/sbin:$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/tools/bin
 test test-rest test-races test-long release-check: export KNARR_TEST_PLUGINS ?= $(CURDIR)/$(VENV)/docker/bin
 
 # For example: make check FILE="ctl/main.py ctl/lib/parsing/cli.py"
@@ -62,12 +62,12 @@ ROUNDS ?= 3
 test-races: $(VENV)/tests $(if $(filter rest,$(PART)),judges)
 	@$(BIN)/python -m tests.races --part=$(PART) --rounds=$(ROUNDS) $(if $(SEED),--seed=$(SEED))
 
-test-fresh: judges
-	@$(BIN)/python -m tests.fresh
+test-fresh: $(VENV)/tests judges
+	@$(BIN)/python -m tests.fresh $(ON)
 
 # An emulated CPU is slow, so the guest compiles nothing and packs no Python. With knarr's plugin, pytest would compile
 # each module of knarr again to rewrite its assertions. Collecting on the host caches those that it does rewrite.
-GUEST_PYTEST := env KNARR_TEST_NO_PYTHON_IMAGE=1 $(BIN)/python -m pytest --timeout 900 \
+GUEST_PYTEST := env KNARR_TEST_STRICT=1 KNARR_TEST_NO_PYTHON_IMAGE=1 $(BIN)/python -m pytest --timeout 900 \
 	--disable-plugin-autoload -p pytest_asyncio.plugin -p pytest_timeout -p xdist.plugin \
 	tests/contract/cri/test_cgroup2.py tests/contract/cri/test_container.py::test_out_of_memory_is_reported \
 	tests/contract/kubelet/test_cpu_weights.py -k 'not containerd and not busy_pods'

@@ -1,4 +1,4 @@
-"""Implements ``ctl doctor``, and the warnings that ``ctl up`` prints before it starts a cluster."""
+"""Implements ``ctl doctor``, and the checks that ``ctl up`` runs before it starts a cluster."""
 
 from typing import TYPE_CHECKING
 
@@ -40,12 +40,21 @@ def doctor(
         raise Failure(1)
 
 
-def warn(cluster: "LocalCluster") -> None:
-    """Print warnings about what will not work in the cluster that is about to start. Runs only the quick checks."""
-    from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import QUICK, examine
+def check_host(cluster: "LocalCluster", starts_node: bool) -> None:
+    """Print warnings about what will not work in the cluster that is about to start.
 
-    cli.echo(report.warnings(examine(QUICK, cluster.layout, cluster.settings)), nl=False, err=True)
+    Raises LocalClusterError if the node is to be started, and could not run containers. A node that is already running,
+    or whose pods use an external runtime, only gets warnings.
+    """
+    from knarr.ctl.local.doctor import report
+    from knarr.ctl.local.doctor.checks import AT_STARTUP, examine, is_obstacle
+    from knarr.ctl.local.state.errors import LocalClusterError
+
+    results = examine(AT_STARTUP, cluster.layout, cluster.settings)
+    obstacles = list(filter(is_obstacle, results))
+    if obstacles and starts_node and not cluster.settings.runtime:
+        raise LocalClusterError(f"{report.obstacles(obstacles)}\nTo start the cluster anyway, set KNARR_CHECK_HOST=no.")
+    cli.echo(report.warnings(results), nl=False, err=True)
 
 
 def note_logout(cluster: "LocalCluster") -> None:

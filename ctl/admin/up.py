@@ -18,7 +18,7 @@ from knarr.control.client.config import read_config
 from knarr.control.client.kubeconfig import extension
 from knarr.ctl.admin import address_change
 from knarr.ctl.admin.certificate_renewal import renew_logins
-from knarr.ctl.admin.doctor import note_logout, warn
+from knarr.ctl.admin.doctor import check_host, note_logout
 from knarr.ctl.admin.down import bring_down, finish_interrupted_stop
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.config import merge_config, render_config
@@ -262,7 +262,8 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
     if settings.runtime:
         check_network(runtime(cluster, nodes(settings)[0]))
     if absent and settings.has_node:
-        warn(cluster)
+        kubelet = nodes(settings)[0].kubelet
+        check_host(cluster, starts_node=any(component.name == kubelet for component in absent))
     if warning := changed_proxy_warning(cluster, os.environ):
         report(warning)
     if not layout.config.exists():

@@ -3,15 +3,19 @@
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.demo import leaks
 from knarr.ctl.demo.runner import DemoRun, StepFailed
+from knarr.ctl.demo.simulated import NODES, SIMULATED_STEPS
 from knarr.ctl.demo.steps import Step, demo_steps
 from knarr.ctl.lib.defaults import STATE_DIR
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.doctor import report
+from knarr.ctl.local.doctor.checks import find_obstacles
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
@@ -28,14 +32,47 @@ def demo(
     ),
     strict: bool = cli.option("--strict", help="Report every new resource on the host as a leak."),
     keep: bool = cli.option("--keep", help="Keep the state directory (images, logs) afterwards."),
+    containers: bool | None = cli.option(
+        "--containers/--no-containers",
+        default=None,
+        help="Require real containers, or use simulated nodes (default containers, if this host can run them).",
+    ),
 ) -> None:
     """Run a demo, from a Dockerfile to a load-balanced, self-healing service, and check each step.
 
     The demo creates its own cluster in a separate state directory (knarr-demo next to the default one, or
     --state-dir), and removes it at the end. A running cluster is not affected. If a step fails, the demo names it and
     exits with code 1.
+
+    If this host cannot run containers, the demo explains why, and continues with a temporary test cluster whose nodes
+    are simulated. That cluster chooses its own directory and ports, and --keep leaves it running.
     """
     state_dir = DEMO_STATE_DIR if context.layout.is_default else context.layout.state_dir.absolute()
+    obstacles = [] if containers is False else find_obstacles(Layout(state_dir))
+    explanation = report.obstacles(obstacles) if obstacles else "you passed --no-containers."
+    if obstacles and containers:
+        raise CtlError(explanation)
+    if obstacles or containers is False:
+        _run_simulated(explanation, keep)
+    else:
+        _run_with_containers(state_dir, port_offset, strict, keep)
+
+
+def _run_simulated(explanation: str, keep: bool) -> None:
+    from knarr.ctl.testkit.cluster import TemporaryCluster
+
+    cli.echo(f"No container will run in this demo, because {explanation}")
+    cli.echo("\n# Starting a real control plane with simulated nodes. Their pods become ready, but execute nothing.")
+    with TemporaryCluster(NODES, containers=False) as cluster:
+        cli.echo(f"$ export KNARR_STATE_DIR={cluster.state_dir}")
+        if keep:
+            cli.echo(f"# The cluster will keep running. These commands select it and remove it:\n{cluster.keep()}")
+        summary = _run_steps(DemoRun(cluster.state_dir, port_offset=0, strict=False), SIMULATED_STEPS)
+    cli.echo(f"\nThe nodes were simulated, because {explanation}")
+    cli.echo(f"\nNo container ran. {summary}, on simulated nodes.")
+
+
+def _run_with_containers(state_dir: Path, port_offset: int | None, strict: bool, keep: bool) -> None:
     stage = DemoRun(
         state_dir, free_offset(Layout(state_dir), PORT_OFFSETS) if port_offset is None else port_offset, strict
     )
@@ -46,7 +83,11 @@ def demo(
     cli.echo(f"$ export KNARR_STATE_DIR={state_dir}")
     with inside(stage.layout, "ctl demo"):  # the steps connect to the addresses of pods
         try:
-            _run_steps(stage)
+            before = leaks.take_snapshot(state_dir)
+            state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
+            (state_dir / "demo").touch()
+            summary = _run_steps(stage, demo_steps(before))
+            cli.echo(f"\n{summary}.")
         finally:
             _clean_up(stage, keep)
 
@@ -63,15 +104,12 @@ def _prepare_state_dir(stage: DemoRun) -> None:
     _down(stage)
 
 
-def _run_steps(stage: DemoRun) -> None:
-    before = leaks.take_snapshot(stage.state_dir)
-    stage.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
-    (stage.state_dir / "demo").touch()
-    steps = demo_steps(before)
+def _run_steps(stage: DemoRun, steps: Sequence[Step]) -> str:
+    """Run the steps, and return a summary. Raises Failure."""
     started = time.monotonic()
     for number, step in enumerate(steps, 1):
         _run_step(stage, number, len(steps), step)
-    cli.echo(f"\nAll {len(steps)} steps passed in {time.monotonic() - started:.0f} s.")
+    return f"All {len(steps)} steps passed in {time.monotonic() - started:.0f} s"
 
 
 def _run_step(stage: DemoRun, number: int, total: int, step: Step) -> None:

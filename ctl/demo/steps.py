@@ -50,8 +50,8 @@ def up(stage: DemoRun) -> None:
     stage.ctl("up", *([f"--port-offset={stage.port_offset}"] if stage.port_offset else []))
     stage.ctl("status")
     expect("already up" in stage.ctl("up"), "a second 'ctl up' did not report that the cluster is already up")
-    nodes = _objects(stage, "nodes")
-    expect(len(nodes) == 1 and _condition(nodes[0], "Ready"), "the node is not Ready")
+    nodes = list_objects(stage, "nodes")
+    expect(len(nodes) == 1 and has_condition(nodes[0], "Ready"), "the node is not Ready")
 
 
 def push(stage: DemoRun) -> None:
@@ -68,13 +68,13 @@ def run(stage: DemoRun) -> None:
     stage.ctl("run", "kubia", f"--image={_image(stage)}", f"--port={PORT}", "--replicas=3")
     stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
     stage.ctl("get", "pods", "-o", "wide")
-    pods = _objects(stage, "pods", "-l", "run=kubia")
+    pods = list_objects(stage, "pods", "-l", "run=kubia")
     addresses = {pod["status"]["podIP"] for pod in pods}
     expect(len(addresses) == 3, f"three pods should have three addresses, they have {sorted(addresses)}")
     for pod in pods:
-        response = stage.until(f"{_name(pod)} responds", partial(_try_request, pod))
-        expect(response == f"You've hit {_name(pod)}", f"{_name(pod)} responded with {response!r}")
-    _show_when_contains(stage, "Pulled", "events", "--for", f"pod/{_name(pods[0])}")
+        response = stage.until(f"{name_of(pod)} responds", partial(_try_request, pod))
+        expect(response == f"You've hit {name_of(pod)}", f"{name_of(pod)} responded with {response!r}")
+    _show_when_contains(stage, "Pulled", "events", "--for", f"pod/{name_of(pods[0])}")
     stage.record_markers()
 
 
@@ -128,20 +128,20 @@ def _responses_from_two_pods(host: str) -> list[str] | None:
 
 def heal(stage: DemoRun) -> None:
     """Kill one pod's process and delete another pod, and check that both are replaced."""
-    first, second, _ = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)
+    first, second, _ = sorted(list_objects(stage, "pods", "-l", "run=kubia"), key=name_of)
     pid = _pid_of(stage, first)
-    stage.print_comment(f"pod {_name(first)} has PID {pid} on this host")
+    stage.print_comment(f"pod {name_of(first)} has PID {pid} on this host")
     stage.prompt("kill", "-9", str(pid))
     os.kill(pid, signal.SIGKILL)
-    stage.ctl("delete", "pod", _name(second))
-    stage.until("three pods run again", lambda: _is_healed(stage, _name(first), _name(second)), 90)
+    stage.ctl("delete", "pod", name_of(second))
+    stage.until("three pods run again", lambda: _is_healed(stage, name_of(first), name_of(second)), 90)
     stage.record_markers()
     stage.ctl("get", "pods")
 
 
 def _is_healed(stage: DemoRun, killed: str, deleted: str) -> bool | None:
-    pods = _objects(stage, "pods", "-l", "run=kubia")
-    restarts = {_name(pod): _restarts(pod) for pod in pods if _condition(pod, "Ready")}
+    pods = list_objects(stage, "pods", "-l", "run=kubia")
+    restarts = {name_of(pod): _restarts(pod) for pod in pods if has_condition(pod, "Ready")}
     return (len(restarts) == 3 and len(pods) == 3 and restarts.get(killed, 0) >= 1 and deleted not in restarts) or None
 
 
@@ -152,12 +152,12 @@ def scale_and_inspect(stage: DemoRun) -> None:
     stage.ctl("get", "rc", "kubia")
     stage.record_markers()
     stage.ctl("scale", "rc", "kubia", "--replicas=2")
-    stage.until("two pods are left", lambda: len(_objects(stage, "pods", "-l", "run=kubia")) == 2 or None, 90)
+    stage.until("two pods are left", lambda: len(list_objects(stage, "pods", "-l", "run=kubia")) == 2 or None, 90)
     stage.ctl("get", "nodes,rc,services,pods")
     for resource in ("nodes", "rc/kubia", "service/kubia-http"):
         stage.ctl("describe", resource)
-    first_pod = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)[0]
-    pod = _name(first_pod)
+    first_pod = sorted(list_objects(stage, "pods", "-l", "run=kubia"), key=name_of)[0]
+    pod = name_of(first_pod)
     stage.ctl("describe", "pod", pod, lines=60)
     stage.ctl("cri", "pods")
     stage.ctl("cri", "ps")
@@ -273,15 +273,18 @@ def _image(stage: DemoRun) -> str:
     return f"{stage.settings.address('registry')}/kubia:latest"
 
 
-def _objects(stage: DemoRun, *words: str) -> list[dict[str, Any]]:
+def list_objects(stage: DemoRun, *words: str) -> list[dict[str, Any]]:
+    """Return the objects that ``ctl get words...`` lists, without showing the command."""
     return list(json.loads(stage.ctl("get", *words, "-o", "json", shown=False))["items"])
 
 
-def _name(obj: dict[str, Any]) -> str:
+def name_of(obj: dict[str, Any]) -> str:
+    """Return the name of an object."""
     return str(obj["metadata"]["name"])
 
 
-def _condition(obj: dict[str, Any], name: str) -> bool:
+def has_condition(obj: dict[str, Any], name: str) -> bool:
+    """Return whether a condition in an object's status is true."""
     conditions = obj.get("status", {}).get("conditions", ())
     return any(condition["type"] == name and condition["status"] == "True" for condition in conditions)
 

@@ -49,6 +49,9 @@ CAMPAIGNS = {
     "soak-pods": f"python -m tests.soak.pods {size(10000, 5000)}",
     "soak-machines": f"python -m tests.soak --seed {SEED} --seconds {size(3600, 600)}",
     "versions": "python -m tests.versions",
+    "host-container": f"python -m tests.fresh container {size('', '--sample')}",
+    "host-runner": f"python -m tests.fresh runner {size('', '--sample')}",
+    "host-no-userns": f"python -m tests.fresh no-userns {size('', '--sample')}",
     "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {size(KERNEL_TESTS, CGROUP_TESTS)}",
     "guest-systemd": f"python -m tests.guest --systemd -- {PYTEST} tests/contract/engine/test_cgroups.py",
     "guest-wireguard": f"python -m tests.guest --seconds 7200 -- {PYTEST} tests/e2e/cluster/test_encryption.py "

@@ -1,6 +1,7 @@
 """The harness of the tests: which part runs a test, what becomes of a skip, and what an unclosed resource does."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from run import Results, summarize
+from support import skips
 from support.programs import system_program
 
 TESTS = Path(__file__).parents[1]
@@ -67,10 +69,10 @@ def run_pytest(tmp_path):
     shutil.copy(TESTS / "conftest.py", tests)
     (tests / "support").symlink_to(TESTS / "support")
 
-    def run(files, *flags):
+    def run(files, *flags, prefix=()):
         for name, text in files.items():
             (tests / name).write_text(text)
-        command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-q", *flags, "tests"]
+        command = [*prefix, sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-q", *flags, "tests"]
         environment = os.environ | {"PYTEST_ADDOPTS": ""}
         return subprocess.run(
             command, cwd=tmp_path, env=environment, capture_output=True, text=True
@@ -103,6 +105,23 @@ def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pyt
 
     assert summarize(results, is_strict=True) == 3
     assert capsys.readouterr().out.endswith("test_a.test_lacks_programs\n1 passed, 3 failed, 2 skipped\n")
+
+
+def test_only_our_own_variable_makes_skips_fail(monkeypatch):
+    monkeypatch.delenv("KNARR_TEST_STRICT", raising=False)
+    monkeypatch.setenv("CI", "true")
+    assert not skips.is_strict()
+    monkeypatch.setenv(*re.search(r"^export (KNARR\w+)=(\w+)", (TESTS.parent / ".ci/run").read_text(), re.M).groups())
+    assert skips.is_strict()
+
+
+@pytest.mark.root
+def test_root_without_capabilities_skips_the_tests_that_need_them(run_pytest):
+    files = {"unit/test_a.py": "import pytest\n@pytest.mark.root\ndef test_mounts(): pass"}
+    lenient = ("env", "KNARR_TEST_STRICT=0")
+    assert run_pytest(files, prefix=lenient)[-1].startswith("1 passed")
+    *_, reason, totals = run_pytest(files, prefix=(*lenient, "setpriv", "--bounding-set=-sys_admin"))
+    assert "not permitted to create namespaces" in reason and totals.startswith("1 skipped")
 
 
 def test_an_unclosed_resource_fails_the_test_that_opened_it(run_pytest):

@@ -100,7 +100,7 @@ def _try(workdir: Path, python: Interpreter, constraints: Sequence[str], quick: 
     _run([*python.prefix, str(home / "bin/ctl"), "example", "learn/claim.yaml"], workdir)
     if quick:
         return summary
-    _run([*python.prefix, str(home / "bin/ctl"), "--state-dir", str(workdir / "demo"), "demo"], workdir)
+    _run([*python.prefix, str(home / "bin/ctl"), "--state-dir", str(workdir / "demo"), "demo", "--containers"], workdir)
     return f"{summary}, the demo passes"
 
 

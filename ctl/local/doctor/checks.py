@@ -3,6 +3,7 @@
 Each check's module is imported lazily, so that an import error does not affect the other checks.
 """
 
+import os
 from collections.abc import Iterable
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -31,8 +32,10 @@ def find_obstacles(layout: "Layout") -> list[Result]:
 
 
 def is_obstacle(result: Result) -> bool:
-    """Return whether a result shows that no container can run. A check that was skipped shows nothing."""
-    return result.check in ESSENTIAL and result.finding.level is Level.ERROR and not result.finding.is_skipped
+    """Return whether a result proves that no container can run, unless the user has overruled the checks."""
+    if result.check not in ESSENTIAL or os.environ.get("KNARR_CHECK_HOST") == "no":
+        return False
+    return result.finding.level is Level.ERROR and result.finding.is_certain and not result.finding.is_skipped
 
 
 def _check(name: str, function: str, is_quick: bool = False) -> Check:
@@ -50,6 +53,11 @@ def _check(name: str, function: str, is_quick: bool = False) -> Check:
     return Check(name, run, is_quick)
 
 
+def _if_restricted(check: Check) -> Check:
+    """Return a check that runs ``check`` only if something may restrict this process."""
+    return check._replace(run=lambda facts: check.run(facts) if facts.may_be_restricted else ())
+
+
 CHECKS = (
     _check("place-kind", "host_platform.kind", is_quick=True),
     _check("place-rights", "host_platform.privileges"),
@@ -60,7 +68,7 @@ CHECKS = (
     _check("kernel-overlay", "kernel.overlay", is_quick=True),
     _check("kernel-namespaces", "kernel.namespaces", is_quick=True),
     _check("kernel-seccomp", "kernel.seccomp", is_quick=True),
-    _check("kernel-network", "kernel.features"),
+    _check("kernel-network", "kernel.features", is_quick=True),
     _check("kernel-modules", "kernel.modules", is_quick=True),
     _check("cgroup-version", "cgroups.version", is_quick=True),
     _check("cgroup-controllers", "cgroups.controllers", is_quick=True),
@@ -119,3 +127,6 @@ A full disk is not among them, because the user may need a running cluster to de
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)
 """The quick checks, which ``ctl up`` also runs before it starts a cluster."""
+
+AT_STARTUP = (*(_if_restricted(check) for check in CHECKS if check.name in ESSENTIAL and not check.is_quick), *QUICK)
+"""All checks of ``ctl up``. The essential checks that start a process are too slow to run on every host."""

@@ -38,6 +38,8 @@ class Finding(NamedTuple):
     remedy: str = ""
     is_skipped: bool = False
     """Whether the check could not be carried out."""
+    is_certain: bool = True
+    """False if the check had to guess. Such an error does not keep ``ctl up`` from trying."""
 
 
 class Check(NamedTuple):

@@ -5,27 +5,20 @@ from collections.abc import Iterator
 from knarr.ctl.local.doctor.facts import Facts, container_check
 from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, USER_NAMESPACE
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
-from knarr.ctl.local.host.rootless import id_mapping
-from knarr.ctl.local.host.rootless.apparmor import profile_name
+from knarr.ctl.local.host.rootless import id_mapping, restrictions
 from knarr.linux.host_profiles import SOURCES, unload_command
 
 CONTAINER_REMEDY = (
-    "start the container with --privileged, or as a user other than root with --security-opt seccomp=unconfined "
-    "--security-opt apparmor=unconfined --security-opt systempaths=unconfined (docs/test/ci.md)"
+    "start the container with 'docker run --privileged', or as a user other than root with "
+    "--security-opt seccomp=unconfined --security-opt apparmor=unconfined "
+    "--security-opt systempaths=unconfined (docs/test/ci.md)"
 )
-APPARMOR_SYSCTL = "kernel.apparmor_restrict_unprivileged_userns"
 HOMES = ("/home", "/var/home", "/root", "/var/roothome")
 """SELinux labels the files below these directories as users' data."""
 SERVERS = ("/usr/sbin/mysqld", "/usr/sbin/mariadbd", "/usr/sbin/slapd", "/usr/sbin/named")
 """Server binaries in popular images that a host's AppArmor profile may confine, because the paths are the same."""
 SNAP_PATHS = ("/snap/", "/usr/lib/snapd/")
 """The directories of snap packages. Their AppArmor profiles are ignored, because images do not use these paths."""
-SYSCTL_REMEDIES = {
-    APPARMOR_SYSCTL: ("AppArmor restricts them", 0),
-    "kernel.unprivileged_userns_clone": ("only root may create them", 1),
-    "user.max_user_namespaces": ("they are disabled", 15000),
-}
-"""Maps each sysctl that can block user namespaces to an explanation and the value that allows them."""
 
 
 def kind(facts: Facts) -> Iterator[Finding]:
@@ -52,17 +45,11 @@ def privileges(facts: Facts) -> Iterator[Finding]:
         and step in (container_check.USER, container_check.NAMESPACES, container_check.MOUNT)
     ):
         sysctl = facts.blocking_sysctls[0]
-        meaning, value = SYSCTL_REMEDIES[sysctl]
-        remedy = f"ask an administrator to run: sysctl -w {sysctl}={value} (add it to /etc/sysctl.d to persist it)"
-        if sysctl == APPARMOR_SYSCTL and CONTAINER not in facts.places:
-            file = f"/etc/apparmor.d/{profile_name()}"
-            remedy = (
-                f"allow them for knarr: ctl doctor --apparmor-profile | sudo tee {file} && sudo apparmor_parser -r "
-                f"{file} (or for all programs: sudo sysctl -w {sysctl}={value})"
-            )
-        yield error(
-            f"{message}: {meaning}", f"{remedy}, and {CONTAINER_REMEDY}" if CONTAINER in facts.places else remedy
-        )
+        if CONTAINER in facts.places:
+            remedy = f"{restrictions.sysctl_remedy(sysctl)}, and {CONTAINER_REMEDY}"
+        else:
+            remedy = restrictions.remedy(sysctl)
+        yield error(f"{message}: {restrictions.RESTRICTIONS[sysctl].effect}", remedy)
     elif CHROOT in facts.places:
         yield error(message, _chroot_remedy(facts))
     elif step == container_check.OVERLAY and (facts.user or USER_NAMESPACE in facts.places):

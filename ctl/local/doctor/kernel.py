@@ -42,7 +42,8 @@ def overlay(facts: Facts) -> Iterator[Finding]:
     if "overlay" in facts.filesystems or "overlay" in facts.modules_on_disk or CONTAINER in facts.places:
         yield ok("overlayfs is available")
     else:
-        yield error("there is no overlayfs, which container file systems require", _load_remedy("overlay", facts))
+        finding = error("there is no overlayfs, which container file systems require", _load_remedy("overlay", facts))
+        yield finding._replace(is_certain=_are_modules_known(facts))
 
 
 def namespaces(facts: Facts) -> Iterator[Finding]:
@@ -74,12 +75,13 @@ def features(facts: Facts) -> Iterator[Finding]:
     needed = FEATURES | (ROOTLESS_FEATURES if facts.user else {})
     state = {option: facts.kernel_config.get(option, "n") for option in needed}
     absent = {
-        module: purpose
+        option: (module, purpose)
         for option, (module, purpose) in needed.items()
         if state[option] == "n" or (state[option] == "m" and not _can_load(module, facts))
     }
-    for module, purpose in absent.items():
-        yield error(f"the kernel has no {module}, needed for {purpose}", _load_remedy(module, facts))
+    for option, (module, purpose) in absent.items():
+        finding = error(f"the kernel has no {module}, needed for {purpose}", _load_remedy(module, facts))
+        yield finding._replace(is_certain=state[option] == "n" or _are_modules_known(facts))
     if not absent:
         yield ok("bridges, nftables and connection tracking are available")
 
@@ -93,6 +95,11 @@ def modules(facts: Facts) -> Iterator[Finding]:
         yield warning(message, "if the kernel was upgraded since the last boot: reboot")
     else:
         yield ok("modules can be loaded" if facts.has_modules else "the kernel needs no modules")
+
+
+def _are_modules_known(facts: Facts) -> bool:
+    """Return False if the kernel may load modules from a place other than /lib/modules, as on NixOS or in a chroot."""
+    return not facts.has_modules or bool(facts.modules_on_disk)
 
 
 def _can_load(module: str, facts: Facts) -> bool:

@@ -57,5 +57,15 @@ def warnings(results: Sequence[Result]) -> str:
     )
 
 
+def obstacles(results: Sequence[Result]) -> str:
+    """Explain why this host cannot run containers, with the fix under each cause."""
+    lines = ["this host cannot run containers:"]
+    for _, finding in results:
+        lines.append(f"  - {finding.text}")
+        if finding.remedy:
+            lines.append(f"    {finding.remedy}")
+    return "\n".join(lines)
+
+
 def _count(number: int, noun: str) -> str:
     return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"

@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -12,9 +13,9 @@ from typing import Any
 
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.doctor.errors import FactUnavailable
-from knarr.ctl.local.doctor.facts.kernel import PROC, Kernel, read_sysctl
+from knarr.ctl.local.doctor.facts.kernel import PROC, Kernel
 from knarr.ctl.local.host.port_forwarder import start as outside
-from knarr.ctl.local.host.rootless import cgroup, id_mapping
+from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux import host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
@@ -25,12 +26,8 @@ CHROOT = "a chroot"
 USER_NAMESPACE = "a user namespace"
 WSL = "WSL"
 PI = "a Raspberry Pi"
-USERNS_SYSCTLS = {
-    "kernel.apparmor_restrict_unprivileged_userns": 1,
-    "kernel.unprivileged_userns_clone": 0,
-    "user.max_user_namespaces": 0,
-}
-"""Maps each sysctl that can block unprivileged user namespaces to its blocking value."""
+ROOTLESS_OVERLAY = (5, 11)
+"""The first version of Linux that can mount overlayfs in a user namespace."""
 
 
 class Platform(Kernel):
@@ -65,6 +62,17 @@ class Platform(Kernel):
         return not any(target == "/" and first.get(mount, "/") == "/" for mount, target in own.items())
 
     @cached_property
+    def may_be_restricted(self) -> bool:
+        """Whether something may deny a step of a container's start, even to a process with all capabilities."""
+        version = tuple(map(int, re.findall(r"\d+", self.release)[:2]))
+        has_seccomp_filter = procfs.status("self").get("Seccomp", "0") != "0"
+        has_apparmor_profile = "(enforce)" in _text(PROC / "self/attr/current")
+        has_masked_proc = any(mount.target == "/proc/sys" for mount in self.mounts)
+        limits = [_text(file).strip() for file in (PROC / "sys/user").glob("max_*_namespaces")]
+        is_sandboxed = has_seccomp_filter or has_apparmor_profile or has_masked_proc or "0" in limits
+        return is_sandboxed or version < ROOTLESS_OVERLAY or CHROOT in self.places or USER_NAMESPACE in self.places
+
+    @cached_property
     def refusal(self) -> tuple[str, str] | None:
         """The failed step and its error from a trial container start, or None if the trial succeeds."""
         if os.geteuid() and not self.user:
@@ -80,11 +88,7 @@ class Platform(Kernel):
     @cached_property
     def blocking_sysctls(self) -> list[str]:
         """The names of the sysctls that currently block unprivileged user namespaces."""
-        closed = []
-        for name, value in USERNS_SYSCTLS.items():
-            with suppress(OSError):
-                closed += [name] if read_sysctl(name.replace(".", "/")) == value else []
-        return closed
+        return restrictions.blocking_sysctls()
 
     @cached_property
     def has_subordinate_ids(self) -> bool:

@@ -55,7 +55,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, stop_unit, systemd
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.processes import Process
-from knarr.ctl.local.host.rootless import cgroup, id_mapping
+from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
@@ -287,9 +287,10 @@ def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int
 
 
 def _userns_error(cause: OSError) -> LocalClusterError:
+    sysctls = restrictions.blocking_sysctls()
+    remedy = restrictions.remedy(sysctls[0]) if sysctls else "'ctl doctor' shows how to fix this"
     return LocalClusterError(
-        f"this host does not allow the user namespace that a rootless cluster needs ({cause.strerror}): "
-        "'ctl doctor' shows how to fix this"
+        f"this host does not allow the user namespaces that a rootless cluster needs ({cause.strerror}): {remedy}"
     )
 
 

@@ -11,7 +11,7 @@ from zipfile import ZipFile
 
 import pytest
 
-from knarr.ctl.admin.doctor import warn
+from knarr.ctl.admin.doctor import check_host
 from knarr.ctl.local.doctor.environment import dependencies
 from knarr.ctl.local.doctor.facts import Facts, installation
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -49,7 +49,7 @@ def test_up_warns_about_a_proxy_that_applies_to_the_cluster(
     for name in ("NO_PROXY", "no_proxy", "https_proxy"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HTTPS_PROXY", "http://me:secret@proxy.test")
-    warn(LocalCluster(Layout(tmp_path), Settings("vm", "127.0.0.1")))
+    check_host(LocalCluster(Layout(tmp_path), Settings("vm", "127.0.0.1")), starts_node=False)
     captured = capfd.readouterr()
     assert "warning: https_proxy also applies to the cluster's 10.244.0.0/16" in captured.err and captured.out == ""
     assert "\n  export NO_PROXY=" in captured.err and "secret" not in captured.err
