@@ -166,7 +166,8 @@ class DevicePlugins(RegistrationServicer):
 
     async def release(self, uid: str) -> None:
         """Free a pod's devices after its containers have stopped. Raises OSError."""
-        (self._pods / uid / RECORD).unlink(missing_ok=True)
+        async with self._lock:  # an allocation that is in progress would write the record again
+            (self._pods / uid / RECORD).unlink(missing_ok=True)
 
 
 def registration_error(request: pb.RegisterRequest) -> str:

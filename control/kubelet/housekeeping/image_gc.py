@@ -114,6 +114,9 @@ class ImageCollector:
 
     async def _remove(self, image: StoredImage, reason: str) -> None:
         """Remove an image. A refusal by the runtime is only logged, so that garbage collection can continue."""
+        # Removing the earlier images took time, during which a new container may have begun to use this one.
+        if image not in await self._candidates():
+            return
         fields = {"image": next(iter(image.names), image.id), "size_bytes": image.size_bytes, "reason": reason}
         log.info("removing image", extra=fields)
         request = cri.RemoveImageRequest(image=cri.ImageSpec(image=image.id))

@@ -136,7 +136,7 @@ class Provisioner:
         # The object is deleted last, because after a crash it is the only record that the directory must go.
         await self._remove_storage(self.root / name)
         try:
-            await self.client.delete(core.PersistentVolume, name)
+            await self.client.delete(core.PersistentVolume, name, uid=volume.metadata.uid)
         except errors.NotFound:
             log.debug("volume already gone", extra={"volume": name})
 

@@ -122,8 +122,9 @@ class Plugins:
                 await self._client.list(ResourceSlice, field_selector=f"spec.nodeName={self._node}")
             ).items:
                 if resource_slice.spec.driver not in self.device_drivers:
-                    with suppress(errors.NotFound):
-                        await self._client.delete(ResourceSlice, resource_slice.metadata.name)
+                    with suppress(errors.NotFound, errors.Conflict):
+                        metadata = resource_slice.metadata
+                        await self._client.delete(ResourceSlice, metadata.name, uid=metadata.uid)
         except errors.NotFound:
             log.debug("the API server does not serve ResourceSlices")  # v1 is new in Kubernetes 1.34
         except errors.ApiError as err:

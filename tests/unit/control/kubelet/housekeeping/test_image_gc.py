@@ -52,3 +52,15 @@ async def test_an_image_in_use_is_kept_although_the_disk_stays_full(container):
     assert node.stored == ["a"]
     [(reason, message)] = node.warnings
     assert reason == "FreeDiskSpaceFailed" and "freed 10 bytes" in message
+
+
+async def test_an_image_that_comes_into_use_during_the_collection_is_kept():
+    class Busy(Node):
+        async def call(self, name, request):
+            if name == "RemoveImage":
+                self.containers = [{"image_id": "c"}]
+            return await super().call(name, request)
+
+    node = Busy(1)
+    await node.collect()
+    assert node.stored == ["c"]
