@@ -185,7 +185,7 @@ class Exchange:
         if access.is_verified(authorization):
             return self._choose()
         self.throttle_client(not self.is_request_complete)
-        self._connecting = asyncio.get_running_loop().create_task(self._authenticate(access, authorization))
+        self._connecting = self.client.state.tasks.start(self._authenticate(access, authorization))
         return None
 
     async def _authenticate(self, access: Access, authorization: bytes) -> None:
@@ -226,7 +226,7 @@ class Exchange:
         if idle is not None:
             return self._send_by(idle)
         self.throttle_client(not self.is_request_complete)
-        self._connecting = asyncio.get_running_loop().create_task(self._connect(address, slot))
+        self._connecting = state.tasks.start(self._connect(address, slot))
         return None
 
     async def _connect(self, address: Address, slot: Slot) -> None:

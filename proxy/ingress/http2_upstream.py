@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.proxy.ingress.headers import value_of
 from knarr.proxy.ingress.http2.fields import Head, request_block
 from knarr.proxy.ingress.http2.session import STREAMS_MAX, Session
@@ -168,9 +169,10 @@ class Call:
 class Http2Pool:
     """A pool of HTTP/2 connections to backends. It opens another connection only when the existing ones are full."""
 
-    def __init__(self, open: Callable[[Any, Callable[[], Backend]], Awaitable[Backend]]) -> None:
+    def __init__(self, open: Callable[[Any, Callable[[], Backend]], Awaitable[Backend]], tasks: TaskSet) -> None:
         """``open(address, protocol_factory)`` must open a connection, or raise OSError."""
         self._open = open
+        self._tasks = tasks
         self._backends: dict[Any, list[Backend]] = defaultdict(list)
         self._connecting: dict[Any, asyncio.Task[None]] = {}
 
@@ -185,9 +187,8 @@ class Http2Pool:
             if (call := self.take(address)) is not None:
                 return call
             if address not in self._connecting:
-                joining = self._connecting[address] = asyncio.create_task(self._add_connection(address))
-                joining.add_done_callback(lambda done: done.cancelled() or done.exception())  # mark it as retrieved
-            await asyncio.shield(self._connecting[address])
+                self._connecting[address] = self._tasks.submit(self._add_connection(address))
+            await asyncio.shield(self._connecting[address])  # a canceled request must not cancel it for the others
         raise ConnectionError("it accepts connections, and closes them at once")
 
     async def _add_connection(self, address: Hashable) -> None:

@@ -27,6 +27,7 @@ from typing import Any
 
 import uvloop
 
+from knarr.concurrency.tasks import background
 from knarr.linux.constants import SO_REUSEPORT
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.ingress.certificates import Certificates
@@ -146,13 +147,21 @@ async def serve(channel: socket.socket) -> None:
     state = ServerState()
     state.on_first = lambda address: send_nowait(writer, f"first {address}\n".encode())
     listeners = Listeners(state, lambda line: send_nowait(writer, f"{line}\n".encode()))
-    sweeping = asyncio.create_task(state.sweep(LoadReporter(writer).report))
+    async with background(state.sweep(LoadReporter(writer).report)):
+        await _follow_plans(reader, state, listeners)
+        listeners.close()
+        await state.drain(GRACE_S)
+    writer.close()
+
+
+async def _follow_plans(reader: asyncio.StreamReader, state: ServerState, listeners: Listeners) -> None:
+    """Apply each configuration that the parent sends, until it closes the channel."""
     is_complete = True
     while True:
         try:
             async with asyncio.timeout(None if is_complete else RETRY_S):
                 line = await reader.readline()
-            if not line:
+            if not line.endswith(b"\n"):  # the parent may have died in the middle of a line
                 break
             plan = json.loads(line)
             state.follow(plan)
@@ -162,10 +171,6 @@ async def serve(channel: socket.socket) -> None:
         except ConnectionResetError:  # the control process was killed before it read all reports
             break
         is_complete = await listeners.reconcile()
-    listeners.close()
-    await state.drain(GRACE_S)
-    sweeping.cancel()
-    writer.close()
 
 
 def main() -> None:

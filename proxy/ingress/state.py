@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.proxy.ingress.access import Access
 from knarr.proxy.ingress.routes import Router
 from knarr.proxy.ingress.upstream import Pool
@@ -62,7 +63,9 @@ class ServerState:
         """The protocol to use for each group of backends, such as "h2c". An empty string means HTTP/1.1."""
         self._access: dict[str, Access] = {}  # by rules; retained across plans, with its verified passwords
         self._tables: dict[str, Any] = {}
-        self.pool = Pool()
+        self.tasks = TaskSet()
+        """The tasks that connect to a backend or verify a password. All other work is done in callbacks."""
+        self.pool = Pool(self.tasks)
         self.clients: set[Client] = set()
         self.clock = time.monotonic
         self.on_first: Callable[[str], None] = lambda address: None
@@ -121,4 +124,5 @@ class ServerState:
             await asyncio.sleep(0.05)
         for client in list(self.clients):
             client.transport.abort()
+        await self.tasks.close()
         self.pool.close()

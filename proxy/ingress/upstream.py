@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.proxy.ingress.headers import ResponseHeaders, extract_block
 from knarr.proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
 from knarr.proxy.userspace.sockets import is_host_local, keep_alive
@@ -216,7 +217,8 @@ class Upstream(asyncio.Protocol):
 class Pool:
     """A pool of connections to backends. The most recently used idle connection is reused first."""
 
-    def __init__(self) -> None:
+    def __init__(self, tasks: TaskSet) -> None:
+        self._tasks = tasks
         self._idle: dict[Address, list[Upstream]] = defaultdict(list)
 
     @cached_property
@@ -224,7 +226,7 @@ class Pool:
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
         from knarr.proxy.ingress.http2_upstream import Http2Pool
 
-        return Http2Pool(_open)
+        return Http2Pool(_open, self._tasks)
 
     def take(self, address: Address, may_repeat: bool = True) -> "Upstream | Call | None":
         """Return a pooled connection to ``address``, or None if there is none.

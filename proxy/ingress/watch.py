@@ -167,13 +167,13 @@ class IngressWatch:
         """Run server processes for as long as there is something to serve."""
         workers = Workers(self._on_first, self.wake, on_unavailable=self._on_unavailable)
         first = workers.all[0]
+        first.ending.add_done_callback(lambda _: self.wake())
         try:
             while (plan := await self._plan(tasks)) and not first.ending.done():
                 workers.send_plan(self._addresses.assign(plan, self._directory.host_addresses))
-                timeout = None if self._addresses.is_complete else RETRY_S
-                changing = asyncio.create_task(self._wait_for_change())
-                await asyncio.wait((changing, first.ending), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-                changing.cancel()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(None if self._addresses.is_complete else RETRY_S):
+                        await self._wait_for_change()
         finally:
             self._addresses.assign({}, ())
             code = await workers.leave()

@@ -9,8 +9,9 @@ import json
 import logging
 import os
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.processes.subprocesses import wait_for_exit
 from knarr.proxy.ingress.plan import Plan
 from knarr.proxy.userspace.worker_pool import CpuMonitor, start_worker
@@ -29,19 +30,22 @@ when their total usage is below ``IDLE``.
 class Worker:
     """One HTTP server process. ``load`` is the fraction of a CPU that it last reported using."""
 
-    def __init__(self, on_line: Callable[["Worker", str], None]) -> None:
+    def __init__(self, on_line: Callable[["Worker", str], None], tasks: TaskSet) -> None:
         self.process, self._socket = start_worker("knarr.proxy.ingress.server")
-        self.ending = asyncio.create_task(wait_for_exit(self.process))
+        self.ending = tasks.start(wait_for_exit(self.process))
         self.load = IDLE  # until its first report
         self._plan: Plan = {}
         self._writer: asyncio.StreamWriter | None = None
-        self._listening = asyncio.create_task(self._listen(on_line))
+        self._is_leaving = False
+        tasks.start(self._listen(on_line))
         log.info("HTTP server started", extra={"server_pid": self.process.pid})
 
     async def _listen(self, on_line: Callable[["Worker", str], None]) -> None:
         reader, self._writer = await asyncio.open_connection(sock=self._socket)
-        self._send()
-        with suppress(ConnectionError):
+        with closing(self._writer), suppress(ConnectionError):
+            if self._is_leaving:
+                return
+            self._send()
             while line := await reader.readline():
                 on_line(self, line.decode().strip())
 
@@ -55,12 +59,11 @@ class Worker:
         if self._writer is not None and self._plan:
             send_nowait(self._writer, json.dumps(self._plan, separators=(",", ":")).encode() + b"\n")
 
-    async def leave(self) -> int:
-        """Shut the process down gracefully, and return its exit code."""
-        self._writer.close() if self._writer is not None else self._socket.close()
-        code = await self.ending
-        self._listening.cancel()
-        return code
+    def leave(self) -> None:
+        """Close the channel to the process, which then finishes its requests and exits."""
+        self._is_leaving = True
+        if self._writer is not None:
+            self._writer.close()
 
 
 class Workers:
@@ -88,8 +91,8 @@ class Workers:
         self._processes_max = max_workers or len(os.sched_getaffinity(0))
         self._cpus = CpuMonitor()
         self._idle = 0.0
-        self.all = [Worker(self.on_line)]
-        self._leaving: set[asyncio.Task[int]] = set()
+        self._tasks = TaskSet()
+        self.all = [Worker(self.on_line, self._tasks)]
 
     def on_line(self, worker: Worker, line: str) -> None:
         """Handle a status line from a server process. ``server.py`` describes the format."""
@@ -113,17 +116,18 @@ class Workers:
         loads = [worker.load for worker in self.all]
         has_affinity = any(target["affinity_s"] for target in plan["targets"].values())
         if len(loads) > 1 and (has_affinity or sum(loads) < IDLE):
-            leaving = asyncio.create_task(self.all.pop().leave())
-            self._leaving.add(leaving)
-            leaving.add_done_callback(self._leaving.discard)
+            self.all.pop().leave()
         elif min(loads) >= BUSY <= self._idle and len(loads) < self._processes_max and not has_affinity:
             for worker in self.all:
                 worker.load = IDLE  # until it reports its new load
-            self.all.append(Worker(self.on_line))
+            self.all.append(Worker(self.on_line, self._tasks))
         for worker in self.all:
             worker.send_plan({**plan, "shared": len(self.all) > 1})
 
     async def leave(self) -> int:
         """Shut all processes down gracefully, and return the first process's exit code."""
-        codes = await asyncio.gather(*(worker.leave() for worker in self.all), *self._leaving)
-        return codes[0]
+        async with self._tasks:
+            for worker in self.all:
+                worker.leave()
+            await self._tasks.wait()
+        return self.all[0].ending.result()
