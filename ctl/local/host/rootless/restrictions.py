@@ -44,10 +44,12 @@ def sysctl_remedy(sysctl: str) -> str:
 
 
 def remedy(sysctl: str) -> str:
-    """Return the advice to lift a restriction, only for knarr if that is possible."""
+    """Return the advice to lift a restriction. For AppArmor, it ends with the command that loads knarr's profile."""
     if sysctl != APPARMOR_SYSCTL:
         return sysctl_remedy(sysctl)
     # Each installation has its own profile, and the ctl on the PATH may belong to another one.
     print_profile = shlex.join([sys.executable, "-P", "-m", "knarr.ctl", "doctor", "--apparmor-profile"])
     file = f"/etc/apparmor.d/{profile_name()}"
-    return f"to allow them for knarr, run: {print_profile} | sudo tee {file} && sudo apparmor_parser -r {file}"
+    for_all = f"'sudo sysctl -w {sysctl}=0' allows them for all programs"
+    load_profile = f"{print_profile} | sudo tee {file} && sudo apparmor_parser -r {file}"
+    return f"{for_all}. To allow them only for knarr, run: {load_profile}"
