@@ -18,6 +18,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from knarr.concurrency import progress
 from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.cri_runtime import engine
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES
@@ -191,7 +192,8 @@ async def serve(config: Config) -> None:
             runtime.tasks.create_task(runtime.cgroups.watch(), name="memory")
         while True:
             await asyncio.sleep(RESERVE_S)
-            await in_thread(fill_reserve, config.root)
+            with progress.Step("the thread pool"):  # most requests need one of its threads, too
+                await in_thread(fill_reserve, config.root)
 
 
 def _create_activator(runtime: RuntimeState, config: Config, stack: AsyncExitStack) -> EngineActivator:

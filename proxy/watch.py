@@ -13,6 +13,7 @@ from ipaddress import ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from knarr.concurrency import progress
 from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.leniencies import Leniency
@@ -169,7 +170,8 @@ class ServiceWatch:
                 if self._enforcer.refresh():
                     self._enforcer.filter_bridges(self._executors.kernel.clients)
                     self._plan_all()
-                await self._sync_changed_services()
+                with progress.Step("the Service loop"):
+                    await self._sync_changed_services()
                 self._keep_published()
                 self._keep_localhost()
                 self._executors.keep()

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
+from knarr.concurrency import progress
 from knarr.concurrency.tasks import in_executor
 from knarr.raftstore import limits, snapshot
 from knarr.raftstore.errors import DISK_FULL, DiskFull
@@ -52,9 +53,10 @@ class DiskFullRetrier:
                         has_failed = True
                         self._waiting = self._waiting + 1
                         log.error("the disk is full or read-only: writes are blocked", extra={"cause": str(err)})
-                if full is not None:
-                    await full()
-                await asyncio.sleep(limits.DISK_FULL_RETRY_S)
+                with progress.waiting():  # a restart would not free any space
+                    if full is not None:
+                        await full()
+                    await asyncio.sleep(limits.DISK_FULL_RETRY_S)
                 begun = again()
         finally:
             self._waiting -= has_failed

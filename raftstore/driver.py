@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from typing import Protocol
 
+from knarr.concurrency import progress
 from knarr.raftstore.limits import COMMIT_NOTICE_S
 from knarr.raftstore.raft.message import Message
 from knarr.raftstore.raft.node import Node, Ready
@@ -105,7 +106,8 @@ class Driver:
         if not ready.entries:
             host.send(ready.messages)
         if saving is not None:
-            await self._wait_for_disk(saving)
+            with progress.Step("writing the Raft log"):
+                await self._wait_for_disk(saving)
             host.send(ready.promises)
         self._node.advance(ready)
 

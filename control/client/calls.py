@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
+from knarr.concurrency import progress
 from knarr.control.client.grpc_errors import ApiErrors
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ class Calls:
     async def _call(self, method: Callable[..., Awaitable[T]], request: Message) -> T:
         if self._check is not None:
             self._check()
-        with ApiErrors(self.server):
+        with ApiErrors(self.server), progress.waiting():
             call = method(request, timeout=self._timeout_s, metadata=self._metadata)
             response = await call
         if self._warn is not None:

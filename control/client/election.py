@@ -18,8 +18,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
 
+from knarr.concurrency import progress
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet, background
 from knarr.control.api import errors, meta
 from knarr.control.api.formats import times
 from knarr.control.client.client import Client
@@ -87,6 +89,8 @@ class LeaderElector:
         self._held: Lease | None = None
         """The lease as this candidate last wrote it, or None if it must be read from the server first."""
         self.is_leader = False
+        self._step = progress.Step("leader election", follows_calls=False)
+        """Advances with each attempt to acquire or renew the lease, whether or not the server responds."""
 
     def check(self) -> None:
         """Raise Unavailable unless the lease was renewed recently. The leader's client calls it before each request."""
@@ -100,6 +104,10 @@ class LeaderElector:
         returns; exceptions of ``lead`` are raised here. Cancellation releases the lease, so that a successor need not
         wait.
         """
+        with self._step:
+            await self._campaign(lead)
+
+    async def _campaign(self, lead: Callable[[], Awaitable[Any]]) -> None:
         while True:
             await self._acquire()
             log.info("became leader", extra={"lease": self._name, "identity": self.identity})
@@ -114,36 +122,34 @@ class LeaderElector:
 
     async def _lead(self, lead: Callable[[], Awaitable[Any]]) -> bool:
         """Run ``lead()`` while renewing the lease. Return True if it finished, or False if the lease was lost first."""
-        work: asyncio.Future[Any] = asyncio.ensure_future(lead())
-        renewal = asyncio.create_task(self._renew_until_lost(), name=f"renew-{self._name}")
-        try:
-            await asyncio.wait([work, renewal], return_when=asyncio.FIRST_COMPLETED)
-            if work.done():
-                await work
-                return True
-            await renewal
-            return False
-        finally:
-            self._renewed_at = float("-inf")  # before the work is canceled
-            await cancel_and_wait(work, renewal)
+
+        async def work() -> None:
+            await lead()
+
+        async with TaskSet() as tasks:
+            working = tasks.submit(work(), name=f"lead-{self._name}")
+            renewing = tasks.submit(self._renew_until_lost(), name=f"renew-{self._name}")
+            try:
+                await asyncio.wait([working, renewing], return_when=asyncio.FIRST_COMPLETED)
+                await (working if working.done() else renewing)
+                return working.done()
+            finally:
+                self._renewed_at = float("-inf")  # before the work is canceled
 
     async def _acquire(self) -> None:
         """Try to acquire the lease periodically, and immediately when the leader releases it."""
-        watching = asyncio.create_task(self._watch(), name=f"watch-{self._name}")
-        try:
+        async with background(self._watch()):
             while not await self._attempt():
                 self._freed.clear()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._retry_s * random.uniform(1.0, 1.2)):
                         await self._freed.wait()
-        finally:
-            await cancel_and_wait(watching)
 
     async def _watch(self) -> None:
         """Set ``_freed`` whenever the lease has no holder."""
         field = f"metadata.name={self._name}"
         while True:
-            with contextlib.suppress(errors.ApiError):
+            with contextlib.suppress(errors.ApiError), keep_cancellation():
                 async with aclosing(self._client.watch(Lease, self._namespace, field_selector=field)) as events:
                     async for event in events:
                         if event.type != "BOOKMARK" and not event.object.spec.holderIdentity:
@@ -177,6 +183,7 @@ class LeaderElector:
 
     async def _attempt(self) -> bool:
         """Try once to acquire or renew the lease, and return whether that succeeded."""
+        self._step.advance(next_in_s=self._renew_deadline_s)
         tried_at = _now()
         try:
             async with asyncio.timeout(self._renew_deadline_s / 2):

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Any, Generic, TypeVar
 
+from knarr.concurrency import progress
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.control.api import errors, meta
@@ -92,7 +93,8 @@ class Informer(Generic[T]):
 
     async def synced(self) -> None:
         """Wait until the first list is complete."""
-        await self._synced.wait()
+        with progress.waiting():
+            await self._synced.wait()
 
     @property
     def has_synced(self) -> bool:

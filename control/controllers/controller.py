@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from knarr.concurrency import clock
+from knarr.concurrency import clock, progress
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
@@ -165,7 +165,7 @@ class Controller(ABC):
             key = await self.queue.get()
             steps = Steps(self.sync(key))
             try:
-                with keep_cancellation():
+                with keep_cancellation(), progress.Step(f"the {self.name} controller"):
                     await steps
                 self.queue.forget(key)
             except errors.ApiError as err:

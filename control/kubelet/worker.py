@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from knarr.concurrency import progress
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.control.api import meta
@@ -187,7 +188,8 @@ class PodWorker:
             wake_at: float | None = None
             while not self._is_finished():
                 await self._sleep(wake_at)
-                wake_at = await self._round(tasks)
+                with progress.Step("a pod worker"):
+                    wake_at = await self._round(tasks)
             self._prober.stop()
             refreshing.cancel()
         while True:
@@ -447,12 +449,14 @@ class PodWorker:
 
     async def _release(self) -> bool:
         """Unmount the pod's CSI volumes and release its devices. Return whether that succeeded."""
-        await self._executor.volumes.close()
+        with progress.waiting():  # an update of the volumes may be waiting for the API server
+            await self._executor.volumes.close()
         is_free = True
         for part in (self.services.mounter, self.services.devices, self.services.device_plugins):
             try:
                 if part is not None:
-                    await part.release(self.uid)
+                    with progress.waiting():
+                        await part.release(self.uid)
             except (DriverError, OSError) as err:
                 fields = {"pod": self.subject.key, "cause": str(err)}
                 log.warning("cannot release the pod's volumes or devices", extra=fields)

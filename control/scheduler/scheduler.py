@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency import progress
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
@@ -107,7 +108,7 @@ class Scheduler:
                 self.queue.remove(entry.key)
                 continue
             try:
-                with keep_cancellation():
+                with keep_cancellation(), progress.Step("the scheduling loop"):
                     await Steps(self._schedule_pod(pod, tasks))
             except Exception as err:  # any exception: one bad pod must not block all others
                 log.exception("scheduling failed, will retry", extra={"pod": entry.key})
@@ -153,7 +154,8 @@ class Scheduler:
         self.binder.assume(pod, record.storage, decision.node)
         if claimed is not None:
             self.devices.assume(claimed, decision.node)
-        await self._slots.acquire()
+        with progress.waiting():  # earlier bindings are waiting for the API server
+            await self._slots.acquire()
         tasks.create_task(self._bind(pod, decision.node, record.storage, claimed), name=f"bind-{record.key}")
 
     @property

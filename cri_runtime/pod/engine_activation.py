@@ -6,29 +6,40 @@ container of such a pod has exited and the pod has not been stopped since, and a
 daemon also holds the sockets of the node's engine, and activates it when a connection is pending (socket activation).
 
 One process of a program runs at a time. Its standard input is a pipe: a byte in it means that there is work. The
-process may exit when it finds no work; unread bytes start the next process.
+process may exit when it finds no work; unread bytes start the next process. The daemon also replaces the node's engine
+if it hangs (see ``engine_pipe.py``).
 """
 
 import asyncio
 import logging
 import os
-import select
+import signal
 import socket
+import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.tasks import TaskGroup, background, race
+from knarr.cri_runtime.pod.engine_pipe import EnginePipe
+from knarr.cri_runtime.pod.engine_record import EngineRecord, read_engine_record
 from knarr.cri_runtime.pod.events import Kind, Lagging
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.installation.aliases import python_command
-from knarr.processes.subprocesses import start, wait_for_exit, wait_readable
+from knarr.linux import compat, procfs
+from knarr.processes.subprocesses import Process, start, wait_for_exit, wait_readable
 
 log = logging.getLogger(__name__)
 
 ACTIVATION_DELAY_S = 0.1
 """The delay between a container's exit and waking the engine, which gives a waiting client time to clean up."""
-BACKOFF_S_MAX = 60.0
+RESTARTS = Backoff(1.0, 60.0)
+STOP_GRACE_S = 3.0
+"""How long an engine may take to exit once its daemon has stopped."""
 
 
 class EngineActivator:
@@ -38,7 +49,7 @@ class EngineActivator:
         self, runtime: RuntimeState, engine: tuple[str, ...] = (), sockets: Sequence[socket.socket] = ()
     ) -> None:
         self._runtime = runtime
-        self._programs = {engine: _Program(engine, sockets)} if sockets else {}
+        self._programs = {engine: _Program(engine, sockets, runtime.state)} if sockets else {}
 
     async def serve(self) -> None:
         """Start engines as needed until canceled. The runtime must already be serving, since engines connect to it."""
@@ -77,10 +88,15 @@ class EngineActivator:
 class _Program:
     """An engine process that is started on demand, and is notified of new work through a pipe on its stdin."""
 
-    def __init__(self, args: tuple[str, ...], sockets: Sequence[socket.socket] = ()) -> None:
+    def __init__(self, args: tuple[str, ...], sockets: Sequence[socket.socket] = (), state: Path | None = None) -> None:
         self._command = python_command(args)
         self._sockets = sockets
-        self._calls, self._caller = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._pipe = EnginePipe()
+        self._state = state
+        self._record = EngineRecord()
+        if state is not None:
+            earlier = read_engine_record(state)
+            self._note(pid=earlier.pid, started_ticks=earlier.started_ticks)
         self._is_idle = asyncio.Event()
         self._is_idle.set()
 
@@ -93,13 +109,13 @@ class _Program:
                 if self._is_idle.is_set():
                     self.call(tasks)
 
+        tasks.create_task(self._end_orphan(self._record), name="orphaned engine")
         for listener in self._sockets:
             tasks.create_task(watch(listener), name="engine")
 
     def call(self, tasks: TaskGroup) -> None:
         """Notify the engine that there is work, starting it first if necessary."""
-        with suppress(BlockingIOError):  # the pipe is full of unread calls: one more adds nothing
-            os.write(self._caller, b"\n")
+        self._pipe.announce_work()
         if self._is_idle.is_set():
             self._is_idle.clear()
             tasks.create_task(self._run(), name="aftercare")
@@ -107,16 +123,19 @@ class _Program:
     async def _run(self) -> None:
         failures = 0
         try:
-            while failures or self._has_work():
-                code = await self._process()
+            while failures or self._pipe.has_work():
+                code, outcome = await self._process()
                 failures = failures + 1 if code else 0
                 if code:
-                    log.warning("engine process failed", extra={"program": " ".join(self._command), "exit_code": code})
+                    log.warning("engine process failed", extra={"program": " ".join(self._command), "cause": outcome})
+                    self._note(restarts=self._record.restarts + 1, reason=outcome, ended_at=time.time())
                 if code < 0:  # it was killed, so the next one may well work
                     failures = 1
                 if failures > 1:
                     self._refuse_waiting()
-                    await asyncio.sleep(min(2.0 ** (failures - 2), BACKOFF_S_MAX))
+                    delay_s = RESTARTS.delay_s(failures - 1)
+                    self._note(starts_at=time.time() + delay_s)
+                    await asyncio.sleep(delay_s)
         finally:
             self._is_idle.set()
 
@@ -128,21 +147,52 @@ class _Program:
                 while True:
                     listener.accept()[0].close()
 
-    def _has_work(self) -> bool:
-        unread = select.poll()
-        unread.register(self._calls, select.POLLIN)
-        return bool(unread.poll(0))
-
-    async def _process(self) -> int:
-        """Run the engine process until it exits, and return its exit code."""
+    async def _process(self) -> tuple[int, str]:
+        """Run a process until it exits, and return its exit code and a description of its end."""
         fds = [listener.fileno() for listener in self._sockets]
         env = {**os.environ, LISTEN_FDS: " ".join(map(str, fds))}
         try:
-            process = start(self._command, stdin=self._calls, cwd="/", env=env, pass_fds=fds, start_new_session=True)
+            process = start(
+                self._command, stdin=self._pipe.stdin, cwd="/", env=env, pass_fds=fds, start_new_session=True
+            )
         except OSError as err:
-            log.warning("cannot start the engine process", extra={"cause": str(err)})
-            return 1
+            return 1, f"cannot be started: {err}"
+        kill_reason = ""
+
+        async def kill_if_hung() -> None:
+            nonlocal kill_reason
+            if self._sockets:  # another program need not read its pipe regularly
+                kill_reason = await self._pipe.until_hung(process.pid)
+                process.kill()
+
         try:
-            return await wait_for_exit(process)
+            self._note(pid=process.pid, started_ticks=procfs.Stat(process.pid).started_ticks, starts_at=0.0)
+            async with background(kill_if_hung()):
+                code = await wait_for_exit(process)
         finally:
-            process.terminate()  # the daemon is stopping; this has no effect on a process that has exited
+            await _stop(process)  # the daemon is stopping; this has no effect on a process that has exited
+        return code, kill_reason or (f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}")
+
+    async def _end_orphan(self, orphan: EngineRecord) -> None:
+        """Kill the engine of an earlier daemon unless it exits by itself. It holds the lock that a new engine needs."""
+        with suppress(OSError), ExitStack() as stack:  # normally, it has exited long ago
+            pidfd = compat.pidfd_open(orphan.pid)
+            stack.callback(os.close, pidfd)
+            if orphan.is_running() and procfs.command_line(orphan.pid)[1:] == self._command[1:]:
+                await race(wait_readable(pidfd), asyncio.sleep(STOP_GRACE_S))
+                compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+
+    def _note(self, **changes: Any) -> None:
+        """Change the record, and save it if this program is the node's engine."""
+        self._record = replace(self._record, **changes)
+        if self._state is not None:
+            self._record.write(self._state)
+
+
+async def _stop(process: Process) -> None:
+    process.terminate()
+    try:
+        await race(wait_for_exit(process), asyncio.sleep(STOP_GRACE_S, 0))
+    finally:
+        process.kill()
+    await wait_for_exit(process)

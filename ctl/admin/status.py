@@ -4,12 +4,15 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
+from dataclasses import asdict
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
+from knarr.concurrency.tasks import both, gather
 from knarr.control.api.cluster.nodes import HOLLOW, host_address
 from knarr.control.api.formats.times import human_duration
+from knarr.cri_runtime.pod.engine_record import read_engine_record
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing import cli
@@ -17,15 +20,18 @@ from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.host import certificates, processes, supervisor_client
 from knarr.ctl.local.host.clients import api_servers, client_of
 from knarr.ctl.local.host.firewall import firewall_warnings
-from knarr.ctl.local.host.health import disk_trouble, is_healthy
+from knarr.ctl.local.host.health import check, disk_trouble, engine_problem
 from knarr.ctl.local.host.port_conflicts import dead_redirects, forwarding_conflict, service_conflicts
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.rootless.namespaces import inside, read_record
+from knarr.ctl.local.host.stacks import stacks_of
 from knarr.ctl.local.membership import overview
 from knarr.ctl.local.state.addresses import is_local
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, Probe, components
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.nodes import Node
+from knarr.ctl.local.state.nodes import nodes as local_nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.installation.aliases import full_name
@@ -38,11 +44,19 @@ TIMEOUT_S = 3.0
 
 
 @cli.command()
-def status(context: Context) -> None:
+def status(
+    context: Context,
+    stacks: str | None = cli.option(
+        "--stacks", metavar="COMPONENT", help="Print the stacks of a component's tasks and threads, for a bug report."
+    ),
+) -> None:
     """Show components, their health, uptime and memory (proportional set size). Exit code 1 unless all are healthy.
 
     If the cluster has several hosts, a second table shows them all: their nodes, their store members, and how many log
     entries each member lags behind. Any problems follow, with their remedies, as do ports of Services that are in use.
+
+    A component is unhealthy if it does not respond, or if one of its main loops makes no progress. It is restarted if
+    that lasts. The container engine runs on demand, so it is listed only while it runs, or if it has failed before.
 
     A component that exits is restarted, immediately the first time, then after 10 s, 20 s and so on up to 5 min (proxy,
     runtime and port forwarder after 3 s); REASON shows how it last exited. The supervisor does this, and renews
@@ -53,12 +67,16 @@ def status(context: Context) -> None:
     if not layout.settings.exists():
         cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)
+    if stacks is not None:
+        with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext():
+            cli.echo(stacks_of(LocalCluster.load(layout), stacks), nl=False)
+        return
     blocked = [port for port in outside.forwarded_ports(layout.logs) if port["problem"]]
     conflicts = [forwarding_conflict(port) for port in blocked]  # the host's processes are hidden in the namespaces
     with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext(), firewall_warnings(layout):
         settings = read_settings(layout)
         cluster = LocalCluster(layout, settings)
-        rows = asyncio.run(_rows(layout, components(cluster)))
+        rows = asyncio.run(_rows(cluster))
         if any(row[1] != "Stopped" for row in rows):
             rows += _forwarder_rows(layout) if layout.rootless.exists() else []
             rows.append(_supervisor_row(cluster))
@@ -83,7 +101,7 @@ def status(context: Context) -> None:
             cli.echo(render(overview.HEADER, table), nl=False)
             for sentence in overview.advice(hosts):
                 cli.echo(f"\n{sentence}.")
-    if any(row[1] != "Healthy" for row in rows):
+    if any(row[1] not in ("Healthy", "Idle") for row in rows):
         raise Failure(1)
 
 
@@ -93,7 +111,7 @@ async def machines(layout: Layout) -> list[overview.Machine]:
     cluster = LocalCluster(layout, settings)
     servers = api_servers(cluster)
     if not settings.control_plane.is_upstream:
-        members = await asyncio.gather(*(_member(layout, server) for server in servers))
+        members = await gather([_member(layout, server) for server in servers])
         working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
         nodes = await _nodes(cluster, working)
     else:
@@ -156,27 +174,38 @@ async def _member(layout: Layout, server: str) -> overview.Member | None:
     )
 
 
-async def _rows(layout: Layout, all_components: list[Component]) -> list[tuple[str, ...]]:
+async def _rows(cluster: LocalCluster) -> list[tuple[str, ...]]:
+    layout = cluster.layout
     history = supervisor_client.history(layout)
-    return list(
-        await asyncio.gather(
-            *(_row(layout, component, history.get(component.name, {})) for component in all_components)
-        )
-    )
+    checks = [_row(layout, component, history.get(component.name, {})) for component in components(cluster)]
+    checks += [_engine_row(layout, node) for node in local_nodes(cluster.settings)]
+    return [row for row in await gather(checks) if row]
+
+
+async def _engine_row(layout: Layout, node: Node) -> tuple[str, ...]:
+    """Return the row of a node's container engine, or an empty tuple. This does not start an idle engine."""
+    files = node.files(layout)
+    record = read_engine_record(files.runtime_state)
+    if not (record.is_running() or record.reason) or processes.read_pid_file(layout.pid_file(node.runtime)) is None:
+        return ()
+    engine = Component(node.engine, (), f"unix://{files.engine_socket}", Probe.HTTP)
+    history = {**asdict(record), "starts_in_s": max(0.0, record.starts_at - time.time())}
+    if not record.is_running():
+        return _cells(engine, stopped_status(history) if record.starts_at else "Idle", None, history)
+    process = processes.identify(record.pid)
+    problem = await engine_problem(str(files.engine_socket))
+    return _cells(engine, "Unhealthy" if problem else "Healthy", process, history, problem)
 
 
 async def _row(layout: Layout, component: Component, history: Mapping[str, Any]) -> tuple[str, ...]:
     process = processes.find(component, layout)
     if process is None:
         return _cells(component, stopped_status(history), None, history)
-    is_serving, problem = await asyncio.gather(
-        is_healthy(component, layout), certificates.served_problem(component, layout)
-    )
-    if problem:
-        return (*_cells(component, "Unhealthy", process, history)[:-1], problem)
-    if is_serving and component.name == "store" and (trouble := await disk_trouble(component, layout)):
-        return (*_cells(component, "Unhealthy", process, history)[:-1], trouble)
-    return _cells(component, "Healthy" if is_serving else "Unhealthy", process, history)
+    (is_serving, stall), problem = await both(check(component, layout), certificates.served_problem(component, layout))
+    if is_serving and not problem and component.name == "store":
+        problem = await disk_trouble(component, layout)
+    is_healthy = is_serving and not problem
+    return _cells(component, "Healthy" if is_healthy else "Unhealthy", process, history, problem or stall)
 
 
 def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
@@ -215,12 +244,12 @@ def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
 def _supervisor_row(cluster: LocalCluster) -> tuple[str, ...]:
     process = supervisor_client.running(cluster.layout)
     if process and (problem := certificates.renewal_problem(cluster)):
-        return (*_cells(supervisor_client.supervisor(cluster.layout), "Unhealthy", process, {})[:-1], problem)
+        return _cells(supervisor_client.supervisor(cluster.layout), "Unhealthy", process, {}, problem)
     return _cells(supervisor_client.supervisor(cluster.layout), "Healthy" if process else "Stopped", process, {})
 
 
 def _cells(
-    component: Component, status: str, process: processes.Process | None, history: Mapping[str, Any]
+    component: Component, status: str, process: processes.Process | None, history: Mapping[str, Any], problem: str = ""
 ) -> tuple[str, ...]:
     pid = "-"
     uptime = "-"
@@ -229,7 +258,8 @@ def _cells(
         pid = str(process.pid)
         uptime = human_duration(process.uptime_s())
         memory = f"{process.memory_bytes() / (1 << 20):.1f}Mi"
-    return (component.name, status, pid, uptime, memory, component.address, *restart_cells(history, time.time()))
+    restarts, last_exit = restart_cells(history, time.time())
+    return (component.name, status, pid, uptime, memory, component.address, restarts, problem or last_exit)
 
 
 def stopped_status(history: Mapping[str, Any]) -> str:

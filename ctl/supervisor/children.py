@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-from contextlib import suppress
 
 from knarr.linux import compat, procfs
 
@@ -53,26 +52,6 @@ def started_ticks(pid: int) -> int:
         return procfs.Stat(pid).started_ticks
     except OSError:
         return 0
-
-
-def activity(pid: int) -> tuple[float, bool]:
-    """Return a process's CPU time in seconds, and whether any thread is running or waiting for CPU or disk."""
-    ticks = 0
-    states = ""
-    with suppress(OSError):  # it has just exited
-        ticks = procfs.Stat(pid).cpu_ticks
-        for thread in procfs.threads(pid):
-            with suppress(OSError):
-                states += procfs.Stat(thread).state
-    return ticks / procfs.TICKS_PER_S, "R" in states or "D" in states
-
-
-def is_traced(pid: int) -> bool:
-    """Whether a debugger is attached to a process."""
-    try:
-        return procfs.status(pid)["TracerPid"] != "0"
-    except OSError:
-        return False
 
 
 def environment(pid: int) -> dict[str, str]:

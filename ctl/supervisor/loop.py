@@ -27,6 +27,7 @@ from knarr.ctl.supervisor.renewer import Renewer
 from knarr.ctl.supervisor.spec import ComponentSpec, Job, describe_exit, exit_reason, read_jobs
 from knarr.ctl.supervisor.state import Child, Request, unknown_status
 from knarr.linux import compat
+from knarr.processes import liveness
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -333,7 +334,7 @@ class Supervisor:
         for child in self.children.values():
             if child.pid and child.should_restart and child.pending_probe is None and self.restart:
                 child.pending_probe = probe.LivenessProbe(child.part, child.pid)
-                self.probe_check_at = now + probe.CHECK_INTERVAL_S
+                self.probe_check_at = now + liveness.CHECK_INTERVAL_S
 
     def check_probes(self, now: float) -> None:
         """Check which components have responded, and kill those that hang."""
@@ -348,16 +349,16 @@ class Supervisor:
             elif not (child.should_restart and self.restart):
                 self.cancel_probe(child)
             else:
-                unresponsive.append((child, child.pending_probe))
-                self.probe_check_at = now + probe.CHECK_INTERVAL_S
+                unresponsive.append((child, child.pending_probe.silence))
+                self.probe_check_at = now + liveness.CHECK_INTERVAL_S
         absent = {name for name, child in self.children.items() if child.pending_probe is not None or not child.pid}
-        for child, pending in unresponsive:
-            pending.count(self.slowness)
-            if children.is_traced(child.pid) or (not child.has_responded and absent.intersection(child.part.needs)):
-                pending.effective_s = 0.0  # a debugger is attached, or it cannot start yet
-            if policy.is_hung(pending.effective_s, child.has_responded, child.hangs) and not child.kill_reason:
+        for child, silence in unresponsive:
+            silence.count(self.slowness)
+            if not child.has_responded and absent.intersection(child.part.needs):
+                silence.effective_s = 0.0  # it cannot start yet
+            if liveness.is_hung(silence.effective_s, child.has_responded, child.hangs) and not child.kill_reason:
                 child.hangs += 1
-                child.kill_reason = f"did not respond for {now - pending.sent_at:.0f} s and was killed"
+                child.kill_reason = silence.describe_kill()
                 with suppress(ProcessLookupError):  # it has just exited
                     compat.pidfd_send_signal(child.pidfd, signal.SIGKILL)
 

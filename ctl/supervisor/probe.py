@@ -7,17 +7,14 @@ close_notify alert, so that no handshake is needed.
 from __future__ import annotations
 
 import _socket  # socket adds enumerations to this, which would take memory
-import time
 from contextlib import suppress
 
-from knarr.ctl.supervisor import children, policy
+from knarr.processes import liveness
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.ctl.supervisor.spec import ComponentSpec
 
-CHECK_INTERVAL_S = 5.0
-"""How often to check for responses while some are missing."""
 HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 """The HTTP/2 connection preface, followed by an empty SETTINGS frame."""
 TLS_CLOSE = bytes((21, 3, 1, 0, 2, 1, 0))
@@ -29,13 +26,9 @@ class LivenessProbe:
 
     def __init__(self, part: ComponentSpec, pid: int) -> None:
         self._part = part
-        self._pid = pid
         self._connection: _socket.socket | None = None
         self._unsent = b""
-        self._cpu_s, _ = children.activity(pid)
-        self.sent_at = self._checked_at = time.monotonic()
-        self.effective_s = 0.0
-        """How long the probe has gone unanswered, adjusted for the host's load and speed."""
+        self.silence = liveness.Silence(pid)
         self.has_response()
 
     def has_response(self) -> bool:
@@ -56,15 +49,6 @@ class LivenessProbe:
             return False
         self.close()
         return True
-
-    def count(self, slowness: float) -> None:
-        """Update how long the probe has gone unanswered, discounting time that the component waited for CPU or disk."""
-        now = time.monotonic()
-        cpu_s, is_waiting = children.activity(self._pid)
-        elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too
-        self.effective_s += policy.effective_wait_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
-        self._checked_at = now
-        self._cpu_s = cpu_s
 
     def close(self) -> None:
         """Close the connection."""

@@ -13,12 +13,15 @@ import signal
 import sys
 import time
 from collections.abc import Coroutine
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from knarr.concurrency.cancellation import when_stuck
-from knarr.concurrency.tasks import expected_errors
+from knarr.concurrency.cancellation import current_task, when_stuck
+from knarr.concurrency.tasks import TaskSet, expected_errors
 from knarr.formats.redaction import redact
 from knarr.installation import portable
+from knarr.processes import watchdog
 
 log = logging.getLogger("knarr")
 
@@ -130,14 +133,15 @@ def raise_open_file_limit() -> int:
 def run(service: Coroutine[Any, Any, None]) -> None:
     """Run a ``serve`` coroutine as the main function of this process.
 
-    Exits with 0 after SIGTERM or SIGINT. Exits with 1 and one line on stderr when the service fails to start or fails
-    later.
+    Exits with 0 after SIGTERM or SIGINT. Exits with 1 and one line on stderr when the service fails to start, fails
+    later, or is stuck (see ``watchdog.py``).
     """
     import uvloop
 
     raise_open_file_limit()  # a login or systemd allows only 1,024
+    on_stuck = partial(_exit_at_once, "canceled tasks did not stop in time")
     try:
-        with when_stuck(_exit_at_once), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with when_stuck(on_stuck), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_until_signaled(service))
     except OSError as err:
         sys.exit(f"error: {err}")
@@ -145,15 +149,22 @@ def run(service: Coroutine[Any, Any, None]) -> None:
         sys.exit("error: " + "; ".join(str(err) for err in expected_errors(group, OSError)))
 
 
-def _exit_at_once() -> None:
+def _exit_at_once(reason: str) -> None:
     """Exit without any cleanup, which would wait for the tasks that are stuck. The supervisor starts a new process."""
-    print("error: canceled tasks did not stop in time; their stacks are logged above", file=sys.stderr, flush=True)
+    with suppress(OSError):  # the disk may be full
+        print(f"error: {reason}; the stacks are logged above", file=sys.stderr, flush=True)
     os._exit(1)
 
 
+async def _exit_when_stuck() -> None:
+    reason = await watchdog.until_stuck()
+    watchdog.write_stacks(asyncio.get_running_loop())
+    _exit_at_once(reason)
+
+
 async def _until_signaled(service: Coroutine[Any, Any, None]) -> None:
-    work = asyncio.ensure_future(service)
     loop = asyncio.get_running_loop()
+    work = current_task()
     stopped = False
 
     def stop(name: str) -> None:
@@ -164,8 +175,11 @@ async def _until_signaled(service: Coroutine[Any, Any, None]) -> None:
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop, number.name)
+    watchdog.write_stacks_on_signal(loop)
     try:
-        await work
+        async with TaskSet() as tasks:
+            tasks.start(_exit_when_stuck(), name="watchdog")
+            await service
     except asyncio.CancelledError:
         if not stopped:
             raise

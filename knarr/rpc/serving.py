@@ -202,7 +202,9 @@ async def running(
     # Imported here: clients do not need them and should start fast.
     from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
-    health_servicer = health.aio.HealthServicer()
+    from knarr.rpc.health import HealthService
+
+    health_servicer = HealthService()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     server.add_generic_rpc_handlers([Reflection([*services, health.SERVICE_NAME, REFLECTION])])
     for address in listen:

@@ -12,7 +12,10 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from itertools import groupby
 
+from knarr.concurrency import progress
+from knarr.concurrency.clock import until_tick
 from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import background
 from knarr.control.api.codec import DecodeError
 from knarr.control.api.custom.definitions import kinds_of
 from knarr.control.api.errors import ApiError, NotFound, Unavailable
@@ -29,6 +32,8 @@ from knarr.raftstore.client import errors as etcd_errors
 log = logging.getLogger(__name__)
 
 RETRY_S = 0.2
+LAG_CHECK_S = 15.0
+"""How long the watch may be silent before the feed asks the store whether it has missed a write."""
 BACKLOG = 1000
 """How many past revisions a new API server also reads. Watches that began at another server, or before a restart, can
 then resume without relisting."""
@@ -55,6 +60,7 @@ class Feed:
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         self.revision = self._due = 0
         self.ready = asyncio.Event()
+        self._step = progress.Step("the watch of the store")
 
     def cache(self, kind: Kind) -> Cache:
         """The cache of a kind. Raises NotFound for a custom kind that no longer exists."""
@@ -112,7 +118,34 @@ class Feed:
 
         List again if the store has compacted the watched revision.
         """
+        with self._step:
+            async with background(self._check_lag()):
+                await self._list_and_follow()
+
+    async def _check_lag(self) -> None:
+        """Record progress unless the caches stand still although the store has newer objects."""
         while True:
+            seen = self.revision
+            await asyncio.sleep(until_tick(LAG_CHECK_S))
+            if self.revision != seen or not await self._is_behind():
+                self._step.advance(next_in_s=LAG_CHECK_S)
+
+    async def _is_behind(self) -> bool:
+        try:
+            async with asyncio.timeout(LAG_CHECK_S):
+                if (await self._etcd.range(ROOT, count_only=True)).header.revision <= self.revision:
+                    return False
+                # The store's revision also counts writes outside of ROOT, which the watch does not report.
+                newer = await self._etcd.range(
+                    ROOT, prefix_end(ROOT), limit=1, keys_only=True, min_mod_revision=self.revision + 1
+                )
+        except (etcd_errors.EtcdError, TimeoutError):
+            return False  # it is the store that has stalled
+        return bool(newer.kvs)
+
+    async def _list_and_follow(self) -> None:
+        while True:
+            self._step.advance(next_in_s=LAG_CHECK_S)
             try:
                 await self._list()
                 await self._follow()
@@ -164,7 +197,8 @@ class Feed:
         start = prefix
         more = True
         while more:
-            page = await self._etcd.range(start, prefix_end(prefix), revision=revision, limit=PAGE)
+            with progress.waiting():
+                page = await self._etcd.range(start, prefix_end(prefix), revision=revision, limit=PAGE)
             revision = revision or page.header.revision
             more = page.more
             for kv in page.kvs:

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from knarr.concurrency import progress
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
@@ -86,7 +87,8 @@ class Listener:
         while True:
             self._relist_now.clear()
             try:
-                await self._relist()
+                with progress.Step("the listing of containers"):
+                    await self._relist()
                 self._set_responding(True)
             except RuntimeCallError as err:
                 self._set_responding(False)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
+from knarr.concurrency import progress
 from knarr.concurrency.tasks import both, gather
 from knarr.containers import containerd
 from knarr.control.kubelet.cri.spans import Spans
@@ -107,7 +108,7 @@ class Runtime:
         """Call one of the runtime's RPCs by name. A timeout of None means no time limit."""
         stub: Any = next((stub for stub in (self._images, self._pods) if hasattr(stub, name)), self._runtime)
         try:
-            with self.spans.measured(name, request) as metadata:
+            with self.spans.measured(name, request) as metadata, progress.waiting():
                 return await getattr(stub, name)(request, timeout=timeout_s, wait_for_ready=False, metadata=metadata)
         except grpc.aio.AioRpcError as err:
             raise _wrap_error(name, err) from err

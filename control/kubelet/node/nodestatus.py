@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from knarr.concurrency import progress
 from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import meta
@@ -306,7 +307,8 @@ class NodeReporter:
         while True:
             wait_s = HEARTBEAT_S
             try:
-                await self._report()
+                with progress.Step("the node status loop"):
+                    await self._report()
                 if not self._runtime_cidr and (age_s := self.now() - self._registered_at) < HEARTBEAT_S:
                     # The first pod waits for the CIDR. The pause grows, because a cluster may never allocate one.
                     wait_s = min(max(age_s / 2, POD_CIDR_POLL_S), RETRY_S)

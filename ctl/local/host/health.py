@@ -1,7 +1,7 @@
 """Checks the health of components."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -9,6 +9,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from knarr.ctl.local.host.clients import store_tls
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.layout import Layout
+from knarr.rpc.health import HEALTH_PROBLEM
 from knarr.rpc.serving import TLS, open_channel
 from knarr.streams.transport import send_nowait
 
@@ -66,15 +67,46 @@ async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
 
 async def is_healthy(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> bool:
     """Whether ``component`` is serving now."""
+    is_serving, _ = await check(component, layout, timeout_s)
+    return is_serving
+
+
+async def check(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> tuple[bool, str]:
+    """Return whether ``component`` is serving now, and the reason why it is not, if that is known."""
     if component.probe in (Probe.HTTP, Probe.HTTPS):
-        return await _http_ok(component, layout, timeout_s)
+        return await _http_ok(component, layout, timeout_s), ""
     async with open_channel(component.address, _tls(component, layout)) as channel:
         try:
-            stub = health_pb2_grpc.HealthStub(channel)
-            response = await stub.Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
-        except grpc.RpcError:
-            return False
-        return bool(response.status == SERVING)
+            call = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
+            response = await call
+        except grpc.aio.AioRpcError as err:
+            return False, _no_response(timeout_s) if err.code() is grpc.StatusCode.DEADLINE_EXCEEDED else ""
+        trailers = dict(tuple(await call.trailing_metadata()))
+        return response.status == SERVING, trailers.get(HEALTH_PROBLEM, "")
+
+
+async def engine_problem(path: str, timeout_s: float = CHECK_TIMEOUT_S) -> str:
+    """Ping the container engine at the socket ``path``. Return what is wrong with it, or an empty string."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            # An idle engine may exit just as the first ping arrives.
+            status_line = await _ping(path) or await _ping(path)
+    except TimeoutError:
+        return _no_response(timeout_s)
+    return "" if b" 200 " in status_line else "it fails to answer a ping; the runtime's log may say why"
+
+
+async def _ping(path: str) -> bytes:
+    with suppress(OSError):
+        reader, writer = await asyncio.open_unix_connection(path)
+        with closing(writer):
+            send_nowait(writer, b"HEAD /_ping HTTP/1.0\r\n\r\n")
+            return await reader.readline()
+    return b""
+
+
+def _no_response(timeout_s: float) -> str:
+    return f"it did not respond within {timeout_s:g} s"
 
 
 async def disk_trouble(store: Component, layout: Layout) -> str:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from knarr.ctl.lib.parsing.cli import echo
 from knarr.ctl.local.host.processes import Process, log_size, log_tail
 from knarr.ctl.local.state.lock import REMINDER_S
-from knarr.ctl.supervisor import children, policy
+from knarr.processes import liveness
 
 T = TypeVar("T")
 
@@ -34,8 +34,8 @@ async def wait_adjusted_for_load(
         while not (await asyncio.wait([task], timeout=CHECK_INTERVAL_S))[0]:
             running = process()
             now = loop.time()
-            cpu_s, is_waiting = children.activity(running.pid) if running else (0.0, False)
-            effective_s += policy.effective_wait_s(
+            cpu_s, is_waiting = liveness.activity(running.pid) if running else (0.0, False)
+            effective_s += liveness.effective_wait_s(
                 now - checked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0
             )
             cpu_before_s = cpu_s

@@ -324,7 +324,7 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     argv = [
         *_module("knarr.cri_runtime"),
         f"--root={files.runtime_root}",
-        f"--state={files.run / 'cri'}",
+        f"--state={files.runtime_state}",
         f"--listen={files.runtime_endpoint}",
         f"--registries={cluster.layout.registries}",
         f"--borrowed-port-file={cluster.layout.run / BORROWED_PORT_FILE}",

@@ -218,7 +218,12 @@ class Layout:
     @property
     def host_netns(self) -> Path:
         """The mount point of the network namespace that serves as a simulated node's host network."""
-        return self.run / "cri" / "host-netns"
+        return self.runtime_state / "host-netns"
+
+    @property
+    def runtime_state(self) -> Path:
+        """The directory for those files of the runtime that need not survive a reboot."""
+        return self.run / "cri"
 
     @property
     def runtime_socket(self) -> Path:

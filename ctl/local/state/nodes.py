@@ -50,6 +50,11 @@ class Node:
         return f"cri_runtime{self.mark}"
 
     @property
+    def engine(self) -> str:
+        """The name of the node's container engine in ``ctl status``."""
+        return f"engine{self.mark}"
+
+    @property
     def listen_ip(self) -> str:
         """The IP address on which the kubelet listens.
 

@@ -48,6 +48,7 @@ def test_a_second_up_reports_already_up_and_changes_nothing(cluster: Any) -> Non
 def test_every_component_and_the_supervisor_are_healthy(cluster: Any) -> None:
     expected = [component.name for component in components(LocalCluster.load(cluster.layout))]
     rows = [line.split()[:2] for line in cluster.ctl("status").splitlines()[1:]]
+    rows = [row for row in rows if row != ["engine", "Healthy"]]  # it runs on demand
     assert rows == [[name, "Healthy"] for name in (*expected, "supervisor")]
     assert {"store", "apiserver", "scheduler", "controllers", "kubelet"} <= {*expected}
 

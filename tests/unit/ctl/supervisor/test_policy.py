@@ -10,8 +10,9 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
-from knarr.ctl.supervisor.policy import backoff_s, effective_wait_s, failures_after, is_hung, slowness
+from knarr.ctl.supervisor.policy import backoff_s, failures_after, slowness
 from knarr.ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
+from knarr.processes.liveness import effective_wait_s, is_hung
 
 
 def test_the_backoff_doubles_up_to_five_minutes() -> None:

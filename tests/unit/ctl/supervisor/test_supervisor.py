@@ -21,10 +21,10 @@ from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.ctl.supervisor import children
 from knarr.ctl.supervisor.loop import Child, Supervisor
 from knarr.ctl.supervisor.spec import ComponentSpec, Job, read_jobs, write_jobs
 from knarr.linux import compat
+from knarr.processes import liveness
 
 
 @pytest.fixture
@@ -221,8 +221,9 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
     """Runs the supervisor with shorter timeouts."""
     supervisor_client.stop(layout)
     launcher = (
-        "import sys; from knarr.ctl.supervisor import loop, policy, probe; "
-        "loop.PROBE_INTERVAL_S = probe.CHECK_INTERVAL_S = 0.2; policy.LIVENESS_TIMEOUT_S = 1; loop.main(*sys.argv[1:])"
+        "import sys; from knarr.ctl.supervisor import loop; from knarr.processes import liveness; "
+        "loop.PROBE_INTERVAL_S = liveness.CHECK_INTERVAL_S = 0.2; liveness.LIVENESS_TIMEOUT_S = 1; "
+        "loop.main(*sys.argv[1:])"
     )
     with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
         until(lambda: supervisor_client._connect(layout), "it answers").close()
@@ -237,7 +238,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
 
 
 def test_a_hung_component_may_exit_before_it_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("knarr.ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0)
+    monkeypatch.setattr("knarr.processes.liveness.STARTUP_TIMEOUT_S", 0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
     child = Child(ComponentSpec(supervisor_client.part_of(sleeper("a"), Layout(tmp_path), {})))
@@ -254,8 +255,8 @@ def test_a_hung_component_may_exit_before_it_is_killed(tmp_path: Path, monkeypat
 def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("knarr.ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0.5)
-    monkeypatch.setattr("knarr.ctl.supervisor.probe.CHECK_INTERVAL_S", 9.0)
+    monkeypatch.setattr("knarr.processes.liveness.STARTUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("knarr.processes.liveness.CHECK_INTERVAL_S", 9.0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     loop.slowness = 100.0
     programs = {"busy": "while True: pass", "held": "input()", "idle": "input()"}
@@ -269,10 +270,10 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
                 ComponentSpec(supervisor_client.part_of(component, Layout(tmp_path), {}))
             )
             child.pid, child.pidfd, child.should_restart = started[name].pid, compat.pidfd_open(started[name].pid), True
-        until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "the process to use CPU time")
-        until(lambda: not children.activity(started["idle"].pid)[1], "the process to sleep")
+        until(lambda: liveness.activity(started["busy"].pid)[0] > 0.3, "the process to use CPU time")
+        until(lambda: not liveness.activity(started["idle"].pid)[1], "the process to sleep")
         now = time.monotonic()
-        monkeypatch.setattr("knarr.ctl.supervisor.probe.time", SimpleNamespace(monotonic=lambda: now))
+        monkeypatch.setattr("knarr.processes.liveness.time", SimpleNamespace(monotonic=lambda: now))
         loop.send_probes(now)
         now += 0.6
         loop.check_probes(now)
