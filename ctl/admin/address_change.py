@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.tasks import gather
 from knarr.control.api.cluster import apiservers
 from knarr.control.api.cluster.nodes import host_address
 from knarr.control.api.errors import ApiError, NotFound
@@ -27,6 +28,7 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
 
 if TYPE_CHECKING:
@@ -71,7 +73,7 @@ def stop_outdated_components(cluster: LocalCluster, report: Reporter) -> None:
 
 
 async def _stop(running: Iterable[processes.Process]) -> None:
-    await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
+    await gather([subprocesses.stop(process, GRACE_S) for process in running])
 
 
 def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
@@ -140,7 +142,7 @@ async def notify_nodes(cluster: LocalCluster) -> list[str]:
         return True
 
     others = await other_nodes(cluster)
-    results = await asyncio.gather(*map(notify, others))
+    results = await gather([notify(node) for node in others])
     return [node.metadata.name for node, has_responded in zip(others, results, strict=True) if not has_responded]
 
 

@@ -37,7 +37,7 @@ from knarr.ctl.local.state import components, unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.lock import exclusive, exclusive_cluster
 from knarr.ctl.local.state.losses import check_backup_keys
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import check, node_address, resolve_settings
@@ -94,7 +94,7 @@ def _create(context: Context, destination: HostPath | None, is_full: bool) -> No
     if destination is None:
         _write_automatic(context, settings)
     elif is_full:
-        _write_full(context, settings, destination)
+        _write_full(context, destination)
     else:
         _write(context, settings, destination.reachable(), destination.path)
 
@@ -133,11 +133,13 @@ def _write_archive(context: Context, settings: Settings, file: Path, scratch: Pa
     pack(file, cluster, snapshot)
 
 
-def _write_full(context: Context, settings: Settings, destination: HostPath) -> None:
+def _write_full(context: Context, destination: HostPath) -> None:
     layout = context.layout
-    cluster = LocalCluster(layout, settings)
-    has_objects = layout.config.exists() or (layout.state_dir / "store").exists() or bool(settings.store)
+    supervisor_client.interrupt(layout)
     with ExitStack() as stack:  # so that the backup is kept even if the cluster does not start again
+        cluster = stack.enter_context(exclusive_cluster(layout))
+        settings = cluster.settings
+        has_objects = layout.config.exists() or (layout.state_dir / "store").exists() or bool(settings.store)
         with _writing(destination) as partial:
             _check_destination(layout, partial, destination.path)
             _check_cluster(cluster)
@@ -217,10 +219,9 @@ def _is_up(running: set[str]) -> bool:
 
 @contextmanager
 def _stopped(cluster: LocalCluster) -> Iterator[None]:
-    """Keep the cluster stopped and locked during the block, so that objects and volumes are saved consistently."""
+    """Keep the cluster stopped during the block, so that objects and volumes are saved consistently."""
     layout = cluster.layout
-    supervisor_client.interrupt(layout)
-    with exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
+    with unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
         running = _running(cluster)
         try:
             bring_down(layout, cli.echo)

@@ -2,10 +2,10 @@
 
 import asyncio
 import math
+import os
 import shutil
 import socket
-import subprocess
-from contextlib import AsyncExitStack, ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -27,16 +27,18 @@ from knarr.ctl.local.host import cleanup, docker_socket, firewall, processes, su
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
 from knarr.ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
-from knarr.ctl.local.host.rootless.namespaces import as_root, stop_keeper
+from knarr.ctl.local.host.rootless.namespaces import as_root, without_keeper
 from knarr.ctl.local.state import owned_files, unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components, runtime
-from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
+from knarr.ctl.local.state.errors import ClusterPurged, Leftovers, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.lock import discard_staged, exclusive
+from knarr.ctl.local.state.lock import exclusive, locked_directory
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import release
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.processes import subprocesses
+from knarr.processes.child import start_daemon
 
 STOP_BEFORE_PODS = ("hollow", "controllers", "scheduler")
 """The components that are stopped after the kubelets and before the pods."""
@@ -79,38 +81,65 @@ def down(
     else:
         timeout_s = TIMEOUT_S
     context.note_other_state_dir()
-    discard_staged(layout)
-    stopped = False
-    lost = _containers_and_volumes(layout) if purge else ""
-    operation = unfinished.PURGE if purge else unfinished.DOWN
+    if layout.settings.exists() or os.access(layout.lock, os.W_OK):  # the first 'ctl up' may have no settings yet
+        supervisor_client.interrupt(layout)
+        lock = exclusive(layout)
+    elif purge and layout.state_dir.exists():
+        _check_is_state_dir(layout)  # first, so that no lock file is left among the user's files
+        lock = locked_directory(layout.state_dir)
+    else:
+        return _finish_without_cluster(layout, purge)
+    try:
+        with lock:
+            (_stop_and_purge if purge else _stop_and_keep)(layout, timeout_s)
+    except ClusterPurged:
+        if layout.settings.exists():  # a new cluster has taken its place
+            raise
+        _finish_without_cluster(layout, purge)
+    if not purge and layout.settings.exists():
+        with suppress(LocalClusterError):  # an active unit does no harm
+            systemd.set_user_unit(layout, is_active=False)
+
+
+def _stop_and_keep(layout: Layout, timeout_s: float) -> None:
+    """Stop the cluster, and keep its files. The caller holds the lock."""
+    if not layout.settings.exists():
+        return _finish_without_cluster(layout, purge=False)
+    with unfinished.recorded(layout.state_dir, unfinished.DOWN):
+        stopped = bring_down(layout, cli.echo, keep=True, timeout_s=timeout_s)
+        if not read_settings(layout).cluster_name:  # as with kind, a stopped cluster's context stays the current one
+            _release_context(layout, is_purged=False)
+        directory = layout.state_dir
+        cli.echo(f"down; the state is kept in {directory}" if stopped else f"nothing is running ({directory})")
+
+
+def _stop_and_purge(layout: Layout, timeout_s: float) -> None:
+    """Stop the cluster, and delete its files. The caller holds the lock."""
+    lost = _containers_and_volumes(layout)
     with ExitStack() as stack:
         if layout.settings.exists():
-            if purge:
-                _check_purge(layout)
-            supervisor_client.interrupt(layout)
-            with exclusive(layout):
-                stack.enter_context(unfinished.recorded(layout.state_dir, operation))
-                stopped = bring_down(layout, cli.echo, keep=not purge, timeout_s=timeout_s)
-            if not purge:
-                with suppress(LocalClusterError):  # an active unit does no harm
-                    systemd.set_user_unit(layout, is_active=False)
+            _check_purge(layout)
+            stack.enter_context(unfinished.recorded(layout.state_dir, unfinished.PURGE))
+            bring_down(layout, cli.echo, keep=False, timeout_s=timeout_s)
         else:
-            unfinished.settle(layout.state_dir, operation)
-        if purge or not _is_named(layout):  # as with kind, the context of a stopped cluster stays the current one
-            for warning in cluster_kubeconfig.release_context(layout, is_purged=purge):
-                cli.echo(f"warning: {warning}", err=True)
-        if purge and layout.state_dir.exists():
-            _purge_and_report(layout, lost)
-        elif purge and systemd.remove(layout):  # the user has removed the directory by hand
-            cli.echo(f"removed {systemd.unit_name(layout)}")
-        elif not stopped:
-            cli.echo(f"nothing is running ({layout.state_dir})")
-        else:
-            cli.echo(f"down; the state is kept in {layout.state_dir}")
+            unfinished.settle(layout.state_dir, unfinished.PURGE)
+        _release_context(layout, is_purged=True)
+        _purge_and_report(layout, lost)
 
 
-def _is_named(layout: Layout) -> bool:
-    return layout.settings.exists() and bool(read_settings(layout).cluster_name)
+def _finish_without_cluster(layout: Layout, purge: bool) -> None:
+    """Remove what still refers to a cluster that does not exist, such as its context and its systemd unit."""
+    unfinished.settle(layout.state_dir, unfinished.DOWN)
+    _release_context(layout, is_purged=purge)
+    if purge and systemd.remove(layout):  # the user has removed the directory by hand
+        cli.echo(f"removed {systemd.unit_name(layout)}")
+    else:
+        cli.echo(f"nothing is running ({layout.state_dir})")
+
+
+def _release_context(layout: Layout, is_purged: bool) -> None:
+    for warning in cluster_kubeconfig.release_context(layout, is_purged=is_purged):
+        cli.echo(f"warning: {warning}", err=True)
 
 
 def _purge_and_report(layout: Layout, lost: str) -> None:
@@ -267,7 +296,7 @@ async def _stop_all(
 
 
 async def _stop(running: _Running, report: Reporter) -> None:
-    drained = await processes.stop(running.process, STOP_GRACE_S)
+    drained = await subprocesses.stop(running.process, STOP_GRACE_S)
     report(f"stopped {running.component.name}" + ("" if drained else " (killed because it did not exit in time)"))
 
 
@@ -326,7 +355,9 @@ async def _revive_runtime(layout: Layout, files: Layout, node_runtime: Component
     if not (files.run / "cri").exists():
         return False
     if not is_listening(str(files.runtime_socket)) and (process := processes.find(node_runtime, layout)):
-        await processes.stop(process, STOP_GRACE_S)  # an interrupted stop has signaled it, so it will not get healthy
+        await subprocesses.stop(
+            process, STOP_GRACE_S
+        )  # an interrupted stop has signaled it, so it will not get healthy
     await converge(layout, [node_runtime], lambda line: None)
     return True
 
@@ -376,29 +407,18 @@ async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -
     """Run the runtime with ``--teardown``, which removes its bridge, packet filter rules, cgroups and mounts."""
     argv = [*node_runtime.argv, "--teardown"]
     with layout.log(node_runtime.name).open("ab") as log:
-        # It has a session of its own, because this command may outlive its terminal.
-        cleaner = await asyncio.create_subprocess_exec(
-            *argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
-        )
-        try:
-            async with asyncio.timeout(TEARDOWN_DEADLINE_S):
-                code = await cleaner.wait()
-        except TimeoutError:
-            with suppress(ProcessLookupError):
-                cleaner.kill()
-            code = await cleaner.wait()
-    if code:
+        cleaner = start_daemon(argv, log)
+    with suppress(TimeoutError), closing(cleaner):
+        async with asyncio.timeout(TEARDOWN_DEADLINE_S):
+            await subprocesses.wait_for_exit(cleaner)
+    if code := cleaner.returncode:
         report(
             f"{node_runtime.name} could not remove everything (exit code {code}): see {layout.log(node_runtime.name)}"
         )
 
 
-def purge_state(layout: Layout) -> list[str]:
-    """Delete knarr's files from the state directory, and return the names of the files that remain.
-
-    The directory is removed if it ends up empty. Before deleting anything, this raises LocalClusterError if the
-    directory never held a cluster, and Leftovers if something is still mounted there.
-    """
+def _check_is_state_dir(layout: Layout) -> None:
+    """Raise LocalClusterError if the directory has files, but never held a cluster."""
     entries = set(layout.state_dir.iterdir())
     rootless_paths = {layout.rootless, layout.logs} if layout.rootless in entries else set()
     records = layout.state_dir / UNFINISHED
@@ -407,26 +427,39 @@ def purge_state(layout: Layout) -> list[str]:
             f"no cluster was ever up in {layout.state_dir}, but it is not empty: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"
         )
+
+
+def purge_state(layout: Layout) -> list[str]:
+    """Delete knarr's files from the state directory, and return the names of the files that remain.
+
+    The directory is removed if it ends up empty. Before deleting anything, this raises LocalClusterError if the
+    directory never held a cluster, and Leftovers if something is still mounted there.
+
+    The caller must hold the lock. The lock file is deleted too, so the caller must change nothing afterwards.
+    """
+    _check_is_state_dir(layout)
     # A mount may lead to data that is not the cluster's, such as a hostPath volume or an NFS export.
     if points := cleanup.mounts_below(layout):
         raise Leftovers([f"mount {point}" for point in points])
-    if layout.settings in entries:
+    if layout.settings.exists():
         for node in nodes(read_settings(layout)):
             cleanup.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     systemd.remove(layout)
     docker_socket.remove(layout)
-    if layout.settings in entries:
+    if layout.settings.exists():
         with suppress(OSError):  # a full disk must not prevent the removal that frees it
             layout.purging.touch()
-    # If this command is killed after it has removed the files, no other command looks for these two.
-    stop_keeper(layout)
-    release(layout.settings)
-    own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
-    last = (layout.purging, layout.settings, records, layout.rootless)  # so that a failed removal can be repeated
-    for path in (layout.run, *own_paths.difference(last), *last):
-        remove_tree(path)
-    if not (others := sorted(path.name for path in layout.state_dir.iterdir())):
-        with suppress(OSError):  # a mount point, or a link to the directory
+    # The keeper and the reservation go first, because no command looks for them once the files are gone.
+    with without_keeper(layout):
+        release(layout.settings)
+        own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
+        # In this order, a failed removal can be repeated, and other commands wait until the end.
+        last = (layout.purging, layout.settings, layout.state_dir / UNFINISHED, layout.rootless)
+        for path in (layout.run, *own_paths.difference(last, [layout.lock]), *last):
+            remove_tree(path)
+        others = sorted(path.name for path in layout.state_dir.iterdir() if path != layout.lock)
+        layout.lock.unlink(missing_ok=True)
+        with suppress(OSError):  # it is not empty, or it is a mount point or a link
             layout.state_dir.rmdir()
     return others
 

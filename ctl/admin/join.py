@@ -126,6 +126,8 @@ def join(
     operation = unfinished.REJOIN if before else unfinished.JOIN
     supervisor_client.interrupt(layout)
     with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, operation):
+        if (read_settings(layout) if layout.settings.exists() else None) != before:
+            raise LocalClusterError(f"another command has just changed {layout.state_dir}: run this command again")
         _check_name_is_free(cluster, settings)
         if before:
             _reset_membership(layout)
@@ -145,11 +147,11 @@ def join(
             if not before:
                 purge_state(layout)
             raise
-    cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
-    if bundle is not None:
-        for line in cluster_kubeconfig.add_cluster(joining, kubeconfig, keep_context):
-            cli.echo(line)
-        cli.echo(controlplane.describe_fault_tolerance(joining))
+        cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
+        if bundle is not None:
+            for line in cluster_kubeconfig.add_cluster(joining, kubeconfig, keep_context):
+                cli.echo(line)
+            cli.echo(controlplane.describe_fault_tolerance(joining))
     if published:
         for line in kubeadm.next_steps(published):
             cli.echo(line)

@@ -28,10 +28,10 @@ from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import kubelet
 from knarr.ctl.local.state.errors import LocalClusterError
-from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.lock import exclusive_cluster
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings import Settings
-from knarr.ctl.local.state.settings_file import read_settings
+from knarr.processes import subprocesses
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DELETION_S = 25.0
@@ -55,9 +55,15 @@ def leave(
 
     A control plane also removes its member from the store, unless the other members would lose quorum.
     """
-    layout = context.layout
-    settings = read_settings(layout)
-    cluster = LocalCluster(layout, settings)
+    supervisor_client.interrupt(context.layout)
+    with exclusive_cluster(context.layout) as cluster:
+        _leave(context, cluster, force, delete_volumes)
+
+
+def _leave(context: Context, cluster: LocalCluster, force: bool, delete_volumes: bool) -> None:
+    """Check that this host may leave, remove it from its cluster, and delete its files. The caller holds the lock."""
+    layout = cluster.layout
+    settings = cluster.settings
     if not settings.joined and not settings.members:
         raise LocalClusterError(
             "this host has not joined a cluster: 'ctl down' stops its own, and --purge removes all its data"
@@ -71,17 +77,15 @@ def leave(
             + "\ncopy what you need, and leave with --delete-volumes"
         )
     is_deleted = False
-    supervisor_client.interrupt(layout)
     with unfinished.recorded(layout.state_dir, unfinished.LEAVE):
         with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
             is_deleted = asyncio.run(_drain_and_delete(context, settings))
             if is_member:
                 controlplane.remove_member(cluster, settings.node_name)
-        with exclusive(layout):
-            bring_down(layout, cli.echo, keep=False)
-            for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
-                cli.echo(f"warning: {warning}", err=True)
-            purge_state(layout)
+        bring_down(layout, cli.echo, keep=False)
+        for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
+            cli.echo(f"warning: {warning}", err=True)
+        purge_state(layout)
     cli.echo(f"left the cluster; removed all files of node {settings.node_name}")
     if not is_deleted:
         program = "kubectl" if settings.is_guest else "ctl"
@@ -179,4 +183,4 @@ async def _stop_kubelet(cluster: LocalCluster, node: Node) -> None:
     """Stop the supervisor and then the kubelet, so that the node is not registered again after its deletion."""
     supervisor_client.stop(cluster.layout)
     if (process := processes.find(kubelet(cluster, node), cluster.layout)) is not None:
-        await processes.stop(process, STOP_GRACE_S)
+        await subprocesses.stop(process, STOP_GRACE_S)

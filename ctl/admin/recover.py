@@ -27,12 +27,12 @@ from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.lock import exclusive_cluster
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import Settings
-from knarr.ctl.local.state.settings_file import read_settings, write_settings
+from knarr.ctl.local.state.settings_file import write_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore.errors import StorageError
 from knarr.raftstore.snapshot import salvage
@@ -59,15 +59,15 @@ def recover(
     First make sure that the lost hosts are powered off. If they are only partitioned, you end up with two clusters.
     """
     layout = context.layout
-    if read_settings(layout).joined:
-        raise LocalClusterError("this host has no copy of the store: run 'ctl recover' on a control plane")
     supervisor_client.interrupt(layout)
     operation = unfinished.NEW_KEYS if new_keys else unfinished.RECOVER
-    with exclusive(layout), unfinished.recorded(layout.state_dir, operation) as attempt:
-        stored = read_settings(layout)
+    with exclusive_cluster(layout) as cluster, unfinished.recorded(layout.state_dir, operation) as attempt:
+        stored = cluster.settings
+        if stored.joined:
+            raise LocalClusterError("this host has no copy of the store: run 'ctl recover' on a control plane")
         is_store_replaced = attempt.is_resumed and stored.members == _own_member(stored)
         if not new_keys and not is_store_replaced:
-            _check_recovery_needed(LocalCluster.load(layout))
+            _check_recovery_needed(cluster)
         bring_down(layout, cli.echo)
         settings = resolve_settings(layout)
         try:

@@ -54,8 +54,9 @@ def shutdown(layout: Layout) -> None:
     """Stop the cluster. This runs when the user logs out or the host shuts down."""
     if layout.settings.exists():
         with exclusive(layout):
-            bring_down(layout, print)
-            unfinished.settle(layout.state_dir, unfinished.DOWN)
+            if layout.settings.exists():  # otherwise 'ctl down --purge' had the lock
+                bring_down(layout, print)
+                unfinished.settle(layout.state_dir, unfinished.DOWN)
 
 
 def follow(layout: Layout) -> None:

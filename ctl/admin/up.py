@@ -57,7 +57,7 @@ from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.kubeadm_files import write_kubeadm_files
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import link_local_ca
-from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.lock import exclusive, exclusive_ports
 from knarr.ctl.local.state.losses import loss_warnings
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.pki import ensure_key, ensure_pki, protect
@@ -129,14 +129,14 @@ def up(
         if requested["lan"] is not None:
             raise LocalClusterError(reason)
         cli.echo(f"warning: {reason}", err=True)  # the host is in another network now
-    if control_plane_ip:
-        address_change.add_control_plane(layout, str(control_plane_ip))
     if selected.runtime:
         external_runtime.check(selected.runtime)
     if selected.store:
         ownership.check(planned, files)
     supervisor_client.interrupt(layout)
     with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.UP):
+        if control_plane_ip:
+            address_change.add_control_plane(layout, str(control_plane_ip))
         finish_interrupted_stop(layout, cli.echo)
         for warning in loss_warnings(layout):
             cli.echo(warning, err=True)
@@ -147,7 +147,11 @@ def up(
         check_ranges(cluster)
         if settings.store:
             etcd.install_tls_files(layout.pki, settings, files)
-        with upgrade_notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
+        with (
+            exclusive_ports(settings.port_offset),
+            upgrade_notes.report_after(layout, cli.echo),
+            configure_boot(layout, at_boot),
+        ):
             if files and find(api := apiserver(cluster), layout):  # the API server has loaded the old TLS files
                 asyncio.run(restart_components(cluster, [api], cli.echo))
             if settings.control_plane.is_upstream_here:
@@ -156,6 +160,7 @@ def up(
                 changed = bring_up(cluster, cli.echo)
         if requested["lan"] is not None and not settings.joined:
             asyncio.run(address_change.publish_lan_range(cluster))
+        context_notes = list(cluster_kubeconfig.add_cluster(cluster, kubeconfig, keep_context, is_new=changed))
     try:
         systemd.set_user_unit(layout, is_active=True)
     except LocalClusterError as err:
@@ -168,7 +173,7 @@ def up(
         cli.echo(f"already up ({layout.state_dir})")
     if obstacle:
         cli.echo(f"warning: Kubernetes' HTTP API is off: {obstacle}", err=True)
-    for line in cluster_kubeconfig.add_cluster(cluster, kubeconfig, keep_context, is_new=changed):
+    for line in context_notes:
         cli.echo(line)
 
 

@@ -27,11 +27,10 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.lock import exclusive_cluster
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import Settings
-from knarr.ctl.local.state.settings_file import read_settings
 from knarr.installation.release import release
 from knarr.installation.stale_code import stale_code_error
 
@@ -62,9 +61,8 @@ def upgrade(
     layout = context.layout
     if stale := stale_code_error():
         raise LocalClusterError(stale)
-    read_settings(layout)  # reports that there is no cluster
     recording = unfinished.recorded(layout.state_dir, unfinished.UPGRADE)
-    with firewall_warnings(layout), exclusive(layout), recording as attempt:
+    with firewall_warnings(layout), exclusive_cluster(layout), recording as attempt:
         finish_interrupted_stop(layout, cli.echo)
         settings = resolve_settings(layout)
         cluster = LocalCluster(layout, settings)

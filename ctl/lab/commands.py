@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from knarr.concurrency.tasks import both
 from knarr.control.insight.formatting import count
 from knarr.ctl.client.context import Context
 from knarr.ctl.lab import bootstrap, timeline
@@ -68,16 +69,10 @@ def up(
         planes = bootstrap.default_control_planes(machines)
     if planes > machines:
         raise LocalClusterError(f"{planes} control planes need as many machines: add --machines {planes}")
-    is_new = not lab.exists
-    try:
-        with unfinished.recorded(lab.directory, unfinished.LAB_UP):
-            started = lab.start(machines)
-            if planes:
-                bootstrap.form(lab, planes, cli.echo)
-    except BaseException:
-        if is_new:
-            lab.remove()
-        raise
+    with lab.starting(), unfinished.recorded(lab.directory, unfinished.LAB_UP):
+        started = lab.start_machines(machines)
+        if planes:
+            bootstrap.form(lab, planes, cli.echo)
     cli.echo(f"{count(len(lab.machines()), 'machine')}, {len(started)} started now, on {lab.network}")
     cli.echo("'ctl lab run a' opens a shell on the first one, 'ctl lab down' removes them all")
 
@@ -243,7 +238,7 @@ async def forward_port(machine: Machine, port: int) -> asyncio.Server:
             writer.close()
             return
         responses, requests = await asyncio.open_connection(sock=inside)
-        await asyncio.gather(_copy_and_close(reader, requests), _copy_and_close(responses, writer))
+        await both(_copy_and_close(reader, requests), _copy_and_close(responses, writer))
 
     try:
         return await asyncio.start_server(serve, "127.0.0.1", port)

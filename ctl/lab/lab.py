@@ -4,7 +4,6 @@ All state is in one directory, so that later commands can find it: a directory f
 and the timeline.
 """
 
-import fcntl
 import json
 import os
 import string
@@ -27,9 +26,9 @@ from knarr.ctl.lib.defaults import UNFINISHED
 from knarr.ctl.lib.directories import remove_tree
 from knarr.ctl.local.host import cleanup
 from knarr.ctl.local.host.processes import Process
-from knarr.ctl.local.state.errors import Leftovers, LocalClusterError, NotWritable
+from knarr.ctl.local.state.errors import Leftovers, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.lock import claim_network
+from knarr.ctl.local.state.lock import claim_network, locked_directory
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.storage.files import TEMP_SUFFIX, replace_file
 from knarr.storage.stored_records import from_stored
@@ -124,33 +123,45 @@ class Lab:
 
         Raises LocalClusterError. A lab that this call created is removed on failure.
         """
-        if os.geteuid() != 0:
-            raise LocalClusterError("machines need root: run this program with sudo, or as 'ctl enter PROGRAM'")
+        with self.starting():
+            return self.start_machines(count)
+
+    def start_machines(self, count: int) -> list[str]:
+        """Like :meth:`start`, for a caller that is already inside :meth:`starting`."""
         if not 1 <= count <= MACHINES_MAX:
             raise LocalClusterError(f"a lab has 1 to {MACHINES_MAX} machines, not {count}")
         if missing := [program for program in ("unshare", "nsenter") if which(program) is None]:
             raise LocalClusterError(f"a lab needs {' and '.join(missing)}: install the package util-linux")
-        is_new = not self.exists
-        if is_new and self._has_other_files():
-            raise LocalClusterError(f"the lab's directory {self.directory} contains other files: move them away first")
-        try:
-            with self._edit_state() as state:
-                self._save(state)  # from now on, the files in the directory are known to be the lab's
-                if SWITCH not in state.processes or not self._machine(state, SWITCH).is_on:
-                    self._start_switch(state)
-                    self._save(state)
-                names = sorted({*string.ascii_lowercase[:count], *state.processes} - {SWITCH})
-                off = [name for name in names if not self._is_on(state, name)]
-                for name in off:
-                    self._boot(state, name)
-                    self._save(state)
-        except BaseException:
-            if is_new:
-                self.remove()
-            raise
+        if not self.exists:
+            self._save(State(NETWORKS[0]))  # from now on, the files in the directory are known to be the lab's
+        with self._edit_state() as state:
+            if SWITCH not in state.processes or not self._machine(state, SWITCH).is_on:
+                self._start_switch(state)
+                self._save(state)
+            names = sorted({*string.ascii_lowercase[:count], *state.processes} - {SWITCH})
+            off = [name for name in names if not self._is_on(state, name)]
+            for name in off:
+                self._boot(state, name)
+                self._save(state)
         for name in off:
             self._record(timeline.STARTED, name, f"machine {name} was started")
         return off
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """Lock the lab during the block, and remove a new lab if the block fails. Raises LocalClusterError."""
+        if os.geteuid() != 0:
+            raise LocalClusterError("machines need root: run this program with sudo, or as 'ctl enter PROGRAM'")
+        if self._has_other_files() and not self.exists:
+            raise LocalClusterError(f"the lab's directory {self.directory} contains other files: move them away first")
+        with locked_directory(self.directory):
+            is_new = not self.exists
+            try:
+                yield
+            except BaseException:
+                if is_new:
+                    self.remove()
+                raise
 
     def cut(self, name: str, *others: str, one_way: bool = False) -> str:
         """Drop all packets between a machine and ``others``, which defaults to all other machines.
@@ -238,6 +249,14 @@ class Lab:
 
     def remove(self) -> None:
         """Stop all machines, and remove their files. Raises Leftovers."""
+        is_own = self.exists or (os.access(self.directory, os.W_OK) and not self._has_other_files())
+        if is_own:
+            with locked_directory(self.directory):
+                self._remove()
+        else:
+            remove_tree(self.directory / UNFINISHED)
+
+    def _remove(self) -> None:
         left = []
         names = (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
         if self.exists:
@@ -257,13 +276,10 @@ class Lab:
             self._file.with_suffix(TEMP_SUFFIX),
             self._file,
         ]
-        if self.exists:
-            for path in (*own_paths, self.directory / "lock"):
-                remove_tree(path)
-        elif not self._has_other_files():
-            remove_tree(self.directory / "lock")
-            remove_tree(self._file.with_suffix(TEMP_SUFFIX))
-        remove_tree(self.directory / UNFINISHED)
+        if not self.exists:
+            own_paths = [self._file.with_suffix(TEMP_SUFFIX)]
+        for path in (*own_paths, self.directory / UNFINISHED, self.directory / "lock"):  # others wait until the end
+            remove_tree(path)
         with suppress(OSError):  # it contains the user's files
             self.directory.rmdir()
 
@@ -291,20 +307,12 @@ class Lab:
     @contextmanager
     def _edit_state(self) -> Iterator[State]:
         """Yield the lab's state under a lock, and save it afterwards, even if the block fails partway."""
-        try:
-            self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
-            lock = os.open(self.directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        except OSError as err:
-            raise NotWritable(self.directory, err) from err
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            state = self._read() if self.exists else State(NETWORKS[0])
+        with locked_directory(self.directory):
+            state = self._read()
             try:
                 yield state
             finally:
                 self._save(state)
-        finally:
-            os.close(lock)
 
     def _save(self, state: State) -> None:
         replace_file(self._file, json.dumps(state.__dict__))

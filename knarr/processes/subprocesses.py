@@ -1,31 +1,27 @@
-"""Run other programs from an asyncio service.
-
-asyncio's own subprocess support is not used: under uvloop it forks and runs Python code in the child. The child is a
-copy of a process whose other threads stopped at an arbitrary point, and it occasionally crashed.
-:class:`subprocess.Popen` uses vfork, and no Python code runs in the child.
-"""
+"""Runs, awaits and stops other programs from asyncio code on Linux. ``child.py`` starts them."""
 
 import asyncio
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+from contextlib import suppress
 from typing import IO, Any
 
 from knarr.linux import compat
+from knarr.processes.child import Child, Command, ProcessGroup, Stoppable, send_stop_signals
 
 CompletedProcess = subprocess.CompletedProcess[bytes]
-Process = subprocess.Popen[bytes]
+Process = Child
 
 OUTPUT_LINES_MAX = 15
 
 
-def start(command: Sequence[str | os.PathLike[str]], **options: Any) -> Process:
+def start(command: Command, **options: Any) -> Process:
     """Start a program and return once it runs. ``options`` are those of :class:`subprocess.Popen`. Raises OSError."""
-    return subprocess.Popen(command, **options)
+    return Child(command, **options)
 
 
-async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **options: Any) -> CompletedProcess:
+async def run(command: Command, stdin: bytes = b"", **options: Any) -> CompletedProcess:
     """Run a program to completion, and return its exit code, stdout and stderr. Raises OSError.
 
     ``options`` are passed to ``Popen``. Cancellation kills the program's whole process group.
@@ -35,28 +31,47 @@ async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **o
         memory_file() as out,
         memory_file() as err,
     ):  # files, unlike pipes, need no reader
-        process = start(command, stdin=stdin_file, stdout=out, stderr=err, start_new_session=True, **options)
+        process = Child(command, stdin=stdin_file, stdout=out, stderr=err, start_new_session=True, **options)
         try:
             code = await wait_for_exit(process)
         except BaseException:
-            os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+            ProcessGroup(process.pid).send_signal(signal.SIGKILL)
+            process.close()
             raise
         return CompletedProcess(command, code, _read(out), _read(err))
 
 
-async def wait_for_exit(process: Process) -> int:
+async def wait_for_exit(process: Child) -> int:
     """Wait for a process to exit, and return its exit code, or the negated signal number if it was killed.
 
     Canceling the wait leaves the process running.
     """
     while (code := process.poll()) is None:
-        pidfd = compat.pidfd_open(process.pid)
-        try:
-            await wait_readable(pidfd)
-        finally:
-            os.close(pidfd)
+        await wait_for_pid(process.pid)
     return code
+
+
+async def stop(process: Stoppable, grace_s: float = 0) -> bool:
+    """Stop a single process as ``child.stop`` does, but without blocking. After a cancellation, no signal follows."""
+    was_killed = False
+    for number, timeout_s in send_stop_signals(process, grace_s):
+        was_killed = number == signal.SIGKILL
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await wait_for_pid(process.pid)
+    return not process.alive() and not was_killed  # alive() also reaps a child
+
+
+async def wait_for_pid(pid: int) -> None:
+    """Wait until a process has exited. It need not be a child, and is not reaped."""
+    try:
+        pidfd = compat.pidfd_open(pid)
+    except ProcessLookupError:
+        return
+    try:
+        await wait_readable(pidfd)
+    finally:
+        os.close(pidfd)
 
 
 async def wait_readable(fd: int) -> None:

@@ -3,7 +3,7 @@
 import io
 import os
 import traceback
-from contextlib import redirect_stderr
+from contextlib import nullcontext, redirect_stderr
 
 from knarr.containers.kind import differences
 from knarr.ctl.admin.down import down
@@ -14,6 +14,7 @@ from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.kind_network import withdraw_nodes
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import claim_cluster
 from knarr.ctl.local.state.nodes import nodes
 from knarr.processes.subprocesses import memory_file
 
@@ -26,16 +27,18 @@ def differences_of(cluster: LocalCluster) -> list[str]:
 
 def delete(name: str, kubeconfig: str | None) -> LocalCluster | None:
     """Delete a cluster and its kubeconfig entries, and return the cluster if it existed. Raises CtlError, OSError."""
-    cluster = named_clusters.find(name)
-    if cluster is not None:
-        _purge(cluster.layout)
-        withdraw_nodes(cluster)
     layout = named_clusters.layout_of(name)
-    if not layout.settings.exists():
-        try:
-            cluster_kubeconfig.forget(layout, kubeconfig)
-        except ValueError as err:
-            raise CtlError(f"failed to update kubeconfig: {err}") from err
+    # The reservation keeps a new cluster from taking the name while the entries of the old one are being removed.
+    with claim_cluster(layout) or nullcontext():
+        cluster = named_clusters.find(name)
+        if cluster is not None:
+            _purge(cluster.layout)
+            withdraw_nodes(cluster)
+        if not layout.settings.exists():
+            try:
+                cluster_kubeconfig.forget(layout, kubeconfig)
+            except ValueError as err:
+                raise CtlError(f"failed to update kubeconfig: {err}") from err
     return cluster
 
 

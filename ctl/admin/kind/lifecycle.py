@@ -3,7 +3,6 @@
 import asyncio
 import os
 import shlex
-import socket
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
@@ -24,7 +23,7 @@ from knarr.ctl.admin.up import up
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.host.port_offset import free_offset
+from knarr.ctl.local.host.port_offset import free_offset, free_port
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters, reservations, topology
@@ -33,7 +32,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import AddressTaken
 from knarr.ctl.local.state.kind_network import engine_of
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
-from knarr.ctl.local.state.lock import claim
+from knarr.ctl.local.state.lock import claim_cluster, exclusive
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
 from knarr.ctl.local.state.resolution import free_network, node_address
@@ -42,7 +41,7 @@ from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.formats.text import decode_text, reason
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS
-from knarr.storage.files import make_directory, replace_file
+from knarr.storage.files import replace_file
 
 PREFERRED_OFFSET = 12_000
 """The preferred amount to add to a new cluster's port numbers, chosen to avoid commonly used ports."""
@@ -67,10 +66,11 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
     """
     name = config.name
     layout = named_clusters.layout_of(name)
-    reservation = claim(f"cluster {layout.cgroup_root}")  # another command may be creating it
+    already_exists = CtlError(f'node(s) already exist for a cluster with the name "{name}"')
+    reservation = claim_cluster(layout)
     with reservation or nullcontext():
         if reservation is None or layout.settings.exists():
-            raise CtlError(f'node(s) already exist for a cluster with the name "{name}"')
+            raise already_exists
         check_unused(layout, named_clusters.VARIABLE)
         contexts.check_replaceable(name, kubeconfig, output.warn)
         docker_socket = docker_cli.daemon_socket()
@@ -85,7 +85,9 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
             output.info(differences.warning(plan.breaking, is_rootless=bool(rootless_user())))
         settings = _place(name, layout, plan, docker_socket)
         _describe_network(LocalCluster(layout, settings), output)
-        with docker_cli.creating_network(output.warn), inside(layout, "ctl kind create cluster"):
+        with docker_cli.creating_network(output.warn), inside(layout, "ctl kind create cluster"), exclusive(layout):
+            if layout.settings.exists():  # 'ctl up' does not reserve the name
+                raise already_exists
             try:
                 _prepare(layout, settings, plan)
                 _start(layout, flags, output)
@@ -137,7 +139,7 @@ def _inspect_host(layout: Layout, docker_socket: str) -> Host:
             other = read_settings(Layout(directory))
             taken |= dict.fromkeys(map(IPv4Network, other.ranges), f"the cluster in {directory}")
     running_socket = docker_socket if os.access(docker_socket, os.F_OK) else ""
-    return Host(Path.cwd(), _free_port, _read_yaml, own_address, taken, lowest_port, running_socket, os.environ)
+    return Host(Path.cwd(), free_port, _read_yaml, own_address, taken, lowest_port, running_socket, os.environ)
 
 
 def _read_yaml(path: Path) -> dict[str, Any]:
@@ -148,12 +150,6 @@ def _read_yaml(path: Path) -> dict[str, Any]:
     if not documents or not isinstance(documents[0], dict):
         raise ValueError("it must be a YAML mapping")
     return documents[0]
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("0.0.0.0", 0))
-        return int(probe.getsockname()[1])
 
 
 def _place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Settings:
@@ -168,7 +164,6 @@ def _place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Setting
 
 
 def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
-    make_directory(layout.state_dir, 0o755)
     write_settings(layout, settings)  # first, so that the cluster can be deleted if this command is killed
     for path, text in plan.files.items():
         path.parent.mkdir(parents=True, exist_ok=True)

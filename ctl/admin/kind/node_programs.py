@@ -146,7 +146,10 @@ def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
 def _restart_kubelet(cluster: LocalCluster, node: Node) -> None:
     from knarr.ctl.local.host.restart import restart_components
     from knarr.ctl.local.state.components import kubelet
-    from knarr.ctl.local.state.lock import exclusive
+    from knarr.ctl.local.state.lock import exclusive_cluster
 
-    with exclusive(cluster.layout):
+    with exclusive_cluster(cluster.layout) as cluster:
+        if not cluster.layout.run.exists():  # 'ctl down' had the lock
+            name = cluster.settings.cluster_name
+            raise CtlError(f"node {node.name} is not running: start it with 'ctl --cluster {name} up'")
         asyncio.run(restart_components(cluster, [kubelet(cluster, node)], lambda line: None))

@@ -5,7 +5,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from knarr.concurrency.tasks import TaskGroup, shielded
+from knarr.concurrency.tasks import TaskGroup, race, shielded
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
 from knarr.ctl.local.host.ports import check_available
@@ -22,6 +22,7 @@ from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
 from knarr.ctl.local.state.settings_file import write_settings
 from knarr.installation.aliases import full_name
+from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
@@ -203,16 +204,12 @@ async def _bring_up(
 
 async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, log: Path, since: int) -> None:
     """Wait until the component is healthy. Raises ComponentFailed as soon as its process exits, or on timeout."""
-    healthy = asyncio.create_task(_wait_healthy(running.component, layout, log, since))
-    exited = asyncio.create_task(running.wait_for_exit_status())
-    try:
-        await asyncio.wait((healthy, exited), return_when=asyncio.FIRST_COMPLETED)
-        if healthy.done():
-            return healthy.result()
-        raise ComponentFailed(running.component.name, exited.result(), log, processes.log_tail(log, since))
-    finally:
-        healthy.cancel()
-        exited.cancel()
+
+    async def fail_on_exit() -> None:
+        status = await running.wait_for_exit_status()
+        raise ComponentFailed(running.component.name, status, log, processes.log_tail(log, since))
+
+    await race(_wait_healthy(running.component, layout, log, since), fail_on_exit())
 
 
 async def _wait_healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
@@ -228,5 +225,5 @@ async def _wait_healthy(component: Component, layout: Layout, log: Path, since: 
 async def _stop_started(layout: Layout, started: Sequence[processes.Running]) -> None:
     """Stop the processes in the reverse order of their start."""
     for running in reversed(started):
-        await processes.stop(running.process, STOP_GRACE_S)
+        await subprocesses.stop(running.process, STOP_GRACE_S)
         layout.pid_file(running.component.name).unlink(missing_ok=True)

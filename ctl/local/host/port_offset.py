@@ -1,4 +1,4 @@
-"""Finds and reserves a free ``--port-offset`` for a temporary cluster."""
+"""Finds and reserves a free ``--port-offset``, or a single port, for a temporary cluster."""
 
 import atexit
 import socket
@@ -36,6 +36,17 @@ def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
             _claimed[offset] = reservation
             return offset
     raise failure or LocalClusterError("every port offset is taken by clusters that are starting: try again")
+
+
+def free_port() -> int:
+    """Return a free TCP port. No other call returns it until this process exits, although nothing listens yet."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("0.0.0.0", 0))
+            port: int = probe.getsockname()[1]
+        if reservation := claim(f"port {port}"):
+            atexit.register(reservation.close)  # atexit's reference also keeps the reservation open until then
+            return port
 
 
 def release_offset(offset: int) -> None:

@@ -1,13 +1,12 @@
-"""Starts, finds and stops the components' processes. A process is identified by its pid and its start time, because the
-kernel reuses pids."""
+"""Starts and finds the components' processes.
+
+A process is identified by its pid and its start time, because the kernel reuses pids.
+"""
 
 from __future__ import annotations
 
-import errno
 import json
 import os
-import signal
-import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
+from knarr.processes.child import Child, start_daemon
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
 
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from knarr.ctl.local.state.components import Component
 
 TAIL_LINES = 15
-KILL_TIMEOUT_S = 10.0
-GROUP_POLL_S = 0.01
 
 ENVIRONMENT = {
     "PYTHONUNBUFFERED": "1",
@@ -47,6 +45,16 @@ class Process:
         """Return whether the process is still running. A zombie counts as exited."""
         stat = _stat(self.pid)
         return stat is not None and stat.started_ticks == self.started_ticks and not stat.has_exited
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process, unless it has exited."""
+        with suppress(ProcessLookupError):
+            pidfd = compat.pidfd_open(self.pid)
+            try:
+                if self.alive():  # checked after pidfd_open, so that the signal cannot reach a later owner of the pid
+                    compat.pidfd_send_signal(pidfd, number)
+            finally:
+                os.close(pidfd)
 
     def uptime_s(self) -> float:
         """Seconds since the process started."""
@@ -85,15 +93,7 @@ def start(component: Component, layout: Layout) -> Started:
     Raises OSError when the program cannot be started.
     """
     with layout.log(component.name).open("ab") as log:
-        child = subprocess.Popen(
-            component.argv,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            cwd="/",
-            env=environment(),
-            start_new_session=True,
-        )
+        child = start_daemon(component.argv, log, env=environment())
     process = identify(child.pid) or Process(child.pid, 0)
     wait_for_command_line(process)
     _write_pid(layout.pid_file(component.name), process)
@@ -141,12 +141,13 @@ class Started:
 
     component: Component
     process: Process
-    child: subprocess.Popen[bytes]
+    child: Child
 
     async def wait_for_exit_status(self) -> str:
         """Wait for the component to exit, and describe how it exited."""
-        await wait_for_exit(self.process.pid)
-        code = self.child.wait()
+        from knarr.processes.subprocesses import wait_for_exit  # late, because reading a pid file needs no asyncio
+
+        code = await wait_for_exit(self.child)
         return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
 
     def release(self) -> None:
@@ -201,80 +202,6 @@ def variable(pid: int, name: str) -> str:
         return procfs.environment(pid).get(name, "")
     except OSError:
         return ""
-
-
-async def stop(process: Process, grace_s: float, first: signal.Signals = signal.SIGTERM) -> bool:
-    """Send the signal ``first``, and SIGKILL after ``grace_s`` seconds. Returns False if SIGKILL was needed."""
-    import asyncio  # imported late, because commands such as 'ctl kind load' only need to read a pid file
-
-    for number, timeout_s in ((first, grace_s), (signal.SIGKILL, KILL_TIMEOUT_S)):
-        if not _signal(process, number):
-            return True
-        try:
-            async with asyncio.timeout(timeout_s):
-                await wait_for_exit(process.pid)
-            return number != signal.SIGKILL
-        except TimeoutError:
-            continue
-    return False
-
-
-def stop_group(group: int, grace_s: float) -> None:
-    """Send SIGTERM to a process group, and SIGKILL after ``grace_s`` seconds. Wait until its processes have exited."""
-    for number, timeout_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_TIMEOUT_S)):
-        if not _is_group_running(group):
-            return
-        with suppress(ProcessLookupError):
-            os.killpg(group, number)
-        deadline = time.monotonic() + timeout_s
-        while _is_group_running(group) and time.monotonic() < deadline:
-            time.sleep(GROUP_POLL_S)
-
-
-def _is_group_running(group: int) -> bool:
-    # Sending signal 0 to the group would also find zombies, which the init process of a container may never reap.
-    for pid in procfs.pids():
-        with suppress(OSError):
-            if os.getpgid(pid) == group and identify(pid):
-                return True
-    return False
-
-
-def _signal(process: Process, number: signal.Signals) -> bool:
-    """Send a signal to the process. Returns False if the process has already exited."""
-    try:
-        pidfd = compat.pidfd_open(process.pid)
-    except ProcessLookupError:
-        return False
-    try:
-        if not process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-            return False
-        compat.pidfd_send_signal(pidfd, number)
-    except ProcessLookupError:
-        return False
-    finally:
-        os.close(pidfd)
-    return True
-
-
-async def wait_for_exit(pid: int) -> None:
-    """Return when the process has exited, or if there is none."""
-    import asyncio
-
-    try:
-        pidfd = compat.pidfd_open(pid)
-    except OSError as err:
-        if err.errno == errno.ESRCH:
-            return
-        raise
-    loop = asyncio.get_running_loop()
-    exited = asyncio.Event()
-    loop.add_reader(pidfd, exited.set)
-    try:
-        await exited.wait()
-    finally:
-        loop.remove_reader(pidfd)
-        os.close(pidfd)
 
 
 def log_size(path: Path) -> int:

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import signal
 import sys
 import time
 from collections.abc import Sequence
@@ -21,6 +20,7 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.installation import aliases
 from knarr.linux import procfs
+from knarr.processes import subprocesses
 
 FORWARDER_TIMEOUT_S = 30.0
 """How long to wait for the monitor to start a new port forwarder."""
@@ -126,7 +126,7 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
             with hold_connections(cluster.settings) if is_proxy else nullcontext():
                 for _, process in reversed(running):
                     # The next proxy adopts the routes and rules of a killed one, so connections survive.
-                    await processes.stop(process, STOP_GRACE_S, signal.SIGKILL if is_proxy else signal.SIGTERM)
+                    await subprocesses.stop(process, 0 if is_proxy else STOP_GRACE_S)
                 starting = [*stopped_dependencies(step, all_components, others), *step]
                 await converge(layout, starting, report, launch=supervisor_client.launch_when_ready)
         except BaseException:
@@ -147,7 +147,7 @@ async def _replace_old_forwarder(layout: Layout) -> None:
         if not is_forwarder or Path(argv[-1]).resolve() != (layout.logs / REPORT).resolve():
             continue
         if process := processes.identify(pid):
-            await processes.stop(process, STOP_GRACE_S)
+            await subprocesses.stop(process, STOP_GRACE_S)
             deadline = time.monotonic() + FORWARDER_TIMEOUT_S
             while not knows_borrowed_ports(layout.logs) and time.monotonic() < deadline:  # noqa: ASYNC110 - a file
                 await asyncio.sleep(0.05)

@@ -3,10 +3,7 @@
 import asyncio
 import json
 import os
-import select
-import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -24,11 +21,13 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.supervisor.children import writable_log
 from knarr.ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
 from knarr.ctl.supervisor.spec import Job, write_jobs
-from knarr.linux import compat, procfs
+from knarr.linux import procfs
+from knarr.processes import child, subprocesses
 
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
 TIMEOUT_S = 10.0
+STOP_GRACE_S = 30.0
 JOB_GRACE_S = 10.0
 """How long a job of the supervisor may take to clean up after SIGTERM."""
 WARM_S = 600.0
@@ -131,29 +130,20 @@ def ensure(layout: Layout) -> bool:
         return True
     with Path(writable_log(str(layout.log(NAME)))).open("ab") as log:
         env = processes.environment()  # it must read the same clock as the components, also under libfaketime
-        child = subprocess.Popen(
-            program.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env=env, start_new_session=True
-        )
-    processes.wait_for_command_line(processes.identify(child.pid) or processes.Process(child.pid, 0))
-    stop_unit.leave_session(layout, child.pid)
+        daemon = child.start_daemon(program.argv, log, env=env)
+    processes.wait_for_command_line(processes.identify(daemon.pid) or processes.Process(daemon.pid, 0))
+    stop_unit.leave_session(layout, daemon.pid)
     return True
 
 
 def stop(layout: Layout) -> None:
     """Stop the supervisor and its jobs, such as a backup, and leave the components running."""
     if (process := running(layout)) is not None:
-        with suppress(ProcessLookupError):
-            pidfd = compat.pidfd_open(process.pid)
-            try:
-                if process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-                    compat.pidfd_send_signal(pidfd, signal.SIGTERM)
-                    select.select([pidfd], [], [])
-            finally:
-                os.close(pidfd)
+        child.stop(process, STOP_GRACE_S)
         # Jobs are in the supervisor's process group, and components are not. The caller may be a job itself, because
         # the one that applies an address change does all that 'ctl up' does.
         if os.getpgrp() != process.pid:
-            processes.stop_group(process.pid, JOB_GRACE_S)
+            child.stop(child.ProcessGroup(process.pid), JOB_GRACE_S)
     layout.supervisor_socket.unlink(missing_ok=True)
     layout.pid_file(NAME).unlink(missing_ok=True)
 
@@ -245,7 +235,7 @@ class _Supervised:
 
     async def wait_for_exit_status(self) -> str:
         """Wait for the component to exit, and describe how it exited."""
-        await processes.wait_for_exit(self.process.pid)
+        await subprocesses.wait_for_pid(self.process.pid)
         with suppress(OSError, ValueError, KeyError):
             return str(self.connection.receive()["ended"])
         return "exited"

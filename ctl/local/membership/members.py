@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components, store
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import PEER
-from knarr.ctl.local.state.lock import exclusive
+from knarr.ctl.local.state.lock import exclusive_cluster
 from knarr.ctl.local.state.pki import ensure_pki
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
@@ -96,21 +97,25 @@ def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settin
 
     Without root, this process enters the cluster's namespaces. Returns the new settings. Raises LocalClusterError.
     """
+    if cluster.settings.members:
+        return cluster.settings
+    with survive_hangup(), ExitStack() as stack:
+        if not cluster.settings.store:  # on the host, the port forwarder still has the old store's port
+            stack.enter_context(inside(cluster.layout, unfinished.PEERS.command))
+        return _enable_peers(stack.enter_context(exclusive_cluster(cluster.layout)), report)
+
+
+def _enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settings:
     layout = cluster.layout
     settings = cluster.settings
-    if settings.members:
+    if settings.members:  # another command has enabled them while this one waited for the lock
         return settings
     changed = replace(settings, members="-")
     changed = replace(changed, members=f"{settings.node_name}={changed.store_peer}")
     local = LocalCluster(layout, changed)
     if settings.store:
         return _enable_peers_on_etcd(local)
-    with (
-        survive_hangup(),
-        inside(layout, unfinished.PEERS.command),  # on the host, the port forwarder still has the old store's port
-        exclusive(layout),
-        unfinished.recorded(layout.state_dir, unfinished.PEERS),
-    ):
+    with unfinished.recorded(layout.state_dir, unfinished.PEERS):
         check_ports([replace(store(local), listens=[changed.at(changed.node_ip, "store-peer")])])
         write_settings(layout, changed)
         try:
@@ -129,9 +134,8 @@ def _enable_peers_on_etcd(cluster: LocalCluster) -> Settings:
     from knarr.ctl.local.external_etcd.flags import check_reachable
 
     check_reachable(cluster.settings.store)
-    with exclusive(cluster.layout):
-        asyncio.run(register(cluster))
-        write_settings(cluster.layout, cluster.settings)
+    asyncio.run(register(cluster))
+    write_settings(cluster.layout, cluster.settings)
     asyncio.run(announce(cluster))
     return cluster.settings
 

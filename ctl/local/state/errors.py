@@ -2,6 +2,7 @@
 
 LocalClusterError
   NotRoot            the cluster belongs to root
+  ClusterPurged      another command has purged the rootless cluster whose namespaces this one had entered
   NotWritable        the state directory cannot be written
   AddressTaken       another process listens on the address of a component
   NetworkTaken       another cluster has this one's network
@@ -20,6 +21,13 @@ from knarr.ctl.lib.sudo import with_sudo
 
 class LocalClusterError(CtlError):
     """The base class for errors in managing the local cluster."""
+
+
+class ClusterPurged(LocalClusterError):
+    """A rootless cluster was purged after this process had entered its namespaces, which it cannot leave again."""
+
+    def __init__(self, state_dir: Path) -> None:
+        super().__init__(f"another command has just removed the cluster in {state_dir}: run this command again")
 
 
 class NotRoot(LocalClusterError):

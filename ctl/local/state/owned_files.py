@@ -4,6 +4,7 @@ The directory may also contain the user's own files. To protect them, knarr refu
 file names, and ``ctl down --purge`` deletes only the names that knarr uses.
 """
 
+import os
 import re
 from pathlib import Path
 
@@ -55,7 +56,8 @@ def check_unused(layout: Layout, setting: str = "--state-dir or KNARR_STATE_DIR"
     if any(path.name.endswith("lock") and path.is_file() and not path.stat().st_size for path in entries):
         return  # every command and every engine creates its lock first
     check_own_disk(layout.state_dir, setting)
-    if taken := [path.name for path in entries if not _may_be_prepared(layout, path)]:
+    # A purge that is just finishing may have removed entries since they were listed.
+    if taken := [path.name for path in entries if os.path.lexists(path) and not _may_be_prepared(layout, path)]:
         raise LocalClusterError(
             f"{layout.state_dir} is not a state directory of knarr, and it contains {', '.join(taken)}, which knarr "
             f"would overwrite: choose an empty directory with {setting}"

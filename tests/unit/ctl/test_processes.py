@@ -24,6 +24,7 @@ from knarr.ctl.local.state.errors import AddressTaken, ComponentFailed, LocalClu
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.linux import compat
+from knarr.processes import subprocesses
 
 PYTHON = sys.executable
 SERVE = """
@@ -105,7 +106,7 @@ def test_a_corrupt_pid_file_is_ignored(layout: Layout, text: str) -> None:
 
 async def test_stop_lets_a_process_drain(layout: Layout) -> None:
     started = processes.start(sleeper(), layout)
-    assert await processes.stop(started.process, 5.0)
+    assert await subprocesses.stop(started.process, 5.0)
     assert await started.wait_for_exit_status() == "was killed by signal 15"
 
 
@@ -113,7 +114,7 @@ async def test_stop_kills_a_process_that_ignores_the_signal(layout: Layout) -> N
     script = "import signal, time; signal.signal(15, signal.SIG_IGN); print('deaf', flush=True); time.sleep(60)"
     started = processes.start(Component("deaf", [PYTHON, "-c", script], "", Probe.HTTP), layout)
     await until_async(lambda: processes.log_tail(layout.log("deaf")))
-    assert not await processes.stop(started.process, 0.1)
+    assert not await subprocesses.stop(started.process, 0.1)
     assert await started.wait_for_exit_status() == "was killed by signal 9"
 
 
@@ -121,7 +122,7 @@ async def test_stopping_an_exited_process_succeeds(layout: Layout) -> None:
     started = processes.start(sleeper(), layout)
     started.child.kill()
     started.child.wait()
-    assert await processes.stop(started.process, 1.0)
+    assert await subprocesses.stop(started.process, 1.0)
 
 
 def test_uptime_and_memory_are_those_of_the_process() -> None:
@@ -139,7 +140,7 @@ async def test_converge_starts_in_order_and_only_what_is_missing(layout: Layout)
     assert await converge(layout, desired, messages.append) == []
     first = processes.find(desired[0], layout)
     assert first is not None
-    await processes.stop(first, 5.0)
+    await subprocesses.stop(first, 5.0)
     assert await converge(layout, desired, messages.append) == ["first"]
 
 

@@ -38,7 +38,6 @@ import fcntl
 import functools
 import json
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -47,17 +46,20 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from knarr.concurrency.tasks import gather
 from knarr.containers import stop_plan
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux.namespace import loopback_up, setns
-from knarr.ctl.lib.defaults import USER_VARIABLE, rootless_user
+from knarr.ctl.lib.defaults import UNFINISHED, USER_VARIABLE, rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, stop_unit, systemd
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.processes import Process
 from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
+from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.lock import acquire, is_at, rootless_records
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux import compat, procfs
@@ -66,9 +68,10 @@ from knarr.linux.host_access import SHIFT
 from knarr.linux.host_profiles import SECURITYFS
 from knarr.linux.mount import mount, mount_sysfs, move_mount, open_tree
 from knarr.linux.paths import Held
+from knarr.processes import subprocesses
+from knarr.processes.child import Child
 from knarr.processes.subprocesses import describe_failure, memory_file
 from knarr.storage.disk_reserve import make_room
-from knarr.storage.files import make_directory
 from knarr.storage.stored_records import from_stored
 
 KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
@@ -118,6 +121,7 @@ def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)
         def run(context: Any, *arguments: object, **values: object) -> object:
+            _wait_for_purge(context.layout)
             if not begins and not (context.layout.settings.exists() or context.layout.rootless.exists()):
                 return command(context, *arguments, **values)
             with inside(context.layout, command_name):
@@ -126,6 +130,14 @@ def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., 
         return run
 
     return decorate
+
+
+def _wait_for_purge(layout: Layout) -> None:
+    """Without root, wait for a purge that is in progress, so as not to enter the namespaces that it will destroy."""
+    with suppress(OSError):
+        if os.geteuid() != 0 and (layout.state_dir / UNFINISHED / unfinished.PURGE.name).exists():
+            with layout.lock.open("rb") as lock:
+                fcntl.flock(lock, fcntl.LOCK_SH)
 
 
 @contextmanager
@@ -144,17 +156,19 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
         return
     if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
         raise NotRoot(command_name)
-    is_new = not layout.state_dir.exists()
     make_room(layout.runtime_root)
-    try:
-        check_unused(layout)
-        make_directory(layout.state_dir, 0o700)
-        file = os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    except OSError as err:
-        raise NotWritable(layout.state_dir, err) from err
     is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
-    with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory, ExitStack() as stack:
-        fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or stops the keeper
+    with ExitStack() as stack:
+        try:
+            with suppress(FileNotFoundError):  # a purge is removing it
+                check_unused(layout)
+            directory, is_new = acquire(layout.state_dir, 0o700)  # one command at a time starts or stops the keeper
+            stack.callback(os.close, directory)
+            file = stack.enter_context(Held(os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)))
+        except OSError as err:
+            raise NotWritable(layout.state_dir, err) from err
+        rootless_records[layout.state_dir] = file
+        stack.callback(rootless_records.pop, layout.state_dir, None)
         record = read_record(layout)
         namespace = _hold_mount_namespace(record.holder, stack)
         try:
@@ -171,9 +185,11 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
             yield
         finally:
             fcntl.flock(directory, fcntl.LOCK_EX)
-            if _is_alone(file) and not is_needed():
+            is_replaced = layout.rootless.exists() and not is_at(file, layout.rootless)  # by a command after a purge
+            if _is_alone(file) and (is_replaced or not is_needed()):
                 _destroy_namespaces(namespace)
-                _clean_up(layout, is_new or is_used is not None)
+                if is_at(file, layout.rootless):
+                    _clean_up(layout, is_new or is_used is not None)
 
 
 def _is_alone(file: int) -> bool:
@@ -202,7 +218,7 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
         _join(record, is_fresh)
     except BaseException:
         if is_new_keeper:
-            asyncio.run(processes.stop(record.holder, 0))
+            asyncio.run(subprocesses.stop(record.holder))
         raise
     return record
 
@@ -230,11 +246,7 @@ def _stop_orphaned_pods(layout: Layout) -> None:
 def _stop_pods(supervisors: Iterable[Process]) -> None:
     """Send SIGTERM to the supervisors of pods, and wait while they stop their containers."""
     grace_s = stop_plan.TIMEOUT_S + 2 * stop_plan.MIN_GRACE_S
-
-    async def stop_all() -> None:
-        await asyncio.gather(*(processes.stop(process, grace_s) for process in supervisors))
-
-    asyncio.run(stop_all())
+    asyncio.run(gather([subprocesses.stop(process, grace_s) for process in supervisors]))
 
 
 def _name_of(pid: int) -> str:
@@ -261,9 +273,7 @@ def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int
     scope = [] if member else cgroup.scope_command(systemd.unit_name(layout))
     argv = [*scope, *keeper_command(str(layout.state_dir), NAMESPACES, member)]
     with memory_file() as errors:
-        child = subprocess.Popen(
-            argv, stdin=keeper_input, stdout=subprocess.PIPE, stderr=errors, cwd="/", start_new_session=True
-        )
+        child = Child(argv, stdin=keeper_input, stdout=subprocess.PIPE, stderr=errors, cwd="/", start_new_session=True)
         assert child.stdout is not None
         with child.stdout:
             result = child.stdout.readline()
@@ -277,8 +287,7 @@ def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int
         elif before.has_cgroup:
             cgroup.join(member, child.pid)
     except BaseException as err:
-        child.kill()
-        child.wait()
+        child.close()
         raise _userns_error(err) if isinstance(err, OSError) else err from None
     keeper = processes.identify(child.pid) or Process(0, 0)
     has_cgroup = before.has_cgroup if member else bool(scope) and cgroup.can_join(child.pid)
@@ -342,11 +351,15 @@ def _kept_visible(path: Path) -> Iterator[None]:
                 move_mount(tree, target)
 
 
-def stop_keeper(layout: Layout) -> None:
-    """Kill the process that keeps a stopped cluster's namespaces alive, if it is running."""
-    keeper = read_record(layout).holder
-    if keeper.alive():
-        asyncio.run(processes.stop(keeper, 10, signal.SIGKILL))
+@contextmanager
+def without_keeper(layout: Layout) -> Iterator[None]:
+    """Kill the process that keeps a stopped cluster's namespaces alive, and let no other start during the block."""
+    with ExitStack() as stack:
+        if layout.rootless.exists():
+            directory, _ = acquire(layout.state_dir, 0o700)
+            stack.callback(os.close, directory)
+            asyncio.run(subprocesses.stop(read_record(layout).holder))
+        yield
 
 
 def _hold_mount_namespace(keeper: Process, stack: ExitStack) -> os.stat_result | None:
@@ -370,7 +383,7 @@ def _destroy_namespaces(namespace: os.stat_result | None) -> None:
         pods = [process for process in left if _name_of(process.pid).startswith(POD_PREFIX)]
         others = [process for process in left if process not in pods]
         for process in others:
-            asyncio.run(processes.stop(process, 10, signal.SIGKILL))
+            asyncio.run(subprocesses.stop(process))
         if not others:  # no kubelet is left to restart them
             _stop_pods(pods)
 
