@@ -7,7 +7,7 @@ is unavailable, the last known state stays in effect.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
@@ -149,7 +149,7 @@ class ServiceWatch:
         self._services.add_handler(lambda old, new: self._mark(old, new, meta.key))
         self._slices.add_handler(lambda old, new: self._mark(old, new, service_of))
         self._endpoints.add_handler(lambda old, new: self._mark(old, new, meta.key))
-        async with TaskGroup() as tasks:
+        async with aclosing(self._health_ports), TaskGroup() as tasks:
             policies_known = asyncio.Event()
             tasks.create_task(self._enforcer.run(policies_known, self._wake.set), name="policies")
             for informer in informers:

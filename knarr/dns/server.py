@@ -6,12 +6,13 @@ import socket
 import struct
 from bisect import bisect_right
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
 from typing import Any
 
 from dnslib import EDNS0, OPCODE, QTYPE, RCODE, RR, DNSError, DNSHeader, DNSQuestion, DNSRecord
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.dns.upstream import NoResponse, Upstream
 from knarr.streams.transport import send
 
@@ -168,9 +169,9 @@ def _format_error_response(message: bytes) -> bytes:
 
 
 class _UdpProtocol(asyncio.DatagramProtocol):
-    def __init__(self, resolver: Resolver) -> None:
+    def __init__(self, resolver: Resolver, tasks: TaskSet) -> None:
         self.resolver = resolver
-        self.tasks: set[asyncio.Task[None]] = set()
+        self.tasks = tasks
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -178,9 +179,7 @@ class _UdpProtocol(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         response = self.resolver.resolve_locally(data)
         if response is None:
-            task = asyncio.create_task(self._forward(data, addr))
-            self.tasks.add(task)
-            task.add_done_callback(self.tasks.discard)
+            self.tasks.start(self._forward(data, addr))
         elif response:
             self.transport.sendto(response, addr)
 
@@ -204,25 +203,22 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
                 await send(writer, struct.pack("!H", len(response)) + response)
     except (EOFError, OSError, TimeoutError):
         return
-    finally:
-        writer.close()
 
 
 @asynccontextmanager
 async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) -> AsyncIterator[None]:
     """Serve on two bound sockets for the duration of the block, and close them afterwards."""
-    streams = await asyncio.start_server(lambda r, w: _serve_stream(resolver, r, w), sock=tcp)
-    try:
-        loop = asyncio.get_running_loop()
-        transport, datagrams = await loop.create_datagram_endpoint(lambda: _UdpProtocol(resolver), sock=udp)
-        try:
-            yield
-        finally:
-            transport.close()
-            for task in list(datagrams.tasks):
-                task.cancel()
-    finally:
-        streams.close()
+
+    def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # A callback closes the connection, because the task may be canceled before it runs.
+        tasks.start(_serve_stream(resolver, reader, writer)).add_done_callback(lambda _: writer.close())
+
+    async with TaskSet() as tasks:
+        with closing(await asyncio.start_server(on_connection, sock=tcp)):
+            loop = asyncio.get_running_loop()
+            transport, _ = await loop.create_datagram_endpoint(lambda: _UdpProtocol(resolver, tasks), sock=udp)
+            with closing(transport):
+                yield
 
 
 def bind_sockets(address: str, port: int) -> tuple[socket.socket, socket.socket]:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import background
 
 
 class Handover:
@@ -33,9 +33,7 @@ class Handover:
                 continue
             self._free.clear()
             try:
-                async with TaskGroup() as tasks:
-                    serving = tasks.create_task(serve(), name="cluster DNS")
+                async with background(serve()):
                     await self._changed.wait()
-                    serving.cancel()
             finally:
                 self._free.set()

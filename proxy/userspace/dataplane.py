@@ -13,7 +13,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.tasks import TaskGroup, shielded
 from knarr.linux.conntrack import End
 from knarr.network import ranges
 from knarr.proxy.kernel.rules import Counts
@@ -26,8 +27,8 @@ from knarr.proxy.userspace.worker_pool import Workers
 
 log = logging.getLogger(__name__)
 
-RETRY_S, RETRY_S_MAX = 1.0, 30.0
-"""The initial and maximum delays, in seconds, between attempts to listen on an address that is in use."""
+RETRIES = Backoff(1.0, 30.0)
+"""The delays between attempts to listen on an address that is in use."""
 
 NO_ENDPOINTS = "no ready endpoints: connections are refused"
 
@@ -41,7 +42,7 @@ class Entry:
     error: str = ""
     cause: str = ""  # why it could not be opened, until it is open or no longer has backends
     sent: bool = False  # the last message to the processes about this listener was "open"
-    retry_s: float = RETRY_S
+    retry_s: float = RETRIES.first_s
     retry: asyncio.TimerHandle | None = None
 
 
@@ -220,7 +221,7 @@ class DataPlane:
         self._report(entry, cause)
         self._failing[entry.key] = entry
         entry.retry = asyncio.get_running_loop().call_later(entry.retry_s, self._retry, entry)
-        entry.retry_s = min(entry.retry_s * 2, RETRY_S_MAX)
+        entry.retry_s = RETRIES.after(entry.retry_s)
 
     def _report(self, entry: Entry, cause: str) -> None:
         listener = entry.listener
@@ -254,7 +255,7 @@ class DataPlane:
         else:
             self._report(entry, "")
             entry.error = ""
-            entry.retry_s = RETRY_S
+            entry.retry_s = RETRIES.first_s
 
     def note_first(self, address: str) -> None:
         """Report that a backend has received its first TCP connection."""
@@ -285,14 +286,14 @@ async def running(
     """Run a data plane for the duration of the block. Afterwards open connections have ``grace_s`` seconds to drain."""
     plane = DataPlane(on_address, processes, redirects)
     async with TaskGroup() as tasks:
-        supervisor = tasks.create_task(plane.workers.run(), name="data-plane")
+        tasks.create_task(plane.workers.run(), name="data-plane")
         try:
             await plane.started.wait()
             yield plane
         finally:
             plane.workers.stop(grace_s)
-            await plane.workers.wait_drained(grace_s)
-            supervisor.cancel()
+            await shielded(plane.workers.wait_drained(grace_s))
+            tasks.cancel()
 
 
 def _add_kernel_counts(counts: Counts, status: ListenerStatus) -> ListenerStatus:

@@ -10,6 +10,7 @@ import socket
 from dataclasses import dataclass
 from http import HTTPStatus
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.proxy.userspace.conflicts import Report
 from knarr.proxy.userspace.sockets import host_port, listen
 from knarr.streams.transport import send
@@ -36,6 +37,11 @@ class HealthPorts:
     def __init__(self, report: Report = lambda service, endpoint, cause: None) -> None:
         self._report = report
         self._ports: dict[int, Port] = {}
+        self._tasks = TaskSet()
+
+    async def aclose(self) -> None:
+        """Stop all servers."""
+        await self._tasks.close()
 
     def replace(self, service: str, number: int, pods: int) -> None:
         """Set a Service's health check port and its number of ready local pods. Port 0 stops the health check."""
@@ -45,7 +51,7 @@ class HealthPorts:
             self._ports[number].service = service  # the port may have moved here from another Service
             self._ports[number].pods = pods
         elif number:
-            self._ports[number] = Port(service, pods, asyncio.create_task(self._serve(number)))
+            self._ports[number] = Port(service, pods, self._tasks.start(self._serve(number)))
 
     async def _serve(self, number: int) -> None:
         async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

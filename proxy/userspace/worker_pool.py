@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskGroup, gather, run_all
 from knarr.linux import procfs
 from knarr.processes.subprocesses import Process, start, wait_for_exit
 from knarr.streams.transport import send_nowait
@@ -185,7 +185,7 @@ class Workers:
 
     async def report(self) -> Message:
         """Return the combined connection counters, once every worker has handled all earlier messages."""
-        return merge_reports(await asyncio.gather(*(worker.report() for worker in self._all())))
+        return merge_reports(await gather([worker.report() for worker in self._all()]))
 
     @property
     def is_working(self) -> bool:
@@ -200,7 +200,7 @@ class Workers:
 
     async def wait_drained(self, grace_s: float) -> None:
         """Wait until the last connection has ended, or the time is up."""
-        await asyncio.gather(*(worker.wait_drained(grace_s) for worker in self._all()))
+        await run_all(*(worker.wait_drained(grace_s) for worker in self._all()))
 
     def _all(self) -> list[Worker]:
         return [*([self._first] if self._first else []), *self._others]
