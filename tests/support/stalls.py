@@ -26,7 +26,7 @@ COMMANDS = {
     "proxy": "-m knarr.proxy ",
     "engine": "cri_runtime.engine --",
 }
-"""A part of each component's command line. The pids in ``ctl status`` belong to another PID namespace."""
+"""A part of each component's command line. The pids in ``ctl status`` may belong to another PID namespace."""
 UNTIL_STOPPED = "trap 'exit 0' TERM; busybox sleep 9999 & wait"
 FAIL_ONCE = f"[ -e /failed ] || {{ : >/failed; busybox sleep 3; exit 1; }}; {UNTIL_STOPPED}"
 
@@ -88,7 +88,7 @@ class Site:
 
     @contextmanager
     def paused(self, target: str) -> Iterator[None]:
-        """Pause a component during the block. The target ``all`` includes the supervisor and the containers."""
+        """Pause a component during the block. The target ``all`` includes the supervisor, containers and clients."""
         pids = self._all_pids() if target == "all" else self._pids(COMMANDS[target])
         assert pids, f"{target} is not running"
         with ExitStack() as stack:
@@ -173,19 +173,21 @@ class Site:
         return found
 
     def _all_pids(self) -> list[int]:
-        """Return the descendants of the init process of the cluster's PID namespace, each after its parent."""
+        """Return the processes that use the cluster's mount namespace or its directory, and their descendants."""
+        (store,) = self._pids(COMMANDS["store"])
+        mounts = procfs.namespace(store, "mnt")
+        assert mounts != procfs.namespace("self", "mnt"), "the cluster needs a mount namespace of its own"
+        family = self._pids("")
         parents = {}
-        for pid in procfs.pids():
+        for pid in {*procfs.pids()} - {*family}:
             with suppress(OSError):
-                parents[pid] = int(procfs.status(pid)["PPid"])
-        (init,) = self._pids(COMMANDS["store"])
-        while procfs.status(init)["NSpid"].split()[-1] != "1":
-            init = parents[init]
-        assert init != 1, "the cluster needs a PID namespace of its own"
-        family = [init]
+                if procfs.namespace(pid, "mnt") == mounts:
+                    family.append(pid)
+                else:
+                    parents[pid] = procfs.Stat(pid).parent
         for parent in family:
             family += [pid for pid in parents if parents[pid] == parent]
-        return family[1:]
+        return family
 
 
 def _resume(pidfd: int) -> None:
