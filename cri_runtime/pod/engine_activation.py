@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.backoff import Backoff
-from knarr.concurrency.tasks import TaskGroup, background, race
+from knarr.concurrency.tasks import TaskGroup, background, race, shielded
 from knarr.cri_runtime.pod.engine_pipe import EnginePipe
 from knarr.cri_runtime.pod.engine_record import EngineRecord, read_engine_record
 from knarr.cri_runtime.pod.events import Kind, Lagging
@@ -31,7 +31,8 @@ from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.installation.aliases import python_command
 from knarr.linux import compat, procfs
-from knarr.processes.subprocesses import Process, start, wait_for_exit, wait_readable
+from knarr.processes.child import Child
+from knarr.processes.subprocesses import stop, wait_for_exit, wait_readable
 
 log = logging.getLogger(__name__)
 
@@ -152,7 +153,7 @@ class _Program:
         fds = [listener.fileno() for listener in self._sockets]
         env = {**os.environ, LISTEN_FDS: " ".join(map(str, fds))}
         try:
-            process = start(
+            process = Child(
                 self._command, stdin=self._pipe.stdin, cwd="/", env=env, pass_fds=fds, start_new_session=True
             )
         except OSError as err:
@@ -170,7 +171,7 @@ class _Program:
             async with background(kill_if_hung()):
                 code = await wait_for_exit(process)
         finally:
-            await _stop(process)  # the daemon is stopping; this has no effect on a process that has exited
+            await shielded(stop(process, STOP_GRACE_S))  # it is still running only if the daemon is stopping
         return code, kill_reason or (f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}")
 
     async def _end_orphan(self, orphan: EngineRecord) -> None:
@@ -187,12 +188,3 @@ class _Program:
         self._record = replace(self._record, **changes)
         if self._state is not None:
             self._record.write(self._state)
-
-
-async def _stop(process: Process) -> None:
-    process.terminate()
-    try:
-        await race(wait_for_exit(process), asyncio.sleep(STOP_GRACE_S, 0))
-    finally:
-        process.kill()
-    await wait_for_exit(process)

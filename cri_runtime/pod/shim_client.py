@@ -6,7 +6,6 @@ import os
 import secrets
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -22,6 +21,7 @@ from knarr.cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.installation.portable import has_peer_closed
 from knarr.linux import compat, procfs
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
+from knarr.processes.child import Child
 from knarr.processes.subprocesses import describe_failure, memory_file, wait_readable
 
 log = logging.getLogger(__name__)
@@ -156,7 +156,7 @@ class Zygote:
     def __init__(self, launcher: str = "") -> None:
         """``launcher`` is a program that executes its arguments. Containers inherit its AppArmor profile."""
         self._launcher = launcher
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Child | None = None
         self._socket: socket.socket | None = None
         self._output: IO[bytes] | None = None
         """The fork server's stderr output during startup, used to explain a failure."""
@@ -171,7 +171,7 @@ class Zygote:
             if self._launcher:
                 executable, command = self._launcher, [self._launcher, executable, *command[1:]]
             self._output = memory_file()
-            self._process = subprocess.Popen(
+            self._process = Child(
                 command,
                 executable=executable,
                 stdin=child_end.fileno(),

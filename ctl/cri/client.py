@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from knarr.concurrency.tasks import outcomes
 from knarr.ctl.client.context import Context
 from knarr.ctl.cri.group import settings_of
 from knarr.ctl.cri.options import with_template
@@ -86,14 +87,15 @@ async def _wait_until_ready(channel: "grpc.aio.Channel", settings: Settings) -> 
     """Wait for the runtime until the configured timeout. Raises CtlError."""
     timeout_s = settings.timeout * (1 + settings.max_retries) if settings.max_retries >= 0 else None
     try:
-        await asyncio.wait_for(channel.channel_ready(), timeout_s)
+        async with asyncio.timeout(timeout_s):
+            await channel.channel_ready()
     except TimeoutError:
         raise CtlError(unreachable(settings.runtime_endpoint, f"not within {timeout_s} s")) from None
 
 
-async def for_each(items: Iterable[str], work: Callable[[str], Awaitable[None]]) -> None:
+async def for_each(items: Iterable[str], work: Callable[[str], Coroutine[object, object, None]]) -> None:
     """Call ``work`` for all items concurrently. Raises CtlError with all errors after all calls have finished."""
-    results = await asyncio.gather(*map(work, items), return_exceptions=True)
+    results = await outcomes([work(item) for item in items])
     failures = [result for result in results if isinstance(result, BaseException)]
     for failure in failures:
         if not isinstance(failure, CtlError):

@@ -6,6 +6,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from knarr.concurrency.tasks import gather
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
 from knarr.ctl.cri.group import cri
@@ -68,7 +69,7 @@ async def exec_(
     tls = StreamTLS(tls_ca, tls_cert, tls_key, tls_sni)
     selected, command = await _targets(cri, words, filters)
     if parallel and sync:
-        codes = await asyncio.gather(*(_exec_sync(cri, container_id, command, timeout) for container_id in selected))
+        codes = await gather([_exec_sync(cri, container_id, command, timeout) for container_id in selected])
         if any(codes) and not ignore_errors:
             raise Failure(next(filter(None, codes)))
         return

@@ -1,16 +1,12 @@
 """The demo step that starts a store of three members on loopback, and kills its leader."""
 
-import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
-from functools import partial
 
-from knarr.cri_runtime.linux.process import prctl
 from knarr.ctl.demo.runner import DemoRun, StepFailed, expect
-from knarr.linux.constants import PR_SET_PDEATHSIG
+from knarr.processes.child import Child, ChildGroup
 
 MEMBERS = ("member-1", "member-2", "member-3")
 
@@ -31,13 +27,12 @@ def store_failover(stage: DemoRun) -> None:
         stage.ctl(f"--endpoints={leader}", "store", "put", "cargo", "wool")
 
 
-def _start_members(stage: DemoRun, stack: ExitStack) -> dict[str, subprocess.Popen[bytes]]:
+def _start_members(stage: DemoRun, stack: ExitStack) -> dict[str, Child]:
     """Start the members, and return their processes by client URL. They run until ``stack`` closes."""
     peer_urls = {name: _reserve_url(stack) for name in MEMBERS}
     initial_cluster = ",".join(f"{name}={url}" for name, url in peer_urls.items())
     # The store also reads its flags from these variables, which the user may have set for another etcd.
     environment = {name: value for name, value in stage.environment.items() if not name.startswith("ETCD_")}
-    exit_with_demo = partial(prctl, PR_SET_PDEATHSIG, signal.SIGKILL)
     members = {}
     for name, peer_url in peer_urls.items():
         client_url = _reserve_url(stack)
@@ -52,9 +47,9 @@ def _start_members(stage: DemoRun, stack: ExitStack) -> dict[str, subprocess.Pop
             f"--initial-cluster={initial_cluster}",
         ]
         with stage.layout.log(name).open("wb") as log:
-            process = subprocess.Popen(argv, env=environment, stdout=log, stderr=log, preexec_fn=exit_with_demo)
-        members[client_url] = stack.enter_context(process)
-        stack.callback(process.kill)
+            group = ChildGroup(argv, env=environment, stdout=log, stderr=log)
+        stack.callback(group.close)
+        members[client_url] = group.leader
     return members
 
 

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Self
 
 from knarr.ctl.demo.runner import StepFailed
+from knarr.processes.child import Child
 
 TIMEOUT_S = 20.0
 
@@ -31,7 +32,7 @@ class TerminalSession:
         self._read = 0
 
     def __enter__(self) -> Self:
-        self._program = subprocess.Popen(
+        self._program = Child(
             self._argv,
             env={**self._env, "TERM": "dumb"},
             stdin=self._slave,
@@ -44,8 +45,7 @@ class TerminalSession:
     def __exit__(
         self, kind: type[BaseException] | None, err: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._program.kill()
-        self._program.wait()
+        self._program.close()
         os.close(self._screen)
         os.close(self._slave)
 

@@ -7,7 +7,6 @@ like any other.
 
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -26,6 +25,7 @@ from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import draft_name
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.ctl.projects.watch.shared import note_local_program
+from knarr.processes.child import Child
 from knarr.storage.files import replace_file
 
 
@@ -51,7 +51,7 @@ class LocalService:
         self._command = command
         self._host_ports = host_ports
         self._choice: Choice | None = None
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Child | None = None
         self._is_over = False
         self._has_placeholder = False
 
@@ -125,10 +125,10 @@ class LocalService:
         argv += ["intercept", "--timeout=0", *(f"--host-port={port}" for port in self._host_ports)]
         argv += [*arguments, "--", *self._command]
         variables = os.environ | {INTERCEPT_PARENT_VARIABLE: str(os.getpid())}
-        self._process = subprocess.Popen(argv, env=variables)
+        self._process = Child(argv, env=variables)
 
 
-def _stop(process: subprocess.Popen[bytes]) -> None:
+def _stop(process: Child) -> None:
     """Ask the ``ctl intercept`` process to stop, and wait for it to exit."""
     try:
         # Only ctl intercept knows whether the program is already handling a Ctrl-C, so let it decide how to stop.

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import background, in_thread
 from knarr.control.client import errors
 from knarr.cri_runtime.linux.mount_members import members, stop_members
 from knarr.ctl.intercept.program import Program
@@ -113,15 +113,10 @@ class Session:
         loop.add_reader(stand_in, signals.stop.set)
         traffic.forward_to_host(host_ports)  # first, because a debugger connects as soon as the program starts
         self._program.start()
-        async with TaskGroup() as tasks:
-            followers = [
-                tasks.create_task(_follow_ports(traffic)),
-                tasks.create_task(self._follow_replicas(traffic, primary)),
-                tasks.create_task(self._follow_program(program, signals)),
-            ]
+        async with background(
+            _follow_ports(traffic), self._follow_replicas(traffic, primary), self._follow_program(program, signals)
+        ):
             await signals.stop.wait()
-            for task in followers:
-                task.cancel()
 
     async def _follow_program(self, pidfd: int, signals: Signals) -> None:
         loop = asyncio.get_running_loop()
@@ -142,7 +137,7 @@ class Session:
     async def _follow_replicas(self, traffic: Traffic, primary: Replica) -> None:
         while True:
             with suppress(CtlError):  # the runtime is restarting, and its supervisors keep the lease meanwhile
-                replicas = await asyncio.to_thread(self._renew)
+                replicas = await in_thread(self._renew)
                 traffic.set_replicas({replica.stand_in_pid for replica in replicas} - {0, primary.stand_in_pid})
             await asyncio.sleep(REPLICAS_POLL_S)
 

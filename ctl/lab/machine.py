@@ -4,13 +4,11 @@ It shares the kernel, the cgroup tree and the files of the host. It outlives the
 """
 
 import os
-import select
-import signal
 import socket
 import subprocess
 import time
 from collections.abc import Mapping
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,7 +21,8 @@ from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import TABLE
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.installation import installed
-from knarr.linux import compat, netns, procfs
+from knarr.linux import netns, procfs
+from knarr.processes.child import Child, stop
 
 BOOT = """
 "$3" -I -S -c 'import _socket, sys; _socket.sethostname(sys.argv[1])' "$1"
@@ -88,9 +87,9 @@ class Machine:
         own = {"KNARR_STATE_DIR": str(self.state_dir), "KUBECONFIG": str(self.directory / "kubeconfig")}
         return {**inherited, "PATH": f"{Path(installed.python).parent}:{os.environ.get('PATH', os.defpath)}", **own}
 
-    def start(self, *command: str, stdin: int | None = None) -> "subprocess.Popen[str]":
+    def start(self, *command: str, stdin: int | None = None) -> Child:
         """Start a command on the machine without waiting for it."""
-        return subprocess.Popen(
+        return Child(
             self.words(*command),
             stdin=stdin,
             stdout=subprocess.PIPE,
@@ -102,12 +101,8 @@ class Machine:
     def run(self, *command: str, stdin: str | None = None, timeout: float = 600) -> "subprocess.CompletedProcess[str]":
         """Run a command on the machine, and return the finished process, even if it failed."""
         started = self.start(*command, stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE)
-        try:
+        with closing(started):
             output, errors = started.communicate(stdin, timeout=timeout)
-        except subprocess.TimeoutExpired:
-            started.kill()
-            started.communicate()
-            raise
         return subprocess.CompletedProcess(command, started.returncode, output, errors)
 
     def signal(self, name: str) -> None:
@@ -125,14 +120,7 @@ class Machine:
 
     def end(self) -> None:
         """Kill every process of the machine, and remove its cgroups. Raises LocalClusterError if anything remains."""
-        with suppress(ProcessLookupError):
-            pidfd = compat.pidfd_open(self.process.pid)
-            try:
-                if self.process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-                    compat.pidfd_send_signal(pidfd, signal.SIGKILL)
-                    select.select([pidfd], [], [], STOP_TIMEOUT_S)
-            finally:
-                os.close(pidfd)
+        stop(self.process)
         if self.is_on:
             raise LocalClusterError(f"machine {self.name} did not stop: see process {self.process.pid}")
         _remove_cgroups(self.layout)
@@ -157,7 +145,7 @@ def boot(name: str, address: str, directory: Path) -> Machine:
     ]
     log = directory / "boot.log"
     with log.open("wb") as errors:
-        launcher = subprocess.Popen(
+        launcher = Child(
             ["sh", "-c", LAUNCH, "boot", *init_argv],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

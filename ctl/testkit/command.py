@@ -3,7 +3,6 @@
 import os
 import shlex
 import signal
-import subprocess
 import tempfile
 import warnings
 from collections.abc import Sequence
@@ -23,6 +22,7 @@ from knarr.ctl.testkit.environment import apply_variables
 from knarr.ctl.testkit.portability import recorded_leniencies
 from knarr.ctl.testkit.rest import RestClient
 from knarr.ctl.testkit.snapshots.metadata import check_destination
+from knarr.processes.child import Child
 
 NEVER_STARTED = (
     "warning: the command never started knarr's kube-apiserver, so nothing was tested with knarr. In the suite's "
@@ -137,7 +137,7 @@ def _run_with_envtest(command: list[str]) -> int:
 
 def _run(command: list[str]) -> int:
     try:
-        child = subprocess.Popen(command)
+        child = Child(command)
     except OSError as err:
         raise CtlError(f"cannot run {command[0]}: {err.strerror}") from err
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the terminal sends it to the command, too

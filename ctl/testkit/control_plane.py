@@ -169,13 +169,12 @@ def _fork(forks: ForkServer, component: Component, log: Path) -> Iterator[int]:
 @contextmanager
 def _spawn(environment: dict[str, str], component: Component, log: Path) -> Iterator[int]:
     """Run a component as a subprocess during the block, and yield its pid."""
-    from subprocess import Popen
+    from knarr.processes.child import Child
 
-    with log.open("ab") as output, Popen(component.argv, stdout=output, stderr=output, env=environment) as child:
-        try:
-            yield child.pid
-        finally:
-            child.kill()
+    with log.open("ab") as output:
+        child = Child(component.argv, stdout=output, stderr=output, env=environment)
+    with closing(child):
+        yield child.pid
 
 
 def _create_state(cluster: LocalCluster, snapshot: str) -> None:

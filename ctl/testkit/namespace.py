@@ -26,6 +26,7 @@ from knarr.ctl.testkit.environment import apply_variables
 from knarr.ctl.testkit.portability import printed_leniencies
 from knarr.ctl.testkit.pull_policy import apply_arguments
 from knarr.installation import installed
+from knarr.processes.child import Child
 
 if TYPE_CHECKING:
     from knarr.control.client import Client
@@ -294,7 +295,7 @@ class Namespace:
         self._require_containers("a URL")
         argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.url", str(self.kubeconfig), target, str(port or "")]
         with tempfile.TemporaryFile("w+", errors="replace") as errors:
-            child = subprocess.Popen(
+            child = Child(
                 [*argv, str(self._seconds(timeout))],
                 stdin=subprocess.PIPE,  # the child exits when this is closed
                 stdout=subprocess.PIPE,
@@ -302,8 +303,7 @@ class Namespace:
                 env=self._environment(),
                 text=True,
             )
-            self._cleanup.enter_context(child)
-            self._cleanup.callback(child.kill)
+            self._cleanup.callback(child.close)
             assert child.stdout is not None
             if url := child.stdout.readline().strip():
                 return str(url)

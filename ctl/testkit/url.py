@@ -159,7 +159,8 @@ async def _is_listening(client: Client, pod: core.Pod, port: int) -> bool:
     try:
         await call.write(stream.PortForwardRequest(start=start))
         await call.write(stream.PortForwardRequest(closed=True))
-        await asyncio.wait_for(call.read(), SILENCE_S)
+        async with asyncio.timeout(SILENCE_S):
+            await call.read()
     except TimeoutError:
         pass
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from knarr.concurrency.tasks import background
 from knarr.control.client import Client
 from knarr.control.client.informer import Informer
 from knarr.ctl.lib.parsing import cli
@@ -33,8 +34,7 @@ async def show(client: Client, namespace: str, published: Callable[[], Mapping[s
         await client.list(kind, scope, limit=1)  # an informer would retry forever
     informers: list[Informer[Any]] = [Informer(client, kind, scope) for kind, scope in namespaces.items()]
     changed = asyncio.Event()
-    running = [asyncio.create_task(informer.run()) for informer in informers]
-    try:
+    async with background(*(informer.run() for informer in informers)):
         for informer in informers:
             await informer.synced()
             informer.add_handler(lambda old, new: changed.set())
@@ -47,9 +47,6 @@ async def show(client: Client, namespace: str, published: Callable[[], Mapping[s
             await _follow(render, changed)
         else:
             cli.echo("\n".join(render(100, False)))
-    finally:
-        for task in running:
-            task.cancel()
 
 
 async def _follow(render: Callable[[int, bool], list[str]], changed: asyncio.Event) -> None:
@@ -64,6 +61,7 @@ async def _follow(render: Callable[[int, bool], list[str]], changed: asyncio.Eve
             cli.echo("\x1b[H" + "".join(f"{row}\x1b[K\n" for row in rows) + "\x1b[J", nl=False, raw=True)
             await asyncio.sleep(PAUSE_S)
             with contextlib.suppress(TimeoutError):  # the size of the window may change, too
-                await asyncio.wait_for(changed.wait(), 2.0)
+                async with asyncio.timeout(2.0):
+                    await changed.wait()
     finally:
         cli.echo(LEAVE, nl=False, raw=True)

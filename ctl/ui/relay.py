@@ -13,7 +13,7 @@ from aiohttp.typedefs import Handler, Middleware
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import race
 from knarr.control.api import errors
 from knarr.control.api.kinds import KNOWN, UnknownKind
 from knarr.control.api.serialization.encode import to_json
@@ -126,11 +126,7 @@ class Relay:
         async with self._transport.ws_connect(call.target, **options) as upstream:
             browser = web.WebSocketResponse(protocols=[upstream.protocol] if upstream.protocol else protocols)
             await browser.prepare(request)
-            copying = [asyncio.create_task(_copy(browser, upstream)), asyncio.create_task(_copy(upstream, browser))]
-            try:
-                await asyncio.wait(copying, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                await cancel_and_wait(*copying)
+            await race(_copy(browser, upstream), _copy(upstream, browser))
         await browser.close()
         return browser
 

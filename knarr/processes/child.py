@@ -69,6 +69,9 @@ class Child(subprocess.Popen[Any]):
     At the end of the block, ``with Child(...)`` waits for the process, and ``with closing(Child(...))`` kills it.
     """
 
+    def __init__(self, command: Command, **options: Any) -> None:
+        super().__init__(command, preexec_fn=None, **options)  # this makes a caller's preexec_fn a TypeError
+
     def alive(self) -> bool:
         """Return whether the process is still running, and reap it otherwise."""
         return self.poll() is None

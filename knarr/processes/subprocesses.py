@@ -11,14 +11,8 @@ from knarr.linux import compat
 from knarr.processes.child import Child, Command, ProcessGroup, Stoppable, send_stop_signals
 
 CompletedProcess = subprocess.CompletedProcess[bytes]
-Process = Child
 
 OUTPUT_LINES_MAX = 15
-
-
-def start(command: Command, **options: Any) -> Process:
-    """Start a program and return once it runs. ``options`` are those of :class:`subprocess.Popen`. Raises OSError."""
-    return Child(command, **options)
 
 
 async def run(command: Command, stdin: bytes = b"", **options: Any) -> CompletedProcess:

@@ -18,7 +18,8 @@ from typing import Any
 
 from knarr.concurrency.tasks import TaskGroup, gather, run_all
 from knarr.linux import procfs
-from knarr.processes.subprocesses import Process, start, wait_for_exit
+from knarr.processes.child import Child
+from knarr.processes.subprocesses import stop, wait_for_exit
 from knarr.streams.transport import send_nowait
 
 log = logging.getLogger(__name__)
@@ -59,18 +60,18 @@ def _idle_s() -> float:
     return procfs.uptime_s()[1]
 
 
-def start_worker(module: str) -> tuple[Process, socket.socket]:
+def start_worker(module: str) -> tuple[Child, socket.socket]:
     """Start ``python -m MODULE FD`` with one end of a socket pair, and return the other end. Raises OSError."""
     parent_end, child_end = socket.socketpair()
     with child_end:
         command = (sys.executable, "-P", "-m", module, str(child_end.fileno()))
-        return start(command, pass_fds=(child_end.fileno(),)), parent_end
+        return Child(command, pass_fds=(child_end.fileno(),)), parent_end
 
 
 class Worker:
     """A handle for one worker process and its message channel. ``worker.py`` describes the messages."""
 
-    def __init__(self, process: Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, process: Child, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.load = 0.0
         """The fraction of a CPU that the worker last reported using."""
         self.has_reported = False
@@ -124,8 +125,7 @@ class Worker:
                 await wait_for_exit(self._process)
         except TimeoutError:
             log.error("data plane does not stop: killing it", extra={"worker_pid": self._process.pid})
-            self._process.kill()
-            await wait_for_exit(self._process)
+            await stop(self._process)
         self._writer.close()
 
 

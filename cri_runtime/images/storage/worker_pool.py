@@ -14,7 +14,8 @@ from typing import Any
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage
 from knarr.cri_runtime.images.oci.digest import Digest
-from knarr.processes.subprocesses import Process, start, wait_for_exit
+from knarr.processes.child import Child
+from knarr.processes.subprocesses import stop, wait_for_exit
 from knarr.streams.transport import send_nowait
 
 _COUNT_MAX = 4
@@ -83,7 +84,7 @@ class Workers:
 class _Worker:
     """One process of the pool."""
 
-    def __init__(self, process: Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, process: Child, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._process = process
         self._reader = reader
         self._writer = writer
@@ -93,14 +94,13 @@ class _Worker:
         """Start a process. Raises OSError."""
         parent_socket, child_socket = socket.socketpair()
         with child_socket:
-            process = start([*_COMMAND, str(os.getpid())], stdin=child_socket)
+            process = Child([*_COMMAND, str(os.getpid())], stdin=child_socket)
         return cls(process, *await asyncio.open_connection(sock=parent_socket))
 
     async def end(self) -> None:
         """Kill the process. The caller must remove any partially unpacked layer."""
         self._writer.close()
-        self._process.kill()
-        await wait_for_exit(self._process)
+        await stop(self._process)
 
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""

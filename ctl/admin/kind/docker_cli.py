@@ -11,6 +11,7 @@ from subprocess import DEVNULL, PIPE
 from knarr.containers.kind import NETWORK
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
+from knarr.processes.child import Child
 
 
 def run(*words: str) -> str:
@@ -46,7 +47,7 @@ def creating_network(warn: Callable[[str], None]) -> Iterator[None]:
     # final check handles two clusters being created at once.
     exists = f"docker network inspect {NETWORK} 2>/dev/null"
     script = f"! docker version 2>/dev/null || {exists} || docker network create --driver bridge {NETWORK} || {exists}"
-    with subprocess.Popen(["/bin/sh", "-c", script], stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE, text=True) as shell:
+    with Child(["/bin/sh", "-c", script], stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE, text=True) as shell:
         yield
         _, errors = shell.communicate()
     if shell.returncode:

@@ -6,7 +6,7 @@ that ``pkill containerd`` in a script cannot reach the host's processes.
 """
 
 import os
-import subprocess
+import signal
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -84,8 +84,30 @@ def _with_shared(word: str, descriptor: int) -> str:
 
 
 def _call(argv: Sequence[str], environment: Mapping[str, str], reads_input: bool, descriptor: int) -> int:
-    stdin = None if reads_input else subprocess.DEVNULL
-    code = subprocess.call(argv, env=environment, stdin=stdin, pass_fds=[descriptor], preexec_fn=mount_proc)
+    """Run a command as the first process of the new PID namespace, which is the only place to mount its /proc.
+
+    The caller must be a forked process, which has no other threads. If the command cannot be executed, OSError is
+    raised in the new process, so the caller must exit after it has reported the error.
+    """
+    if (pid := os.fork()) == 0:
+        mount_proc()
+        if not reads_input:
+            os.dup2(os.open(os.devnull, os.O_RDWR), 0)
+        os.closerange(3, descriptor)
+        os.closerange(descriptor + 1, os.sysconf("SC_OPEN_MAX"))
+        os.set_inheritable(descriptor, True)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
+            signal.signal(number, signal.SIG_DFL)
+        try:
+            os.execvpe(argv[0], list(argv), environment)
+        except OSError as err:
+            err.filename = argv[0]  # instead of the last candidate on the PATH
+            raise
+    try:
+        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    except KeyboardInterrupt:
+        os.kill(pid, signal.SIGKILL)  # the first process of a PID namespace ignores Ctrl-C unless it has a handler
+        raise
     return code if code >= 0 else 128 - code
 
 

@@ -1,7 +1,6 @@
 """Finds the Docker API socket for a container runtime, and starts a Docker engine if necessary."""
 
 import socket
-import subprocess
 import time
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.installation.aliases import python_command
+from knarr.processes.child import start_daemon
 from knarr.storage.files import make_directory
 
 TIMEOUT_S = 60.0
@@ -39,13 +39,11 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         raise NotWritable(layout.state_dir, err) from err
     with log:
         argv = python_command(arguments(endpoint, layout.state_dir))
-        child = subprocess.Popen(
-            argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
-        )
+        child = start_daemon(argv, log)
     deadline = time.monotonic() + TIMEOUT_S
     while not _responds(path):
         if child.poll() is not None or time.monotonic() > deadline:
-            child.kill()
+            child.close()
             last_line = layout.log("engine").read_text(errors="replace").strip().rpartition("\n")[2]
             raise LocalClusterError(f"the container engine failed to start: {last_line.removeprefix('error: ')}")
         time.sleep(0.01)

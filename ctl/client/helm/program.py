@@ -3,7 +3,6 @@
 import os
 import re
 import shutil
-import signal
 import subprocess
 import tempfile
 from collections.abc import Sequence
@@ -12,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.processes.child import ChildGroup
 
 INSTALL_HINT = (
     "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "
@@ -20,8 +20,7 @@ INSTALL_HINT = (
 OLDEST = (3, 13)
 """The oldest supported Helm version, which introduced ``--dry-run=server`` and ``--labels``."""
 TIMEOUT_S = 120
-_WITH_PARENT = 'exec 3<&0; (read -r _ <&3; kill -9 0) & exec helm "$@" </dev/null 3<&-'
-"""A shell script that runs helm and kills it when ctl exits, so that an orphaned helm cannot race with a later run."""
+GRACE_S = 5
 
 
 class HelmError(CtlError):
@@ -41,16 +40,18 @@ class Helm:
             # Nothing reads the output until helm exits, so a full pipe would block it.
             self._stdout = stack.enter_context(tempfile.TemporaryFile())
             self._stderr = stack.enter_context(tempfile.TemporaryFile())
-            process = subprocess.Popen(
-                ["/bin/sh", "-c", _WITH_PARENT, "sh", *args],
-                env=environment | {"KUBECONFIG": str(kubeconfig)},
-                stdin=subprocess.PIPE,
-                stdout=self._stdout,
-                stderr=self._stderr,
-                # _WITH_PARENT kills its whole process group, which must not be that of ctl.
-                start_new_session=True,
-            )
-            self._process = stack.enter_context(process)
+            try:
+                group = ChildGroup(  # an orphaned helm would race with a later run
+                    ["helm", *args],
+                    env=environment | {"KUBECONFIG": str(kubeconfig)},
+                    stdin=subprocess.DEVNULL,
+                    stdout=self._stdout,
+                    stderr=self._stderr,
+                )
+            except OSError as err:
+                raise HelmError(f"cannot run helm ({err.strerror}): {INSTALL_HINT}") from err
+            stack.callback(group.close, GRACE_S)
+            self._process = group.leader
             self._cleanup = stack.pop_all()
 
     def wait(self, seconds: float | None) -> bool:
@@ -72,9 +73,7 @@ class Helm:
 
     def close(self) -> None:
         """Stop helm if it is running. On SIGTERM, it records the revision as failed."""
-        with self._cleanup:
-            self._process.send_signal(signal.SIGTERM)
-            self.wait(5)
+        self._cleanup.close()
 
 
 def run_helm(args: Sequence[str], kubeconfig: Path, timeout_s: float = TIMEOUT_S) -> str:

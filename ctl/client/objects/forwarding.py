@@ -1,11 +1,13 @@
 """Finds the port of a pod, and forwards a connection to it."""
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import background
 from knarr.control.client import Client
 from knarr.ctl.client.objects.resources import one_object
+from knarr.ctl.lib.console.streams import CALL_ENDED
 from knarr.ctl.lib.errors import CtlError
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as stream
@@ -60,16 +62,17 @@ async def splice(
     """Relay data in both directions until the pod closes the connection."""
     start = stream.PortForwardStart(namespace=pod.metadata.namespace, pod=pod.metadata.name, port=port)
     await call.write(stream.PortForwardRequest(start=start))
-    upload = asyncio.create_task(_upload(call, reader))
     try:
-        async for message in call:
-            await send(writer, message.data)
+        async with background(_upload(call, reader)):
+            async for message in call:
+                await send(writer, message.data)
     finally:
-        await cancel_and_wait(upload)
         call.cancel()
 
 
 async def _upload(call: "StreamCall[stream.PortForwardResponse]", reader: asyncio.StreamReader) -> None:
-    while data := await reader.read(CHUNK_BYTES):
-        await call.write(stream.PortForwardRequest(data=data))
-    await call.write(stream.PortForwardRequest(closed=True))
+    with suppress(*CALL_ENDED):
+        with suppress(OSError):  # if the client resets the connection, the pod must see its end too
+            while data := await reader.read(CHUNK_BYTES):
+                await call.write(stream.PortForwardRequest(data=data))
+        await call.write(stream.PortForwardRequest(closed=True))

@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import background
 from knarr.ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.tls import default_context
@@ -54,14 +54,12 @@ async def run_stream(url: str, stdin: bool, tty: bool, tls: StreamTLS) -> int:
 
 
 async def _copy_streams(process: CommandClient, stdin: bool, tty: bool) -> int:
-    senders = [asyncio.create_task(_send_input(process))] if stdin else []
+    senders = [_send_input(process)] if stdin else []
     if tty:
-        senders.append(asyncio.create_task(_send_sizes(process)))
-    try:
+        senders.append(_send_sizes(process))
+    async with background(*senders):
         async for channel, data in process.output():
             write_all(1 if channel == STDOUT else 2, data)
-    finally:
-        await cancel_and_wait(*senders)
     try:
         return process.exit_code()
     except ValueError as err:
@@ -69,14 +67,16 @@ async def _copy_streams(process: CommandClient, stdin: bool, tty: bool) -> int:
 
 
 async def _send_input(process: CommandClient) -> None:
-    async for chunk in read_input(0):
-        await process.write(chunk)
-    await process.close_input()
+    with suppress(ConnectionError):  # the reader of the stream reports why it has ended
+        async for chunk in read_input(0):
+            await process.write(chunk)
+        await process.close_input()
 
 
 async def _send_sizes(process: CommandClient) -> None:
-    async for size in window_sizes(1):
-        await process.resize(size.width, size.height)
+    with suppress(ConnectionError):
+        async for size in window_sizes(1):
+            await process.resize(size.width, size.height)
 
 
 async def forward_connection(
@@ -85,17 +85,17 @@ async def forward_connection(
     """Relay a local connection to a pod through a CRI port-forward URL. Raises CtlError if forwarding fails."""
     async with open_stream(url, tls) as ws:
         pod = PortForwardClient(ws)
-        sending = asyncio.create_task(_send_connection(pod, reader))
         try:
-            async for data in pod.output():
-                await send(writer, data)
+            async with background(_send_connection(pod, reader)):
+                async for data in pod.output():
+                    await send(writer, data)
         except ForwardFailed as err:
             raise CtlError(str(err)) from None
-        finally:
-            await cancel_and_wait(sending)
 
 
 async def _send_connection(pod: PortForwardClient, reader: asyncio.StreamReader) -> None:
-    while chunk := await reader.read(RAW_CHUNK_BYTES):
-        await pod.write(chunk)
-    await pod.close_input()
+    with suppress(OSError):  # either side has broken the connection
+        while chunk := await reader.read(RAW_CHUNK_BYTES):
+            await pod.write(chunk)
+    with suppress(ConnectionError):
+        await pod.close_input()

@@ -2,12 +2,12 @@
 
 import asyncio
 import sys
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, BinaryIO
 
 import grpc
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import background
 from knarr.control.client import Client
 from knarr.ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from knarr.ctl.lib.errors import CtlError
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 RUNNING_DEADLINE_S = 60.0
 STDIN, STDOUT, STDERR = 0, 1, 2
 CHUNK_BYTES = 256 << 10
+CALL_ENDED = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
+"""The errors from writing to a call that has ended. Writers ignore them, because the reader reports the outcome."""
 
 
 async def exec_in(client: Client, pod: core.Pod, container: str, command: list[str], stdin: bool, tty: bool) -> int:
@@ -47,14 +49,15 @@ async def exec_with_files(
     stderr = bytearray()
 
     async def send(file: BinaryIO) -> None:
-        while chunk := file.read(CHUNK_BYTES):
-            await call.write(stream.ExecRequest(stdin=chunk))
-        await call.write(stream.ExecRequest(stdin_closed=True))
+        with suppress(*CALL_ENDED):
+            while chunk := file.read(CHUNK_BYTES):
+                await call.write(stream.ExecRequest(stdin=chunk))
+            await call.write(stream.ExecRequest(stdin_closed=True))
 
     try:
         await call.write(stream.ExecRequest(start=start))
-        sender = asyncio.create_task(send(source)) if source else None
-        try:
+        senders = [send(source)] if source else []
+        async with background(*senders):
             async for message in call:
                 match message.WhichOneof("message"):
                     case "stdout":
@@ -63,12 +66,10 @@ async def exec_with_files(
                         stderr += message.stderr
                     case "exit":
                         return _exit_code(message.exit), stderr.decode(errors="replace")
-        finally:
-            if sender:
-                await cancel_and_wait(sender)
-            call.cancel()
     except grpc.aio.AioRpcError as err:
         raise client.api_error(err) from err
+    finally:
+        call.cancel()
     raise CtlError("the stream closed before the command exited")
 
 
@@ -114,20 +115,20 @@ async def _until_exit(
     tty: bool,
     stays: bool,
 ) -> int:
-    senders = [asyncio.create_task(_send_input(call, request, stays))] if stdin else []
+    senders = [_send_input(call, request, stays)] if stdin else []
     if tty:
-        senders.append(asyncio.create_task(_send_sizes(call, request)))
+        senders.append(_send_sizes(call, request))
     try:
-        async for message in call:
-            match message.WhichOneof("message"):
-                case "stdout":
-                    write_all(STDOUT, message.stdout)
-                case "stderr":
-                    write_all(STDERR, message.stderr)
-                case "exit":
-                    return _exit_code(message.exit)
+        async with background(*senders):
+            async for message in call:
+                match message.WhichOneof("message"):
+                    case "stdout":
+                        write_all(STDOUT, message.stdout)
+                    case "stderr":
+                        write_all(STDERR, message.stderr)
+                    case "exit":
+                        return _exit_code(message.exit)
     finally:
-        await cancel_and_wait(*senders)
         call.cancel()
     raise CtlError("the stream closed before the command exited")
 
@@ -143,17 +144,19 @@ async def _send_input(
     request: type[stream.ExecRequest] | type[stream.AttachRequest],
     stays: bool,
 ) -> None:
-    async for chunk in read_input(STDIN):
-        await call.write(request(stdin=chunk))
-    if not stays:
-        await call.write(request(stdin_closed=True))
+    with suppress(*CALL_ENDED):
+        async for chunk in read_input(STDIN):
+            await call.write(request(stdin=chunk))
+        if not stays:
+            await call.write(request(stdin_closed=True))
 
 
 async def _send_sizes(
     call: "StreamCall[stream.StreamResponse]", request: type[stream.ExecRequest] | type[stream.AttachRequest]
 ) -> None:
-    async for size in window_sizes(STDOUT):
-        await call.write(request(resize=stream.TerminalSize(width=size.width, height=size.height)))
+    with suppress(*CALL_ENDED):
+        async for size in window_sizes(STDOUT):
+            await call.write(request(resize=stream.TerminalSize(width=size.width, height=size.height)))
 
 
 async def wait_until_running(client: Client, pod: core.Pod) -> core.Pod:

@@ -108,7 +108,7 @@ async def read_input(fd: int = 0) -> AsyncIterator[bytes]:
         try:
             chunk = os.read(fd, CHUNK_BYTES)
         except OSError as err:
-            if err.errno != errno.EIO:  # a terminal that was hung up: treat as EOF
+            if err.errno not in (errno.EIO, errno.EBADF):  # a terminal that was hung up, or the input that nohup leaves
                 raise
             return
         if not chunk:

@@ -31,6 +31,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from knarr.ctl.local.backup.host_path import descriptors_of
+from knarr.processes.child import Child
 from knarr.storage.files import fsync, make_directory, sync_directory
 
 NEW = "new"
@@ -62,9 +63,7 @@ def scratch_for(destination: Path) -> Iterator[Path]:
         try:
             fcntl.flock(stack.enter_context(_opened(scratch)), fcntl.LOCK_EX)
             inherited = descriptors_of(destination)
-            stack.enter_context(
-                subprocess.Popen(argv, stdin=subprocess.PIPE, start_new_session=True, pass_fds=inherited)
-            )
+            stack.enter_context(Child(argv, stdin=subprocess.PIPE, start_new_session=True, pass_fds=inherited))
             yield scratch
         finally:
             _discard(scratch, destination)

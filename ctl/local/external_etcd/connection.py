@@ -6,6 +6,7 @@ import re
 import ssl
 from urllib.parse import urlsplit
 
+from knarr.concurrency.tasks import gather
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.settings import Settings, store_of
@@ -36,7 +37,7 @@ async def member_statuses(cluster: LocalCluster) -> dict[str, pb.StatusResponse 
     Raises LocalClusterError if all members fail, or if any member is misconfigured or too old.
     """
     urls, tls = store_of(cluster.layout, cluster.settings)
-    statuses = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
+    statuses = dict(zip(urls, await gather([_status(url, tls) for url in urls]), strict=True))
     failed = [status for status in statuses.values() if isinstance(status, LocalClusterError)]
     for error in failed:
         if len(failed) == len(urls) or not isinstance(error, EtcdUnavailable):

@@ -3,11 +3,11 @@
 It implements the methods of ``raftstore.peerclient.Members`` that the membership commands use for the built-in store.
 """
 
-import asyncio
 import hashlib
 from collections.abc import Sequence
 from typing import Self
 
+from knarr.concurrency.tasks import gather
 from knarr.ctl.local.external_etcd.connection import client, to_user_error
 from knarr.ctl.local.external_etcd.ownership import INTERNAL_PREFIX, claim
 from knarr.ctl.local.host.clients import api_server_of
@@ -51,7 +51,7 @@ class ControlPlanes:
 
     async def reports(self) -> Sequence[Report]:
         """Return a report for each control plane that says whether its API server responds."""
-        return await asyncio.gather(*map(self._report, await self.list()))
+        return await gather([self._report(plane) for plane in await self.list()])
 
     async def _report(self, plane: Member) -> Report:
         server = f"https://{api_server_of(plane.peerURLs[0])}"

@@ -16,6 +16,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.processes import subprocesses
+from knarr.processes.child import Child
 from knarr.storage.files import replace_file
 
 DEFAULT_SOCKET = Path("/run/docker.sock")
@@ -137,7 +138,7 @@ async def serve_socket(layout: Layout) -> None:
                 await join_unix(layout.engine_socket, reader, writer)
             except (FileNotFoundError, ConnectionRefusedError):  # nothing was copied yet
                 async with starting:
-                    await subprocesses.wait_for_exit(subprocesses.start(systemd.action("runtime", layout)))
+                    await subprocesses.wait_for_exit(Child(systemd.action("runtime", layout)))
                 await join_unix(layout.engine_socket, reader, writer)
         except OSError as err:
             print(f"a connection has failed: {err}", file=sys.stderr)

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 import grpc
 
+from knarr.concurrency.tasks import gather, race
 from knarr.containers import stop_plan
 from knarr.ctl.local.host.converge import Reporter
 from knarr.linux import netns, resolver
@@ -78,7 +79,7 @@ class RunningPod:
 
     async def stop(self, timeout_s: float, report: Reporter) -> None:
         """Stop all containers, with grace periods of at most ``timeout_s``. Failures and kills are reported."""
-        await asyncio.gather(*(self._stop(container, timeout_s, report) for container in self._containers))
+        await gather([self._stop(container, timeout_s, report) for container in self._containers])
 
     async def wait(self, stopping: "asyncio.Future[Any]") -> None:
         """Wait until the pod's containers have exited, or the future ``stopping`` is done."""
@@ -198,12 +199,11 @@ async def run_stops(stops: Mapping[str, Stop], timeout_s: float, report: Reporte
     """
     loop = asyncio.get_running_loop()
     interrupted = asyncio.Event()
-    names = {asyncio.create_task(stop()): name for name, stop in stops.items()}
+    pending = sorted(stops)
     deadline = time.monotonic() + timeout_s
     interrupts = 0
 
     def describe() -> str:
-        pending = sorted(name for task, name in names.items() if not task.done())
         more = f" and {len(pending) - NAMES_MAX} more" if len(pending) > NAMES_MAX else ""
         return f"waiting up to {max(deadline - time.monotonic(), 1):.0f} s for {', '.join(pending[:NAMES_MAX])}{more}"
 
@@ -215,22 +215,25 @@ async def run_stops(stops: Mapping[str, Stop], timeout_s: float, report: Reporte
         else:
             interrupted.set()
 
+    async def stop(name: str) -> None:
+        await stops[name]()
+        pending.remove(name)
+
+    async def stop_all() -> None:
+        await gather([stop(name) for name in stops])
+
+    async def remind() -> None:
+        await asyncio.sleep(FIRST_REPORT_S)
+        while True:
+            if pending:
+                report(f"{describe()}; press Ctrl-C twice to kill them")
+            await asyncio.sleep(REPORT_INTERVAL_S)
+
     previous = signal.getsignal(signal.SIGINT)
     loop.add_signal_handler(signal.SIGINT, on_interrupt)
-    finished = asyncio.gather(*names)
-    aborted = asyncio.create_task(interrupted.wait())
     try:
-        outcomes: list[asyncio.Future[Any]] = [finished, aborted]
-        delay_s = FIRST_REPORT_S
-        while not (await asyncio.wait(outcomes, timeout=delay_s, return_when=asyncio.FIRST_COMPLETED))[0]:
-            report(f"{describe()}; press Ctrl-C twice to kill them")
-            delay_s = REPORT_INTERVAL_S
-        if finished.done():
-            finished.result()
-        return finished.done()
+        await race(stop_all(), interrupted.wait(), remind())
+        return not pending
     finally:
         loop.remove_signal_handler(signal.SIGINT)
         signal.signal(signal.SIGINT, previous)
-        finished.cancel()
-        aborted.cancel()
-        await asyncio.gather(finished, return_exceptions=True)

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.ctl.lib.parsing.cli import echo
 from knarr.ctl.local.host.processes import Process, log_size, log_tail
 from knarr.ctl.local.state.lock import REMINDER_S
@@ -26,11 +27,11 @@ async def wait_adjusted_for_load(
     Time in which the process had to wait for the CPU or the disk does not count.
     """
     loop = asyncio.get_running_loop()
-    task = asyncio.ensure_future(work)
     effective_s = 0.0
     cpu_before_s = 0.0
     checked_at = loop.time()
-    try:
+    async with TaskSet() as tasks:
+        task = tasks.submit(work)
         while not (await asyncio.wait([task], timeout=CHECK_INTERVAL_S))[0]:
             running = process()
             now = loop.time()
@@ -43,9 +44,6 @@ async def wait_adjusted_for_load(
             if effective_s >= deadline_s:
                 raise TimeoutError
         return task.result()
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
 
 
 @contextmanager

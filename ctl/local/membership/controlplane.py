@@ -92,7 +92,8 @@ async def _wait_for_peer_connection(host: str, port: int) -> None:
 
     async with await asyncio.start_server(on_connection, host, port):
         try:
-            await asyncio.wait_for(connected.wait(), PEER_CONNECT_S)
+            async with asyncio.timeout(PEER_CONNECT_S):
+                await connected.wait()
         except TimeoutError:
             raise LocalClusterError(
                 f"the control planes cannot reach {host}:{port}: open this port in the firewall, or choose another "

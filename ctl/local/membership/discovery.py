@@ -16,6 +16,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from knarr.concurrency.backoff import Backoff
 from knarr.control.api.codec import from_json, to_json, yaml_documents
 from knarr.control.api.security import jointokens, nodecertificates
 from knarr.ctl.local.host.readiness import waiting_for
@@ -154,7 +155,7 @@ def certificate(
     request = nodecertificates.request_for(node, signer, key, hosts)
     api.call("POST", REQUESTS, to_json(request))
     deadline = time.monotonic() + SIGNING_S
-    pause_s = 0.01
+    delays = Backoff(0.01, 0.2).delays()
     while time.monotonic() < deadline:
         request = from_json(api.call("GET", f"{REQUESTS}/{request.metadata.name}"), unknown=[])
         if request.status.certificate:
@@ -162,8 +163,7 @@ def certificate(
             return certificate
         if reason := nodecertificates.failure_reason(request):
             raise LocalClusterError(f"the cluster refused to issue a certificate for this node: {reason}")
-        time.sleep(pause_s)
-        pause_s = min(2 * pause_s, 0.2)
+        time.sleep(next(delays))
     raise LocalClusterError(
         f"no certificate was signed within {SIGNING_S:.0f} s: is the cluster's controller manager running?"
     )

@@ -71,7 +71,8 @@ async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
         async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
             call = NodeStub(channel).Image(ImageRequest(reference=name))
             try:
-                chunk = await asyncio.wait_for(call.read(), RESPONSE_TIMEOUT_S)
+                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                    chunk = await call.read()
                 while chunk:
                     archive.write(chunk.data)
                     chunk = await call.read()

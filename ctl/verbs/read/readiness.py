@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from knarr.concurrency.tasks import gather
 from knarr.control.api import meta
 from knarr.control.api.codec import to_json
 from knarr.control.api.formats.selectors import selector_of
@@ -119,7 +120,7 @@ async def wait_until_ready(client: Client, targets: Sequence[Target], timeout_s:
     started = time.monotonic()
     tracker = Progress(started)
     while True:
-        verdicts = await asyncio.gather(*(check_target(client, target) for target in targets))
+        verdicts = await gather([check_target(client, target) for target in targets])
         now = time.monotonic()
         if not (pending := tracker.observe(dict(zip(names, verdicts, strict=True)), now)):
             return

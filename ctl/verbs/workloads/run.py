@@ -120,19 +120,25 @@ def run(
 
 
 async def _create_and_attach(client: Client, obj: core.Pod, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
-    import asyncio
-
+    from knarr.concurrency.tasks import shielded
     from knarr.ctl.lib.console.streams import wait_until_running
     from knarr.ctl.verbs.containers.attach_session import attach_or_print_log
 
-    creation = asyncio.ensure_future(client.create(obj))
+    stored: core.Pod | None = None
+
+    async def create() -> core.Pod:
+        nonlocal stored
+        stored = await client.create(obj)
+        return stored
+
     try:
-        running = await wait_until_running(client, await asyncio.shield(creation))
+        # With --rm, an interrupt must wait for the response, so that the pod can be deleted.
+        created = await (shielded(create()) if remove else create())
+        running = await wait_until_running(client, created)
         container = running.spec.containers[0]
         code = await attach_or_print_log(client, running, container.name, stdin, tty, stays=container.tty)
     finally:
-        if remove:
-            stored = await creation  # an interrupt may have come before the response
+        if remove and stored is not None:
             await client.delete(type(stored), stored.metadata.name, namespace=stored.metadata.namespace)
             if not quiet:
                 cli.echo(f'pod "{stored.metadata.name}" deleted')

@@ -26,7 +26,7 @@ from knarr.ctl.local.state.pki import ensure_pki
 from knarr.ctl.local.state.resolution import check
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
-from knarr.processes.subprocesses import start
+from knarr.processes.child import Child
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
 from knarr.protos.etcd.kv_pb2 import KeyValue
@@ -186,7 +186,7 @@ async def test_a_repeated_restore_replaces_objects_only_until_a_cluster_has_star
     port = free_port()
     cluster = LocalCluster(Layout(tmp_path), replace(ETCD, store=f"http://127.0.0.1:{port}"))
     ensure_pki(cluster.layout.pki, cluster.settings)
-    store = start(store_command(tmp_path / "etcd", port, free_port()), stderr=subprocess.DEVNULL)
+    store = Child(store_command(tmp_path / "etcd", port, free_port()), stderr=subprocess.DEVNULL)
 
     async def has_objects_after_discarding() -> bool:
         await ownership.discard_restore(cluster, "host:/state")

@@ -3,16 +3,18 @@
 import fcntl
 import os
 import shutil
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from types import SimpleNamespace
 
 import pytest
 
 from knarr.ctl.admin import down, join, leave, service
+from knarr.ctl.lab import lab as labs
 from knarr.ctl.local.host import systemd
+from knarr.ctl.local.host.port_offset import free_port
 from knarr.ctl.local.host.rootless import namespaces
 from knarr.ctl.local.membership import controlplane, members
-from knarr.ctl.local.state import reservations
+from knarr.ctl.local.state import lock, reservations
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
@@ -154,6 +156,47 @@ def test_peers_are_enabled_only_once(layout, while_waiting, monkeypatch):
     monkeypatch.setattr(members, "check_ports", refuse)
     while_waiting(lambda: create(layout, members=MEMBERS))
     assert members.enable_peers(LocalCluster.load(layout), print).members == MEMBERS
+
+
+def test_a_nested_block_keeps_the_lock(layout):
+    with exclusive(layout):
+        with exclusive(layout):
+            pass
+        assert is_locked(layout.lock)
+    assert not is_locked(layout.lock)
+
+
+def test_clusters_with_the_same_ports_start_in_turn(monkeypatch):
+    offset = -os.getpid()  # no real cluster has it
+    waits = []
+    with ExitStack() as first:
+        first.enter_context(lock.exclusive_ports(offset))
+        monkeypatch.setattr(lock, "time", SimpleNamespace(sleep=lambda _: waits.append(first.close())))
+        with lock.exclusive_ports(offset):
+            assert waits
+
+
+def test_a_free_port_stays_reserved():
+    assert lock.claim(f"port {free_port()}") is None
+
+
+def test_a_lab_is_deleted_under_its_lock(tmp_path, monkeypatch):
+    lab = labs.Lab(tmp_path)
+    lab._save(labs.State(labs.NETWORKS[0]))
+    was_locked = {}
+    monkeypatch.setattr(labs, "remove_tree", lambda path: was_locked.update({path.name: is_locked(tmp_path / "lock")}))
+    lab.remove()
+    assert all(was_locked.values()) and list(was_locked)[-1] == "lock"
+
+
+def test_a_failed_start_spares_a_lab_that_was_created_meanwhile(tmp_path, while_waiting, monkeypatch):
+    lab = labs.Lab(tmp_path)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(labs.Lab, "_start_switch", refuse)
+    while_waiting(lambda: lab._save(labs.State(labs.NETWORKS[0])))
+    with pytest.raises(LocalClusterError, match="refused"):
+        lab.start(1)
+    assert lab.exists
 
 
 @pytest.fixture

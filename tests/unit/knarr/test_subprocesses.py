@@ -9,7 +9,8 @@ import pytest
 import uvloop
 from support.waiting import until_async
 
-from knarr.processes.subprocesses import run, start, wait_for_exit
+from knarr.processes.child import Child
+from knarr.processes.subprocesses import run, wait_for_exit
 
 
 async def test_a_programs_output_and_exit_code_are_returned() -> None:
@@ -41,7 +42,7 @@ async def test_cancelling_kills_the_process_and_its_children(tmp_path: Path) -> 
 
 
 async def test_termination_by_a_signal_is_reported() -> None:
-    process = start(["sleep", "1000"])
+    process = Child(["sleep", "1000"])
     process.kill()
     assert await wait_for_exit(process) == await wait_for_exit(process) == -9
 

@@ -194,8 +194,9 @@ class PodTarget:
             self._versions.remove_unused_images(used)
 
     def leave(self, overlays: Overlays) -> None:
-        """Stop Helm, and warn about synced files that a pod restart would lose."""
+        """Stop Helm and the watch of the pods, and warn about synced files that a pod restart would lose."""
         self._deployer.releases.close()
+        self._pods.close()
         versions = self._versions
         names = [name for name in versions.current() if overlays[name].missing_from(versions.snapshot_of(name))]
         if names:

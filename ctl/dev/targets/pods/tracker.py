@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
+from knarr.concurrency.cancellation import keep_cancellation
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api.meta import controller_of, is_deleting
 from knarr.control.client import Client, WatchEvent, errors
 from knarr.ctl.client.context import Context
@@ -81,6 +83,7 @@ class Pods:
         """The tasks that stream logs, keyed by container ID."""
         self._old: set[str] | None = None
         """The IDs of the containers that already existed when watching began."""
+        self._tasks = TaskSet()
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         self._client = self._run(self._start(context))
@@ -117,25 +120,30 @@ class Pods:
         output = output_file.getvalue().decode(errors="replace") + error_text
         return ExecResult(code, output.strip())
 
+    def close(self) -> None:
+        """Stop watching the pods and printing their logs. The other methods keep working."""
+        self._run(self._tasks.close())
+
     def _run(self, work: Coroutine[object, object, T]) -> T:
         """Run a coroutine in the background thread, and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     async def _start(self, context: Context) -> Client:
         client = context.client()
-        self._watcher = asyncio.create_task(self._watch(client))
+        self._tasks.start(self._watch(client), "watch pods")
         return client
 
     async def _watch(self, client: Client) -> None:
         while True:
             try:
-                page = await client.list(Pod, label_selector=self._selector)
-                self.error = None
-                self._update(client, {pod.metadata.uid: pod for pod in page.items})
-                version = page.resource_version
-                events = client.watch(Pod, None, self._selector, resource_version=version)
-                async for event in events:
-                    self._handle_event(client, event)
+                with keep_cancellation():
+                    page = await client.list(Pod, label_selector=self._selector)
+                    self.error = None
+                    self._update(client, {pod.metadata.uid: pod for pod in page.items})
+                    version = page.resource_version
+                    events = client.watch(Pod, None, self._selector, resource_version=version)
+                    async for event in events:
+                        self._handle_event(client, event)
             except errors.Expired:
                 continue
             except errors.ApiError as err:
@@ -168,7 +176,7 @@ class Pods:
         for container_id in containers.keys() - self._logs.keys():
             is_old = container_id in self._old
             work = self._print_log(client, containers[container_id], container_id, is_old)
-            self._logs[container_id] = asyncio.create_task(work)
+            self._logs[container_id] = self._tasks.start(work, "print a log")
         self._on_change()
 
     async def _print_log(self, client: Client, container: PodContainer, container_id: str, is_old: bool) -> None:
@@ -183,7 +191,7 @@ class Pods:
         request = LogRequest(target=target, follow=True, tail_lines=OLD_LINES if is_old else None)
         rest = b""
         while True:
-            with suppress(errors.ApiError):
+            with suppress(errors.ApiError), keep_cancellation():
                 async for chunk in client.log(request):
                     *lines, rest = (rest + chunk.data).split(b"\n")
                     self.lines.write(name, lines)

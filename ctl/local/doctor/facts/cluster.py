@@ -6,6 +6,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.concurrency.tasks import gather
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.installation import Program
@@ -78,7 +79,7 @@ class ClusterFacts(Program):
                 return "Stopped"
             return "Healthy" if await is_healthy(component, self.layout) else "Unhealthy"
 
-        states = await asyncio.gather(*map(state, to_check))
+        states = await gather([state(component) for component in to_check])
         return {component.name: result for component, result in zip(to_check, states, strict=True)}
 
     @cached_property

@@ -6,7 +6,7 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -20,6 +20,7 @@ from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux import host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
+from knarr.processes.child import Child
 
 CONTAINER = "a container"
 CHROOT = "a chroot"
@@ -99,12 +100,9 @@ class Platform(Kernel):
             from knarr.ctl.local.host.rootless.namespaces import keeper_command
 
             argv = keeper_command("doctor", CLONE_NEWUSER)
-            with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as keeper:
-                try:
-                    if keeper.stdout and keeper.stdout.readline() == b"0\n":
-                        id_mapping.write_maps(keeper.pid, ranges)
-                finally:
-                    keeper.kill()
+            with closing(Child(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)) as keeper:
+                if keeper.stdout and keeper.stdout.readline() == b"0\n":
+                    id_mapping.write_maps(keeper.pid, ranges)
         return bool(ranges)
 
     @cached_property

@@ -8,12 +8,11 @@ import asyncio
 import errno
 import logging
 import shutil
-import signal
 import socket
 import struct
 import time
 from collections.abc import Sequence
-from functools import partial
+from contextlib import closing
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from subprocess import DEVNULL
@@ -28,10 +27,11 @@ from knarr.ctl.local.state.addresses import routes
 from knarr.ctl.supervisor.policy import BACKOFF_SHORT_S, backoff_s, failures_after
 from knarr.ctl.supervisor.spec import describe_exit
 from knarr.linux import conntrack, nft
-from knarr.linux.constants import CLONE_NEWNET, PR_SET_PDEATHSIG
+from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.host_access import FORWARDED_HOST
-from knarr.linux.libc import libc
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_CREATE, Netlink, Request, attr
+from knarr.processes.child import ChildGroup
+from knarr.processes.subprocesses import wait_for_exit
 
 log = logging.getLogger(__name__)
 
@@ -116,24 +116,18 @@ class Gateway(NetworkNamespace):
 
     async def _run(self, name: str) -> None:
         """Run pasta or slirp4netns, and route outgoing traffic through it. Raises OSError when the program exits."""
-        set_parent_death_signal = partial(libc, "prctl", PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         with self.call(Path("/proc/thread-self/ns/net").open) as namespace:
-            program = await asyncio.create_subprocess_exec(
-                name, *PROGRAMS[name].split(), stdin=namespace, stdout=DEVNULL, preexec_fn=set_parent_death_signal
-            )
-        try:
+            group = ChildGroup([name, *PROGRAMS[name].split()], stdin=namespace, stdout=DEVNULL)
+        with closing(group):
+            program = group.leader
             async with asyncio.timeout(START_S):
-                while program.returncode is None and not any(route.gateway for route in self.call(routes)):  # noqa: ASYNC110
+                while program.alive() and not any(route.gateway for route in self.call(routes)):  # noqa: ASYNC110
                     await asyncio.sleep(0.02)
-            if program.returncode is None:
+            if program.alive():
                 self.call(Path("/proc/sys/net/ipv4/ip_forward").write_text, "1")
                 self._use(name)
                 self.uplink = {"name": name, "restarts": 0, **self.uplink, "pid": program.pid}
-            raise OSError(describe_exit(await program.wait()))
-        finally:
-            if program.returncode is None:
-                program.kill()
-                await program.wait()
+            raise OSError(describe_exit(await wait_for_exit(program)))
 
 
 def _configure_link(index: int, own: Sequence[str], others: Sequence[str]) -> list[Request]:

@@ -116,3 +116,8 @@ async def test_writing_waits_for_a_slow_reader() -> None:
     await writing
     os.close(read_end)
     os.close(write_end)
+
+
+async def test_the_unreadable_input_of_nohup_is_empty() -> None:
+    with Path(os.devnull).open("wb") as file:  # noqa: ASYNC230
+        assert [chunk async for chunk in read_input(file.fileno())] == []

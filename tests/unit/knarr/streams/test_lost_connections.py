@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from knarr.cri_runtime.images.storage import worker_pool as unpacking
-from knarr.processes.subprocesses import start
+from knarr.processes.child import Child
 from knarr.proxy.userspace import worker_pool as forwarding
 from knarr.streams.pump import pump
 
@@ -31,7 +31,7 @@ async def lost_connection():
 
 
 def dying_process():
-    return start([sys.executable, "-c", "raise SystemExit(3)"])
+    return Child([sys.executable, "-c", "raise SystemExit(3)"])
 
 
 def test_a_dead_worker_of_the_proxy_reports_no_counters(run):
