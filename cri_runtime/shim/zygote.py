@@ -6,8 +6,8 @@ import signal
 import socket
 
 from knarr.cri_runtime.linux.namespace import setns
-from knarr.cri_runtime.linux.process import IGNORED, prctl, set_name
-from knarr.cri_runtime.shim import messages, pause, supervisor, watchdog
+from knarr.cri_runtime.linux.process import prctl, set_name
+from knarr.cri_runtime.shim import inheritance, messages, pause, supervisor, watchdog
 from knarr.cri_runtime.shim.spawn import HostNamespaces
 from knarr.linux.constants import PR_SET_DUMPABLE
 
@@ -15,16 +15,12 @@ from knarr.linux.constants import PR_SET_DUMPABLE
 def main(connection: socket.socket) -> None:
     """Fork a supervisor per request until the daemon is gone. Supervisors outlive this process."""
     set_name("knarr-zygote")
+    inheritance.reset()
     # Forbid others to trace this process and all that it forks: a container may share the node's processes, or see a
     # process that is about to enter it.
     prctl(PR_SET_DUMPABLE, 0)
     pause.executable()
     watchdog.executable()
-    for number in signal.valid_signals() - set(IGNORED):
-        # Containers would inherit what the daemon's parent ignores. A shell, for example, ignores SIGQUIT in its
-        # background jobs.
-        if signal.getsignal(number) == signal.SIG_IGN:
-            signal.signal(number, signal.SIG_DFL)
     for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)  # SIGCHLD: the kernel reaps the supervisors
     host_namespaces = HostNamespaces()
