@@ -1,7 +1,7 @@
 """The seccomp filters of ID emulation, for containers on a node that has only one user ID and one group ID.
 
-A filter fakes only the calls that the container's capabilities would allow on any other node. ``shim/id_emulation.py``
-responds to those that change the user.
+Apart from chown(2), a filter fakes only the calls that the container's capabilities would allow on any other node.
+``shim/id_emulation.py`` responds to those that change the user.
 
 This module is pure (it does no I/O).
 """
@@ -20,9 +20,11 @@ SUCCESS = bpf.ERRNO | 0
 IPC_SET, IPC_COMMAND = 1, 0xFF
 """The System V IPC command that changes an object's owner, and the mask that separates a command from its flags."""
 
+CHOWN = Rule(("chown", "fchown", "lchown", "fchownat", "chown32", "fchown32", "lchown32"), SUCCESS)
+"""These calls are faked even without CAP_CHOWN. Some entrypoints change only the files that have a wrong owner, so they
+need no such call on other nodes. Here, all files appear to have a wrong owner."""
 FAKED = {
     "CHOWN": [
-        Rule(("chown", "fchown", "lchown", "fchownat", "chown32", "fchown32", "lchown32"), SUCCESS),
         Rule(("shmctl", "msgctl"), SUCCESS, (Arg(1, Op.MASKED_EQ, IPC_COMMAND, IPC_SET),)),
         Rule(("semctl",), SUCCESS, (Arg(2, Op.MASKED_EQ, IPC_COMMAND, IPC_SET),)),
     ],
@@ -48,7 +50,7 @@ def filters(capabilities: Set[str], may_switch: bool, machine: str) -> IdFilters
     """
     faked = tuple(rule for name, rules in FAKED.items() if name in capabilities for rule in rules)
     notified = tuple(rule for name, rules in NOTIFIED.items() if name in capabilities and may_switch for rule in rules)
-    return {"faked": _program(faked, machine), "notified": _program(notified, machine)}
+    return {"faked": _program((CHOWN, *faked), machine), "notified": _program(notified, machine)}
 
 
 @functools.cache

@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux.container_pids import signal_all
@@ -151,10 +151,12 @@ class Container:
             spec["cgroup"]["directory"] = _nested_cgroup(directory, self.pid)
         userns.chown_streams(spec, streams)
         supervisor_end, child_end = status_socket()
-        with child_end:
+        with child_end, ExitStack() as stack:
             fds = init.InitDescriptors(streams, child_end.fileno())
             fds.container = fds.processes = self.pidfd
             fds.users = self.pidfd if spec["userns"] or "swapped_ids" in spec else -1
+            if shared := userns.open_same_user(self.pid, spec["process"]):
+                fds.users = stack.enter_context(shared)
             fds.emulator = self._emulator
             try:
                 pid, pidfd = fork(spec, fds)

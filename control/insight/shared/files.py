@@ -170,14 +170,17 @@ def _empty_host_directory(subject: Subject, missing: Sequence[str]) -> Finding |
 
 
 def _single_id(subject: Subject, log: Sequence[str]) -> Finding | None:
-    """Explain a failed chown or setuid on a rootless node that has only one user ID."""
+    """Explain a failure that involves users or file owners on a rootless node that has only one user ID."""
     facts = subject.facts() if single_id.has_id_failure(log) else None
     if facts is None or facts.user_ids != 1:
         return None
+    get_ids = ("ctl doctor", "show the command that gets you subordinate IDs")
+    if single_id.needs_several_ids(log):
+        return f"it probably needs several users, but its node {single_id.CAUSE}", [get_ids]
     change = "start it as a user other than root, so that the program does not try to become one"
     step = subject.patch({"securityContext": {"runAsUser": 1000}}, change)
     text = f"it cannot change its user or a file's owner: its node {single_id.CAUSE}"
-    return text, [step, ("ctl doctor", "show how to get subordinate IDs")]
+    return text, [step, get_ids]
 
 
 def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:

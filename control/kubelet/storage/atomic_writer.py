@@ -41,6 +41,13 @@ class Ownership:
         """Return ``mode``, adding the setgid bit if the pod has an fsGroup."""
         return mode if self.group is None else mode | stat.S_ISGID
 
+    def file_mode(self, mode: int) -> int:
+        """Return ``mode``, adding read access if the pod has an fsGroup."""
+        if self.group is None:
+            return mode
+        # With a single ID, every user owns the file. PostgreSQL and ssh reject their own key if its group can read it.
+        return mode | (0o400 if PRIVILEGES.has_one_id else 0o440)
+
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
         if self.ids(user) != (-1, -1):
@@ -82,7 +89,7 @@ def _write_directory(directory: Path, files: Iterable[File], ownership: Ownershi
         target = directory / file.path
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(file.content)
-        ownership.apply(target, file.mode if ownership.group is None else file.mode | 0o440, file.owner)
+        ownership.apply(target, ownership.file_mode(file.mode), file.owner)
 
 
 def _has_content(data: Path, files: dict[str, File]) -> bool:

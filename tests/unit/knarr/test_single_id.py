@@ -14,6 +14,11 @@ from knarr.containers.single_id import has_id_failure
         ("sudo: /etc/sudo.conf is owned by uid 5, should be 0", True),
         ("permanently_set_uid: was able to restore old [e]gid [preauth]", True),
         ("chown: cannot access '/data': No such file or directory", False),
+        ("setfacl: var: Invalid argument", True),
+        ("setfacl: var: Operation not supported", False),
+        ("ERROR 1698 (28000): Access denied for user 'root'@'localhost'", True),
+        ("ERROR 1045 (28000): Access denied for user 'root'@'localhost' (using password: YES)", False),
+        ('FATAL:  Peer authentication failed for user "app"', True),
         ("mount: Operation not permitted", False),
     ],
 )

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
-from knarr.cri_runtime.pod import spec
+from knarr.cri_runtime.pod import id_filters, spec
 from knarr.cri_runtime.pod.users import User
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -29,9 +29,10 @@ def test_only_emulation_adds_filters_and_extends_the_default_profile(machine: st
     assert plain["seccomp"] != emulated["seccomp"]
 
 
-def test_a_container_without_capabilities_gets_nothing() -> None:
+def test_a_container_without_capabilities_gets_only_a_faked_chown() -> None:
     dropped = {"capabilities": {"drop_capabilities": ["ALL"]}}
-    assert process(True, **dropped) == {**process(False, **dropped), "id_filters": {"faked": "", "notified": ""}}
+    chown = id_filters._program((id_filters.CHOWN,), "x86_64")
+    assert process(True, **dropped) == {**process(False, **dropped), "id_filters": {"faked": chown, "notified": ""}}
 
 
 def test_a_users_profile_is_not_extended(tmp_path: Path) -> None:
