@@ -125,7 +125,9 @@ class PodSubject(Subject):
         return remedies.patch(self.pod, self.cluster, fields, f"mount an emptyDir volume on {path}")
 
     def grant(self, file: "DeniedFile", mount: Mount) -> Step:
-        if any(map(self._sources()[mount].HasField, GROUP_OWNED_SOURCES)):
+        needs_owner = file.action.startswith("change ")
+        if not needs_owner and any(map(self._sources()[mount].HasField, GROUP_OWNED_SOURCES)):
             fields = {"securityContext": {"fsGroup": file.user}}
             return remedies.patch(self.pod, self.cluster, fields, "give the user's group access")
-        return self.edit(f"change the owner of {mount.label} with fsGroup or an init container")
+        # fsGroup has no effect on host paths and local volumes, and never changes the user that owns a file.
+        return self.edit(f"add an init container that runs 'chown -R {file.user} {mount.path}' as root")

@@ -1,4 +1,4 @@
-"""Diagnose the "permission denied" and "no such file" errors in a container's log.
+"""Diagnose the "permission denied", "operation not permitted" and "no such file" errors in a container's log.
 
 The log is untrusted, so paths are resolved inside the container's file system. The writable layer is not considered.
 """
@@ -13,6 +13,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from knarr.cri_runtime.shim.spec import Process, Spec
+from knarr.cri_runtime.shim.volumes import taken_by
+from knarr.linux.privileges import PRIVILEGES
 
 Stat = Callable[[str], os.stat_result | None]
 """A function that stats an absolute path in the container, and returns None if the file does not exist."""
@@ -23,6 +25,14 @@ DENIED = re.compile(
     r"^(?!.*\b(bind|listen|connect|dial)\b).*(permission denied(?! (for|to) )|EACCES|AccessDenied)", re.I
 )
 """Matches log lines about file permission errors, but not similar errors from sockets or databases."""
+NOT_OWNER = re.compile(
+    r"^(?=.*(ch(mod|own|grp)|utime|permissions|ownership|(setting|preserving) times|PermissionError))"
+    r"(?=.*(not permitted|EPERM))",
+    re.IGNORECASE,
+)
+"""Matches log lines about a failed change that only a file's owner may make, such as chmod."""
+BARE_NAME = re.compile(r"\bch(?:mod|own|grp): ([\w.-]+): ", re.ASCII)
+"""Matches a file name in an error of BusyBox, which does not quote it."""
 DATABASE_DENIED = re.compile(r"unable to open database file|readonly database", re.IGNORECASE)
 """Matches SQLite errors that may be caused by file permissions, but do not mention a path."""
 MISSING = re.compile(r"no such file|ENOENT|cannot find|not found|unable to access", re.IGNORECASE)
@@ -41,7 +51,13 @@ def explain(spec: Spec, stat_of: Stat) -> dict[str, Any]:
     paths = _paths(lines, DENIED)
     if any(map(DATABASE_DENIED.search, lines)):
         paths = paths + _data_directories(spec)
-    denied = [] if spec.get("userns") else [_denied(process, path, stat_of) for path in paths]
+    denied = []
+    if not spec.get("userns"):
+        denied += [_denied(process, path, stat_of) for path in paths]
+        denied += [_not_owned(process, path, stat_of) for path in _paths(lines, NOT_OWNER)]
+        # Entrypoints often ignore errors about the image's own directories, so those about mounts come first.
+        in_mount = taken_by(spec["mounts"])
+        denied.sort(key=lambda file: not (file and in_mount(file["path"])))
     misplaced = [_misplaced(process["cwd"], path, stat_of) for path in _paths(lines, MISSING)]
     return {"denied_files": [*filter(None, denied)], "misplaced_files": [*filter(None, misplaced)]}
 
@@ -64,7 +80,8 @@ def last_lines(log_path: str) -> list[str]:
 
 def _paths(lines: list[str], error: re.Pattern[str]) -> list[str]:
     """Extract the last path from each line that matches ``error``. Earlier paths usually refer to the program."""
-    paths = (words[-1].rstrip(".") for line in lines if error.search(line) and (words := PATH.findall(line)))
+    candidates = (BARE_NAME.findall(line) or PATH.findall(line) for line in lines if error.search(line))
+    paths = ("." if words[-1] == "." else words[-1].rstrip(".") for words in candidates if words)
     return [*dict.fromkeys(filter(None, paths))][:PATHS_MAX]
 
 
@@ -82,9 +99,24 @@ def _denied(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None
         else:
             granted = status.st_mode
         if not granted & permission:
-            facts = {"owner": status.st_uid, "group": status.st_gid, "mode": stat.S_IMODE(status.st_mode)}
-            return {"path": where, "action": action, "user": process["uid"], **facts}
+            return _describe(process, action, where, status)
     return None
+
+
+def _not_owned(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None:
+    """Describe a file whose attributes the process may not change because another user owns it, or return None."""
+    path = posixpath.normpath(posixpath.join(process["cwd"], name))
+    if process["uid"] == 0 or path.startswith(UNKNOWN_CONTENT) or PRIVILEGES.has_one_id:
+        return None
+    status = stat_of(path)
+    if status is None or status.st_uid == process["uid"]:
+        return None
+    return _describe(process, "change the attributes of", path, status)
+
+
+def _describe(process: Process, action: str, path: str, status: os.stat_result) -> dict[str, Any]:
+    facts = {"owner": status.st_uid, "group": status.st_gid, "mode": stat.S_IMODE(status.st_mode)}
+    return {"path": path, "action": action, "user": process["uid"], **facts}
 
 
 def _requirements(path: str, stat_of: Stat) -> Iterator[tuple[str, os.stat_result, int, str]]:

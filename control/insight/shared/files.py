@@ -15,6 +15,7 @@ from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subje
 ABSOLUTE_PATH = re.compile(r"(?<![\w.])/[\w./-]+")
 MISSING = "no such file|not found|not exist|ENOENT"
 MAY_BE_MISSING = "no such|not found|cannot find|can.?t open|no module|not exist|ENOENT|could not"
+DENIED = "denied|EACCES|not permitted|EPERM|unable to open database file|readonly database"
 NOT_A_FILE = "is a directory|EISDIR|not a (regular )?file|can.t find '__main__'"
 TEMPORARY = r"te?mp(orary)?[ _]?(dir|file|folder)|mk[sd]temp|/tmp\b"
 LOCKED = r"\b(f?lock|locked)\b|already running|postmaster\.pid"
@@ -184,7 +185,7 @@ def _single_id(subject: Subject, log: Sequence[str]) -> Finding | None:
 
 
 def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:
-    facts = subject.facts() if matching(log, "denied|EACCES|unable to open database file|readonly database") else None
+    facts = subject.facts() if matching(log, DENIED) else None
     if facts is None or not facts.denied_files:
         return None
     file = facts.denied_files[0]

@@ -8,6 +8,8 @@ import pytest
 from knarr.cri_runtime.pod.diagnosis import diagnose
 from knarr.linux import host_profiles
 
+CHANGE = "change the attributes of"
+
 
 @pytest.fixture
 def spec(tmp_path: Path) -> Any:
@@ -74,6 +76,17 @@ def logged(spec: Any, tmp_path: Path, line: str) -> Any:
         ("db.py: ERROR: permission denied for table users", 0o644, []),
         ('ERROR: permission denied for database "shop"', 0o644, []),
         ("read /app/kept", 0o600, []),
+        ("chmod: /app/kept: Operation not permitted", 0o666, [("/app/kept", CHANGE)]),
+        ("chown: crlf: Operation not permitted", 0o666, [("/srv/crlf", CHANGE)]),
+        ("chown: changing ownership of '.': Operation not permitted", 0o666, [("/srv", CHANGE)]),
+        (
+            'initdb: could not change permissions of directory "/app": Operation not permitted',
+            0o666,
+            [("/app", CHANGE)],
+        ),
+        ("Error: EPERM: operation not permitted, utime '/app/kept'", 0o666, [("/app/kept", CHANGE)]),
+        ("chmod: /app/absent: Operation not permitted", 0o666, []),
+        ("mount: /app: Operation not permitted", 0o666, []),
     ],
 )
 def test_a_denied_file_is_confirmed_by_its_mode(spec: Any, tmp_path: Path, line: str, mode: int, expected: Any) -> None:
