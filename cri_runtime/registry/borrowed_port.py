@@ -16,7 +16,7 @@ from typing import cast
 
 from aiohttp import web
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskSet
 from knarr.linux import conntrack
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import is_free
@@ -42,7 +42,7 @@ def original_endpoints(transport: asyncio.BaseTransport) -> tuple[tuple[str, int
 class BorrowedPort:
     """A localhost port that is redirected to the registry for as long as no other program binds the port."""
 
-    def __init__(self, number: int, tasks: TaskGroup) -> None:
+    def __init__(self, number: int, tasks: TaskSet) -> None:
         self._endpoint = LOCALHOST, number
         self._tasks = tasks
 
@@ -65,7 +65,7 @@ class BorrowedPort:
             return False
         client = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
         transport.abort()  # the duplicate keeps the connection open
-        self._tasks.create_task(self._relay(client), name="relay")
+        self._tasks.start(self._relay(client), name="relay")
         return True
 
     async def _relay(self, client: socket.socket) -> None:

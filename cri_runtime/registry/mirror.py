@@ -19,7 +19,7 @@ from typing import BinaryIO
 
 import aiohttp
 
-from knarr.concurrency.tasks import TaskGroup, in_thread
+from knarr.concurrency.tasks import TaskSet, in_thread
 from knarr.cri_runtime.images.client.bodies import decompress, encoding_of
 from knarr.cri_runtime.images.client.hosts import Endpoint
 from knarr.cri_runtime.images.client.remote import Remote, Session, read_bounded
@@ -106,7 +106,7 @@ class Download:
 class Mirror:
     """A pull-through cache for one upstream registry. Downloads run in the task group ``tasks``."""
 
-    def __init__(self, repositories: Repositories, session: Session, endpoint: Endpoint, tasks: TaskGroup) -> None:
+    def __init__(self, repositories: Repositories, session: Session, endpoint: Endpoint, tasks: TaskSet) -> None:
         self._repositories = repositories
         self._session = session
         self._endpoint = endpoint
@@ -169,26 +169,28 @@ class Mirror:
         """
         key = (repository.name, digest)
         if key not in self._downloads:
-            if self._tasks.create_task(self._fetch(repository, digest), name=f"mirror-{digest[:19]}").cancelled():
+            if self._tasks.is_closed:
                 raise RegistryUnavailable(self._endpoint.url, "the mirror is stopping")
+            self._tasks.start(self._fetch(repository, digest), name=f"mirror-{digest[:19]}")
             self._downloads[key] = asyncio.get_running_loop().create_future()
-        downloaded = await asyncio.shield(self._downloads[key])
+        downloaded = await asyncio.shield(self._downloads[key])  # other clients wait for the same future
         downloaded.hold()
         return downloaded
 
     async def _fetch(self, repository: Repository, digest: Digest) -> None:
         """Download a blob. Errors are passed to the waiting clients instead of being raised."""
         started = self._downloads[repository.name, digest]
-        failure = None
+        failure: Exception | None = RegistryUnavailable(self._endpoint.url, "the mirror has stopped the download")
         try:
             await self._fetch_into(repository, digest, started)
+            failure = None
         except (ImageError, aiohttp.ClientError, TimeoutError, OSError) as err:
             failure = err
             log.warning("mirroring failed", extra={"digest": digest, "cause": str(err)})
         finally:
             del self._downloads[repository.name, digest]
-            if not started.done():
-                started.set_exception(failure or RegistryUnavailable(self._endpoint.url, "the mirror is stopping"))
+            if failure is not None and not started.done():
+                started.set_exception(failure)
             elif started.exception() is None:
                 await started.result().end(failure)
 

@@ -13,7 +13,7 @@ from typing import cast
 
 from aiohttp import web
 
-from knarr.concurrency.tasks import TaskGroup, in_thread
+from knarr.concurrency.tasks import TaskSet, background, in_thread
 from knarr.cri_runtime.images.client.hosts import Endpoint, Registries
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.registry.app import Registry
@@ -86,11 +86,9 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
     repositories = await in_thread(Repositories, root)
     collector = Collector(repositories, options.collect)
     async with AsyncExitStack() as stack:
-        tasks = await stack.enter_async_context(_task_group())
-        mirror = None
-        if options.mirror:
-            session = await stack.enter_async_context(Session())
-            mirror = Mirror(repositories, session, upstream(options), tasks)
+        session = await stack.enter_async_context(Session()) if options.mirror else None
+        tasks = await stack.enter_async_context(TaskSet())  # its downloads end before their session closes
+        mirror = Mirror(repositories, session, upstream(options), tasks) if session else None
         app = Registry(repositories, users, mirror, options.pushes).app()
         borrowed = BorrowedPort(options.borrowed_port, tasks)
         if options.borrowed_port:
@@ -107,30 +105,9 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
                 f"cannot listen on {listen}: {err.strerror or err}; stop the process using it, or choose another"
             ) from err
         stack.callback(server.close)
-        tasks.create_task(collector.run(), name="collector")
+        await stack.enter_async_context(background(collector.run()))
         bound_port = server.sockets[0].getsockname()[1]
         yield f"[{host}]:{bound_port}" if ":" in host else f"{host}:{bound_port}", collector
-
-
-@asynccontextmanager
-async def _task_group() -> AsyncIterator[TaskGroup]:
-    """Yield a task group whose tasks are canceled when the ``with`` block exits."""
-    ready: asyncio.Future[TaskGroup] = asyncio.get_running_loop().create_future()
-
-    async def parent() -> None:
-        async with TaskGroup() as children:
-            ready.set_result(children)
-            await asyncio.Event().wait()
-
-    try:
-        async with TaskGroup() as outer:
-            task = outer.create_task(parent(), name="registry-children")
-            try:
-                yield await ready
-            finally:
-                task.cancel()
-    except BaseExceptionGroup as group:  # callers expect the exception itself, not a group
-        raise group.exceptions[0] from None
 
 
 def upstream(options: Options) -> Endpoint:
