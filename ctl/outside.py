@@ -9,8 +9,9 @@ import sys
 from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import setns
+from knarr.ctl.local.host.port_forwarder.clients import LocalClients
 from knarr.ctl.local.host.port_forwarder.forwarder import serve
-from knarr.linux import compat
+from knarr.linux import compat, socket_owner
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.processes import process
 
@@ -23,8 +24,10 @@ def main(keeper_pid: int, report: Path) -> None:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     pidfd = compat.pidfd_open(keeper_pid)
-    setns(pidfd, CLONE_NEWUSER)
-    process.run(serve(sys.stdin.fileno(), pidfd, report, lambda: print("ready", flush=True)))
+    with socket_owner.TABLE.open() as table:
+        clients = LocalClients(table)
+        setns(pidfd, CLONE_NEWUSER)
+        process.run(serve(sys.stdin.fileno(), pidfd, report, clients, lambda: print("ready", flush=True)))
 
 
 if __name__ == "__main__":

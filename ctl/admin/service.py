@@ -9,6 +9,7 @@ import os
 import sys
 from pathlib import Path
 
+from knarr.containers.stop_plan import TIMEOUT_S
 from knarr.ctl.admin.certificate_renewal import renew_certificates
 from knarr.ctl.admin.down import bring_down
 from knarr.ctl.admin.up import bring_up
@@ -25,6 +26,11 @@ from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.losses import loss_warnings
 from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.upstream import choice
+from knarr.linux.host_access import is_lima
+
+LIMA_TIMEOUT_S = 15
+"""The longest grace period at a shutdown under Lima, which cuts the power after 30 seconds. In the remaining time, the
+store must stop, and the system must write its files to the disk."""
 
 
 def start(layout: Layout) -> None:
@@ -55,7 +61,7 @@ def shutdown(layout: Layout) -> None:
     if layout.settings.exists():
         with exclusive(layout):
             if layout.settings.exists():  # otherwise 'ctl down --purge' had the lock
-                bring_down(layout, print)
+                bring_down(layout, print, timeout_s=LIMA_TIMEOUT_S if is_lima() else TIMEOUT_S)
                 unfinished.settle(layout.state_dir, unfinished.DOWN)
 
 

@@ -82,7 +82,12 @@ provision:
     # With this socket, docker on the host also works after 'ctl down'.
     ctl container socket
     # 'ctl up --boot' is not used, because its unit could start containers before Lima has mounted their directories.
-    ctl up
+    if [[ -e ~/.local/share/knarr/up.json ]]; then
+      ctl up
+    else
+      # The registry would occupy the Mac's port 5000, and Lima may miss it when a container takes that port over.
+      ctl up --registry-port 0
+    fi
 
     # The file is gone after a shutdown. So if a step above fails, Lima cannot copy it, and reports an error.
     umask 077

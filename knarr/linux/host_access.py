@@ -5,6 +5,7 @@ adds ``FORWARDED_HOST`` to that namespace, and copies the host's value of ``LOWE
 """
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.linux.addresses import source_address
@@ -17,6 +18,8 @@ FORWARDED_HOST = "169.254.1.2"
 It reaches only servers that listen on all of the host's addresses.
 """
 LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+LIMA_DATA = Path("/mnt/lima-cidata")
+HOSTS = Path("/etc/hosts")
 SHIFT = 20_000
 """The offset added to privileged ports without root, so that port 80 is published as 20080."""
 
@@ -28,11 +31,31 @@ def is_forwarded() -> bool:
 
 def is_localhost_exported() -> bool:
     """Return whether this is a WSL or Lima VM, whose localhost ports are forwarded to the physical host."""
-    return "microsoft" in os.uname().release.lower() or Path("/mnt/lima-cidata").is_dir()
+    return "microsoft" in os.uname().release.lower() or is_lima()
+
+
+def is_lima() -> bool:
+    """Return whether this is a virtual machine of Lima."""
+    return LIMA_DATA.is_dir()
+
+
+def lima_host_address(name: str) -> str:
+    """Return the Mac's IP address if ``name`` refers to the Mac that runs this Lima machine, and otherwise "".
+
+    Projects expect their editor and debugger at ``host.docker.internal``. ``host.knarr.internal`` remains the machine.
+    """
+    if name.lower() != "host.docker.internal" or not is_lima():
+        return ""
+    with suppress(OSError):
+        for line in HOSTS.read_text(errors="replace").splitlines():
+            fields = line.partition("#")[0].split()
+            if "host.lima.internal" in fields[1:] and ":" not in fields[0]:
+                return fields[0]
+    return ""
 
 
 def host_address(gateway: str) -> str:
-    """Return the address for ``host.docker.internal``. ``gateway`` is the node's address on the container network."""
+    """Return the address for ``host.knarr.internal``. ``gateway`` is the node's address on the container network."""
     return FORWARDED_HOST if is_forwarded() else gateway
 
 

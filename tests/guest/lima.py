@@ -1,7 +1,8 @@
 """An imitation of Lima 2.2, which runs knarr's template in a guest.
 
-The "host" is a network namespace and a home directory. As with Lima, it reaches the guest only through SSH, and
-through the sockets and ports that are forwarded over it.
+The "host" is a network namespace and a home directory. It reaches the guest only through SSH, and through the sockets
+and ports that are forwarded over it. Lima forwards ports through its guest agent instead, which opens each connection
+as root. Ports are therefore forwarded over root's SSH connection, so that servers see the same user.
 """
 
 import contextlib
@@ -30,6 +31,7 @@ BOOT = f"""
 systemctl is-system-running --wait || systemctl --no-pager --failed
 hostname lima-{NAME}
 grep -q lima-{NAME} /etc/hosts || echo '127.0.1.1 lima-{NAME}' >>/etc/hosts
+grep -q host.lima.internal /etc/hosts || echo '{NAT_GATEWAY} host.lima.internal' >>/etc/hosts
 ip link set eth0 up
 ip address add {NAT_ADDRESS}/24 dev eth0
 ip route add default via {NAT_GATEWAY}

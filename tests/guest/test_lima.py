@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from guest.installed import prepare_lima
 from guest.lima import GUEST_HOME, UID, Lima, booted, give_to_user
+from guest.machine import NAT_GATEWAY
 from guest.parts import NoGuest
 from guest.wheels import prepare_wheels
 from support.waiting import until
@@ -120,6 +121,17 @@ def test_docker_on_the_host_runs_a_container_with_a_bind_mount(lima: Lima) -> No
     lima.host(f"echo input | {run} {copy}")
     assert (lima.home / "written").read_text() == f"input\n{64 << 20}\n"
     assert (lima.home / "written").stat().st_uid == UID
+
+
+def test_the_host_may_push_to_the_registry_and_keeps_its_port_5000(lima: Lima) -> None:
+    post = "curl -s -o /dev/null -w '%{http_code}' -X POST"
+    assert lima.host(f"{post} http://127.0.0.1:10262/v2/shop/blobs/uploads/") == "202"
+    assert lima.host(f"{post} http://127.0.0.1:5000/v2/shop/blobs/uploads/ || true") == "000"
+
+
+def test_dockers_name_for_the_host_refers_to_the_mac(lima: Lima) -> None:
+    output = lima.host("docker run --rm busybox:host busybox grep host.docker.internal /etc/hosts")
+    assert output.splitlines()[-1].split() == [NAT_GATEWAY, "host.docker.internal"]
 
 
 def test_a_save_on_the_host_changes_the_response_of_each_printed_url(lima: Lima) -> None:

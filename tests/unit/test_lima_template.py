@@ -15,6 +15,7 @@ case "${0##*/} $1" in
 "$FAILING") exit 1 ;;
 "python3 -m") mkdir -p "$4/bin" && cp "$0" "$4/bin/pip" ;;
 "pip install") [ -f "$4" ] || (cd "$4" && find . ! -type d | sort >"$HOME/built") ;;
+"ctl up") mkdir -p ~/.local/share/knarr && touch ~/.local/share/knarr/up.json ;;
 "ctl config") echo kubeconfig ;;
 esac
 """
@@ -95,7 +96,8 @@ def test_only_listeners_on_localhost_or_on_all_addresses_are_forwarded() -> None
 def test_only_the_first_boot_installs_and_each_boot_starts_the_cluster(machine: Machine, wheel: Path) -> None:
     for is_first in (True, False):
         assert machine.boot(wheel).returncode == 0
-        assert (f"--force-reinstall {wheel}\n" in machine.calls) == is_first and "ctl up\n" in machine.calls
+        assert (f"--force-reinstall {wheel}\n" in machine.calls) == is_first
+        assert ("ctl up --registry-port 0\n" if is_first else "ctl up\n") in machine.calls
         assert (machine.home / "kubeconfig").stat().st_mode & 0o777 == 0o600
         wheel.unlink(missing_ok=True)
 

@@ -8,6 +8,7 @@ import shutil
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ from support.waiting import until
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.ctl.local.host.port_forwarder import start
 from knarr.ctl.local.host.port_forwarder.sockets import Listeners, NetworkNamespace
-from knarr.linux.host_access import FORWARDED_HOST
+from knarr.linux.host_access import FORWARDED_HOST, LIMA_DATA, is_localhost_exported
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
 pytestmark = pytest.mark.root
@@ -219,6 +220,23 @@ def test_a_loopback_server_can_identify_its_user_and_is_not_exposed_externally(p
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == OTHER_USER_ADDRESS
     with pytest.raises(ConnectionRefusedError):
         plain.connect_now(plain.world, TCP, ADDRESS, 5000)
+
+
+def test_root_counts_as_the_owner_only_where_it_relays_the_hosts_connections(plain: Network) -> None:
+    def trusted_users(network: Network) -> list[int]:
+        server = network.listen(network.cluster, TCP, "127.0.0.1", 5009)
+        return [
+            user
+            for user in (0, USER + 1, USER, 65534, 300_000)
+            if talk(network.connect(network.machine, TCP, "127.0.0.1", 5009, user), server) != OTHER_USER_ADDRESS
+        ]
+
+    assert trusted_users(plain) == ([0, USER] if is_localhost_exported() else [USER])
+    with Computer() as lima, ExitStack() as stack:
+        (lima.directory / "mnt" / LIMA_DATA.name).mkdir(parents=True)
+        mount = ["mount", "-t", "overlay", "-o", f"lowerdir={lima.directory}/mnt:/mnt", "lima", "/mnt"]
+        subprocess.run(["nsenter", "-t", str(lima.pid), "-m", *mount], check=True)
+        assert trusted_users(Network(lima, stack)) == [0, USER]
 
 
 def test_a_load_balancer_responds_on_localhost_and_privileged_ports_are_shifted(plain: Network) -> None:

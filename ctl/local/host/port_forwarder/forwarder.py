@@ -20,6 +20,7 @@ from knarr.cri_runtime.linux.namespace import setns
 from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay
 from knarr.ctl.local.host.port_forwarder import gateway, sockets
 from knarr.ctl.local.host.port_forwarder.borrowed_ports import BORROWED, REQUESTED, MirrorRedirects, Signals
+from knarr.ctl.local.host.port_forwarder.clients import LocalClients
 from knarr.ctl.local.host.port_forwarder.gateway import Gateway
 from knarr.ctl.local.host.port_forwarder.plan import (
     ANY,
@@ -40,7 +41,7 @@ from knarr.linux import resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
-from knarr.linux.socket_owner import OTHER_USER_ADDRESS, owner_of
+from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 from knarr.storage.files import replace_file
 
 log = logging.getLogger(__name__)
@@ -59,11 +60,13 @@ DUMMY_ADDRESS = "192.0.0.8"
 """The cluster's address if the host has no default route: the dummy address of RFC 7600."""
 
 
-async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Callable[[], None]) -> None:
+async def serve(
+    namespace: int, keeper_pidfd: int, report: Path, clients: LocalClients, on_ready: Callable[[], None]
+) -> None:
     """Forward ports for the network ``namespace`` until the process ``keeper_pidfd`` exits. Raises OSError."""
     asyncio.get_running_loop().add_reader(keeper_pidfd, os._exit, 0)  # the kernel frees everything this process created
     async with TaskGroup() as tasks:
-        forwarder = Forwarder(namespace, report, tasks)
+        forwarder = Forwarder(namespace, report, clients, tasks)
         forwarder.reconcile()
         on_ready()
         while True:
@@ -132,11 +135,12 @@ class Relays:
 class Forwarder:
     """Relays traffic between the network namespaces of the host, the cluster and the cluster's gateway."""
 
-    def __init__(self, namespace: int, report: Path, tasks: TaskGroup) -> None:
+    def __init__(self, namespace: int, report: Path, clients: LocalClients, tasks: TaskGroup) -> None:
         """Give the cluster the host's addresses and a default route. Raises OSError."""
         first = source_for(DEFAULT_ROUTE_PROBE)
         addresses = [DUMMY_ADDRESS if is_loopback(first) else first, *(str(address.ip) for address in interfaces())]
         self._shared = list(dict.fromkeys(addresses))
+        self._clients = clients
         self._host = NetworkNamespace()
         self._cluster = NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
@@ -254,7 +258,8 @@ class Forwarder:
             address = self._shared[0]
         if not (is_loopback(client[0]) or client[0] in self._shared):
             return Hop(self._gateway, (address, target.number), client[0])
-        is_other_user = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
+        is_private = port.protocol == IPPROTO_TCP and is_loopback(target.address)
+        is_other_user = is_private and not self._clients.is_owner(client, local)
         return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_other_user else "")
 
     def _route_to_host(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:

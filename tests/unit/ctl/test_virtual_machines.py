@@ -1,0 +1,40 @@
+"""What knarr does differently in a virtual machine of Lima or WSL."""
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from knarr.ctl.admin import service
+from knarr.ctl.local.host.port_forwarder.clients import acts_for_owner
+from knarr.ctl.local.state.layout import Layout
+from knarr.linux import host_access
+
+
+@pytest.fixture(params=[True, False])
+def is_lima(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
+    hosts = tmp_path / "hosts"
+    hosts.write_text("#192.0.2.1 host.lima.internal\n\nfd00::2 host.lima.internal\n192.168.5.2\thost.lima.internal\n")
+    monkeypatch.setattr(host_access, "HOSTS", hosts)
+    monkeypatch.setattr(host_access, "LIMA_DATA", tmp_path if request.param else tmp_path / "absent")
+    return request.param
+
+
+def test_only_dockers_name_for_the_host_refers_to_the_mac(is_lima: bool) -> None:
+    assert host_access.lima_host_address("Host.Docker.Internal") == ("192.168.5.2" if is_lima else "")
+    assert host_access.lima_host_address("host.knarr.internal") == ""
+
+
+def test_a_shutdown_ends_before_lima_cuts_the_power(
+    is_lima: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    layout = Layout(tmp_path)
+    layout.settings.write_text("{}")
+    monkeypatch.setattr(service, "bring_down", bring_down := Mock())
+    service.shutdown(layout)
+    assert bring_down.call_args.kwargs["timeout_s"] == (15 if is_lima else 60)
+
+
+@pytest.mark.parametrize(("has_relay", "expected"), [(True, [0, 501]), (False, [501])])
+def test_only_the_owner_and_the_relay_act_for_the_owner(has_relay: bool, expected: list[int]) -> None:
+    assert [user for user in (None, 0, 501, 502, 65534) if acts_for_owner(user, 501, has_relay)] == expected
