@@ -355,8 +355,10 @@ class ServiceWatch:
         """Whether the namespace has any services."""
         return bool(self._services.by_index("namespace", namespace))
 
-    def host_address(self) -> str:
-        """Return the IPv4 address at which local pods reach the host, or "" if it is not known yet."""
+    def host_address(self, name: str) -> str:
+        """Return the IPv4 address at which local pods reach the host under ``name``, or "" if it is not known yet."""
+        if address := host_access.lima_host_address(name):
+            return address
         pods = next((site.pods for site in self._sites if site.pods), "")
         return host_access.host_address(source_address(str(ip_network(pods)[-2])) if pods and ":" not in pods else "")
 

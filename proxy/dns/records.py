@@ -42,8 +42,8 @@ class Directory(Protocol):
     def slices_at(self, address: str) -> Sequence[EndpointSlice]:
         """The slices that have an endpoint with this address."""
 
-    def host_address(self) -> str:
-        """Return the IPv4 address at which local pods reach the host, or "" if there is none."""
+    def host_address(self, name: str) -> str:
+        """Return the IPv4 address at which local pods reach the host under ``name``, or "" if there is none."""
 
     def node_address(self, name: str) -> str:
         """Return a node's IP address if the node has its own network, as in kind. Otherwise return ""."""
@@ -69,7 +69,7 @@ def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResu
     """
     if name.endswith(REVERSE):
         return _reverse(name, kind, zone, directory)
-    if name in HOST_NAMES and (address := directory.host_address()):
+    if name in HOST_NAMES and (address := directory.host_address(name)):
         return LookupResult(_addresses(name, kind, [address]))
     if address := directory.node_address(name):
         return LookupResult(_addresses(name, kind, [address]))

@@ -60,7 +60,7 @@ class Cluster:
     def has_namespace(self, namespace: str) -> bool:
         return namespace == "default"
 
-    def host_address(self) -> str:
+    def host_address(self, name: str) -> str:
         return "10.244.0.1"
 
     def node_address(self, name: str) -> str:
