@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, WSL
-from knarr.ctl.local.doctor.finding import Finding, as_root, error, ok, warning
+from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 
 OLDEST = (5, 10)
 ARCHITECTURES = ("x86_64", "aarch64")
@@ -82,7 +82,16 @@ def features(facts: Facts) -> Iterator[Finding]:
     for option, (module, purpose) in absent.items():
         finding = error(f"the kernel has no {module}, needed for {purpose}", _load_remedy(module, facts))
         yield finding._replace(is_certain=state[option] == "n" or _are_modules_known(facts))
-    if not absent:
+    if absent:
+        return
+    socket_state = facts.kernel_config.get("NFT_SOCKET", "n")
+    has_socket_match = socket_state == "y" or (socket_state == "m" and _can_load("nft_socket", facts))
+    if not has_socket_match and not facts.user:  # a rootless cluster's network has no other firewall
+        message = (
+            "the kernel has no nft_socket, so knarr cannot let pods reach Services through a firewall on this host"
+        )
+        yield note(message, "if you use a firewall here, allow incoming traffic from knarr's bridge, such as knarr0")
+    else:
         yield ok("bridges, nftables and connection tracking are available")
 
 

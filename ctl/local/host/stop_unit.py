@@ -67,9 +67,13 @@ def can_leave_session() -> bool:
         is_on_host = all(Path(f"/proc/self/ns/{kind}").samefile(f"/proc/1/ns/{kind}") for kind in ("net", "mnt"))
     except OSError:
         return False
-    return is_on_host and any(
-        path.startswith("/user.slice/") or path.endswith("/knarr-docker.service") for path in groups
-    )
+    return is_on_host and any(map(is_session, groups))
+
+
+def is_session(cgroup: str) -> bool:
+    """Return whether a cgroup belongs to a user's login, or to knarr's Docker socket service."""
+    # WSL 2.9 puts systemd's cgroups below one of its own.
+    return "/user.slice/" in cgroup or cgroup.endswith("/knarr-docker.service")
 
 
 def leave_session(layout: Layout, supervisor_pid: int) -> None:

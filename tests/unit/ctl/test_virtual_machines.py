@@ -6,7 +6,9 @@ from unittest.mock import Mock
 import pytest
 
 from knarr.ctl.admin import service
+from knarr.ctl.local.host import stop_unit
 from knarr.ctl.local.host.port_forwarder.clients import acts_for_owner
+from knarr.ctl.local.host.rootless import cgroup
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import host_access
 
@@ -38,3 +40,11 @@ def test_a_shutdown_ends_before_lima_cuts_the_power(
 @pytest.mark.parametrize(("has_relay", "expected"), [(True, [0, 501]), (False, [501])])
 def test_only_the_owner_and_the_relay_act_for_the_owner(has_relay: bool, expected: list[int]) -> None:
     assert [user for user in (None, 0, 501, 502, 65534) if acts_for_owner(user, 501, has_relay)] == expected
+
+
+@pytest.mark.parametrize("top", ["", "/wsl-user/distro-7/systemd"])
+def test_systemds_cgroups_need_not_begin_at_the_root(top: str) -> None:
+    expected = Path(f"/sys/fs/cgroup{top}/user.slice/user-5.slice/user@5.service")
+    assert cgroup.user_service(5, f"{top}/init.scope") == expected
+    assert stop_unit.is_session(f"{top}/user.slice/user-5.slice/session-1.scope")
+    assert not stop_unit.is_session(f"{top}/system.slice/knarr.service")

@@ -117,8 +117,11 @@ class Platform(Kernel):
     @cached_property
     def delegated(self) -> frozenset[str]:
         """The cgroup controllers that are delegated to the user's systemd instance."""
-        service = f"user.slice/user-{self.user}.slice/user@{self.user}.service" if os.geteuid() else ""
-        return frozenset((cgroup.TOP / service / "cgroup.controllers").read_text().split())
+        init_cgroup = ""
+        with suppress(OSError):  # /proc may hide the processes of other users
+            init_cgroup = procfs.cgroups(1).get("", "")
+        service = cgroup.user_service(self.user, init_cgroup) if os.geteuid() else cgroup.TOP
+        return frozenset((service / "cgroup.controllers").read_text().split())
 
     @cached_property
     def lingers(self) -> bool:

@@ -34,6 +34,15 @@ def scope_command(unit: str) -> list[str]:
     return scope if NEEDED in result.stdout.split() else []
 
 
+def user_service(user: int, init_cgroup: str) -> Path:
+    """Return the cgroup directory of a user's systemd. ``init_cgroup`` is the cgroup of process 1.
+
+    systemd's cgroups usually begin at the root, but WSL 2.9 puts them below one of its own.
+    """
+    top = TOP / init_cgroup.removesuffix("/init.scope").removeprefix("/")
+    return top / f"user.slice/user-{user}.slice/user@{user}.service"
+
+
 def scope_of(pid: int) -> Path:
     """Return the cgroup directory of the systemd scope that contains the process."""
     directory = TOP / procfs.cgroups(pid)[""].removeprefix("/")

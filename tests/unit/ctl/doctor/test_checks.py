@@ -43,6 +43,7 @@ from knarr.linux.host_profiles import HostProfile
 from knarr.linux.resolver import PodResolvConf, for_pods
 
 OK, NOTE, WARNING, ERROR = Level
+OPTIONS = (*kernel.FEATURES, "NFT_SOCKET")
 GIB = 1 << 30
 ALL_MODULES = frozenset(module for module, _ in kernel.FEATURES.values())
 DISK = {
@@ -63,7 +64,7 @@ SETTINGS = Settings("vm", "192.0.2.7")
 RANGES = "10.244.0.0/16,10.96.0.0/16,10.98.0.0/24"
 TAKEN = AddressTaken("apiserver", "127.0.0.1:7443", "python3 (pid 7)")
 DROPS = Obstacle("pods do not reach the world", "chain FORWARD of table ip filter", "Run: nft insert rule x")
-AS_MODULES = dict.fromkeys(kernel.FEATURES, "m")
+AS_MODULES = dict.fromkeys(OPTIONS, "m")
 NO_MEMORY = Cgroups("v2", frozenset({"cpu", "pids"}))
 UNLIMITED = {"user": 7, "has_cgroup": False}
 APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
@@ -111,21 +112,22 @@ def disk_with(**changes: Any) -> Any:
             "sysctl -w user.max_user_namespaces=15000",
         ),
         (kernel.seccomp, {"has_seccomp": False}, ERROR, "CONFIG_SECCOMP_FILTER", "upgrade"),
-        (kernel.features, {"kernel_config": dict.fromkeys(kernel.FEATURES, "y")}, OK, "nftables", ""),
+        (kernel.features, {"kernel_config": dict.fromkeys(OPTIONS, "y")}, OK, "nftables", ""),
         (
             kernel.features,
-            {"kernel_config": dict.fromkeys(kernel.FEATURES, "m"), **MODULES, "modules_on_disk": ALL_MODULES},
+            {"kernel_config": dict.fromkeys(OPTIONS, "m"), **MODULES, "modules_on_disk": ALL_MODULES | {"nft_socket"}},
             OK,
             "nftables",
             "",
         ),
         (
             kernel.features,
-            {"kernel_config": dict.fromkeys(kernel.FEATURES, "y") | {"VETH": "m"}, **NO_MODULES},
+            {"kernel_config": dict.fromkeys(OPTIONS, "y") | {"VETH": "m"}, **NO_MODULES},
             ERROR,
             "no veth",
             "reboot",
         ),
+        (kernel.features, {"kernel_config": dict.fromkeys(kernel.FEATURES, "y")}, NOTE, "nft_socket", "firewall"),
         (kernel.modules, NO_MODULES, WARNING, "6.1.0", "reboot"),
         (kernel.modules, {"has_modules": False, "modules_on_disk": frozenset()}, OK, "no modules", ""),
         (cgroups.version, {"cgroups": Cgroups("")}, ERROR, "no control groups", "mount -t cgroup2 none /sys/fs/cgroup"),
@@ -143,7 +145,7 @@ def disk_with(**changes: Any) -> Any:
         (kernel.version, {"release": "6.6.0", "machine": "aarch64 with 32-bit programs"}, ERROR, "32-bit", "64-bit"),
         (
             kernel.features,
-            {"kernel_config": dict.fromkeys(kernel.FEATURES, "y"), **NO_MODULES, "user": 7},
+            {"kernel_config": dict.fromkeys(OPTIONS, "y"), **NO_MODULES, "user": 7},
             ERROR,
             "no inet_diag",
             "reboot",
@@ -153,7 +155,7 @@ def disk_with(**changes: Any) -> Any:
         (
             kernel.features,
             {
-                "kernel_config": dict.fromkeys(kernel.FEATURES, "y") | {"NFT_FIB_INET": "n"},
+                "kernel_config": dict.fromkeys(OPTIONS, "y") | {"NFT_FIB_INET": "n"},
                 **NO_MODULES,
                 "places": [WSL],
             },
