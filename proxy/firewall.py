@@ -38,8 +38,11 @@ def table_of(services: Sequence[str], kind: str) -> str:
     return f"knarr_{kind}_{name.replace('.', '_').replace(':', '_')}"
 
 
-def replace_table(name: str) -> list[Request]:
-    """Return the netlink requests that create or replace the proxy's nftables firewall table."""
+def replace_table(name: str, matches_sockets: bool = True) -> list[Request]:
+    """Return the netlink requests that create or replace the proxy's nftables firewall table.
+
+    Without ``matches_sockets``, the table is empty, because its rules need the kernel module nft_socket.
+    """
     fresh = [nft.add_table(name), nft.delete_table(name), nft.add_table(name)]
     rules = [
         [*nft.match_established(), nft.verdict(nft.ACCEPT)],
@@ -50,7 +53,7 @@ def replace_table(name: str) -> list[Request]:
         *(nft.add_rule(name, "entered", *rule) for rule in rules),
         *marks.clear(name, "entered_clear", nft.INPUT),
     ]
-    return nft.transaction([*fresh, *chain])
+    return nft.transaction([*fresh, *chain] if matches_sockets else fresh)
 
 
 def remove(services: Sequence[str]) -> None:
@@ -111,15 +114,25 @@ class ServiceFilter:
         try:
             return self._check()
         except NetlinkError as err:
-            remedy = "load the kernel module nft_socket"
+            remedy = "run 'ctl doctor'"
             cause = f"cannot {err.filename}: {err.strerror}"
             log.error("firewalls of other programs may block services", extra={"cause": cause, "remedy": remedy})
             return set(self.others)
 
+    def _create_table(self) -> None:
+        try:
+            self._socket.request(*replace_table(self._table))
+        except NetlinkError as err:
+            if err.errno != errno.ENOENT:
+                raise
+            # WSL's kernel is an example. Services still work there, unless a firewall drops incoming packets.
+            log.info("the kernel has no nft_socket, so firewalls of other programs may block services")
+            self._socket.request(*replace_table(self._table, matches_sockets=False))
+
     def _check(self) -> set[str]:
         existing = {table.name for table in ruleset.tables(self._socket.request(nft.dump(nft.GETTABLE)))}
         if self._table not in existing:
-            self._socket.request(*replace_table(self._table))
+            self._create_table()
         services = [network.partition("/")[0] for network in self._services] or [packets.EXTERNAL]
         bridges = kernel.pod_bridges()
         uplink = kernel.uplink()

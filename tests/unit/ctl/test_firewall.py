@@ -16,6 +16,7 @@ from knarr.ctl.local.host import firewall
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.main import run
+from knarr.linux import nft
 from knarr.linux.netlink import Netlink
 from knarr.proxy.firewall import ServiceFilter, table_of
 from tests.support.firewalls import load, saved
@@ -60,6 +61,17 @@ def test_blocked_services_are_reported_only_if_there_is_a_proxy(machine: None) -
     with ServiceFilter([SETTINGS.service_cidr]):
         load("ufw")  # a reload removes the proxy's rule
         assert "services" in "".join(str(obstacle) for obstacle in firewall.obstacles(SETTINGS))
+
+
+def test_flushed_tables_are_noticed_on_a_kernel_without_nft_socket(
+    machine: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    unknown = [expression.replace(b"socket", b"absent") for expression in nft.match_socket_mark(1)]
+    monkeypatch.setattr(nft, "match_socket_mark", lambda mark: unknown)
+    with ServiceFilter([SETTINGS.service_cidr]) as services:
+        services.others["flushed"] = lambda: None
+        assert services._check_logged() == {table_of([SETTINGS.service_cidr], "services")}
+    assert "ERROR" not in caplog.text
 
 
 def test_firewalld_is_not_said_to_block_services_which_it_accepts_as_redirected(machine: None) -> None:
