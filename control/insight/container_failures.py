@@ -7,6 +7,7 @@ This module is pure (it does no I/O).
 
 import re
 
+from knarr.containers import hidden_limits
 from knarr.control.api.pods import resources
 from knarr.control.api.pods.restarts import should_restart
 from knarr.control.insight import configuration, logs, probes, remedies
@@ -109,14 +110,23 @@ def _why_killed(
     hook = cluster.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
     limit = resources.amounts(spec.resources.limits).get("memory")
     pod_limit = resources.amounts(pod.spec.resources.limits).get("memory")
+
+    def with_heap_advice(text: str, step: Step, limit_bytes: int) -> tuple[str, list[Step]]:
+        facts = cluster.container(pod, status.name)
+        if facts is None or not facts.lacks_cgroups:
+            return text, [step]
+        set_heap = remedies.manifest(pod, cluster, hidden_limits.remedy(limit_bytes))
+        return f"{text} {hidden_limits.CAUSE}", [step, set_heap, hidden_limits.GET_CGROUPS]
+
     # The status does not report which limit was reached, so the lower one is assumed.
     if last.reason == "OOMKilled" and pod_limit and (not limit or limit >= pod_limit):
         step = remedies.manifest(pod, cluster, "raise the pod's resources.limits.memory")
-        return f"{start} was killed at the pod's memory limit of {amount('memory', pod_limit)}.", [step]
+        text = f"{start} was killed at the pod's memory limit of {amount('memory', pod_limit)}."
+        return with_heap_advice(text, step, pod_limit)
     if last.reason == "OOMKilled" and limit:
         arguments = f"-c {status.name} --limits=memory={resources.text_of('memory', 2 * limit)}"
         step = remedies.change(pod, cluster, "set resources", arguments, "double the limit")
-        return f"{start} exceeded its memory limit of {amount('memory', limit)}.", [step]
+        return with_heap_advice(f"{start} exceeded its memory limit of {amount('memory', limit)}.", step, limit)
     if kind := probes.killing_probe(pod, status.name, last, cluster):
         cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
         return sentence(f"{start} was killed, because {cause}"), fixes

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
+from knarr.containers import hidden_limits
 from knarr.control.insight import addresses, logs
 from knarr.control.insight.checklist import Checklist, Issue, attach_log, describe_checks
 from knarr.control.insight.container_failures import EXIT_CODES, SIGNALS
@@ -133,8 +134,15 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         cause, steps = _start_failure(container)
         return f"cannot start: {cause}", steps
     if state["OOMKilled"] and (limit := host_config.get("Memory")) and code != 0:
-        step = container.edit("raise its memory limit")
-        return f"was killed, because it exceeded its memory limit of {amount('memory', limit)}", [step, *steps]
+        text = f"was killed, because it exceeded its memory limit of {amount('memory', limit)}"
+        fixes = [container.edit("raise its memory limit")]
+        if container.facts is not None and container.facts.lacks_cgroups:
+            text += f". {hidden_limits.CAUSE.removesuffix('.')}"
+            fixes = [
+                container.edit(f"raise its memory limit, or {hidden_limits.remedy(limit)}"),
+                hidden_limits.GET_CGROUPS,
+            ]
+        return text, [*fixes, *steps]
     meaning = ""
     if code - 128 in SIGNALS:
         meaning = f" ({SIGNALS[code - 128]})"

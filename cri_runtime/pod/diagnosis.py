@@ -44,6 +44,8 @@ def diagnose(spec: Spec) -> dict[str, Any]:
         errors = file_errors.explain(spec, partial(_stat, spec))
         if "bind_user" in spec:
             facts |= {"bind_user": spec["bind_user"], "keeps_id": "swapped_ids" in spec}
+        if spec.get("cgroup_mounts") == []:
+            facts["lacks_cgroups"] = True
         if confined := _confined_programs(spec, facts["program"]):
             facts["confined_programs"] = confined
         return {**facts, **errors, "mount_sources": sources, "user": spec["process"]["uid"]}

@@ -16,7 +16,8 @@ USER = NodeLimits(available_controllers("none"), True, ULIMITS, 0)
         ({"CpuShares": 512}, "--cpu-shares"),
         ({"CpusetCpus": "0"}, "--cpuset-cpus"),
         ({"PidsLimit": 5}, "--pids-limit"),
-        ({"Memory": 2**30, "MemorySwap": 2**30}, "--memory-swap"),
+        ({"MemorySwap": 2**30}, "--memory-swap"),
+        ({"Memory": 2**30, "MemorySwap": 2**31}, "-Xmx512m"),
         ({"CgroupParent": "/shop"}, "--cgroup-parent"),
         ({"OomScoreAdj": -500}, "--oom-score-adj"),
         ({"DeviceCgroupRules": ["c 1:3 r"]}, "--device-cgroup-rule"),
@@ -31,10 +32,12 @@ def test_a_user_without_cgroups_is_warned_and_root_is_not(host: dict, text: str)
 
 def test_defaults_and_limits_that_work_cause_no_warning() -> None:
     ulimits = [{"Name": "memlock", "Soft": 1, "Hard": 8192}, {"Name": "core", "Soft": -1, "Hard": -1}]
-    host = {"Memory": 2**30, "MemorySwap": 2**31, "PidsLimit": -1, "OomScoreAdj": 100, "Ulimits": ulimits}
+    host = {"Memory": 0, "MemorySwap": 0, "PidsLimit": -1, "OomScoreAdj": 100, "Ulimits": ulimits}
     assert USER.warnings(host) == []
 
 
 def test_only_the_limits_of_a_missing_controller_cause_a_warning() -> None:
-    (warning,) = NodeLimits({"memory", "pids"}, True, ULIMITS, 0).warnings({"CpuShares": 512, "PidsLimit": 5})
+    (warning,) = NodeLimits({"memory", "pids"}, True, ULIMITS, 0).warnings(
+        {"CpuShares": 512, "PidsLimit": 5, "Memory": 1}
+    )
     assert "controller cpu " in warning
