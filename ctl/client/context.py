@@ -160,13 +160,15 @@ class Context(GlobalFlags):
     def ensure_runtime(self, is_listing: bool = False) -> str:
         """Return the endpoint of knarr's container runtime, starting the runtime if necessary.
 
-        A runtime selected by a flag or variable is never started. Raises LocalClusterError if the runtime fails to
-        start.
+        A runtime selected by a flag is never started, and one selected by a variable only if it belongs to the state
+        directory. Raises LocalClusterError if the runtime fails to start.
 
         With ``is_listing``, the runtime is not started if it has never run, or if the current context belongs to
         another cluster. Instead, a message is printed and Failure is raised.
         """
-        if explicit := self._explicit_runtime:
+        explicit = self._explicit_runtime
+        is_from_ctl_env = not self.runtime_flag and explicit == f"unix://{self._run}/cri.sock"
+        if explicit and not is_from_ctl_env:
             return explicit
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
         if is_listening(path):  # avoids importing gRPC's health service and most of ctl.lab

@@ -420,6 +420,8 @@ def test_the_runtime_is_started_only_if_its_socket_has_no_listener(
         runtime.listen()
         assert context.ensure_runtime() == f"unix://{tmp_path}/run/cri.sock"
     assert context.ensure_runtime() == "started"  # the file is left, as after a kill
+    monkeypatch.setenv("CONTAINER_RUNTIME_ENDPOINT", f"unix://{tmp_path}/run/cri.sock")  # as after 'ctl env'
+    assert Context(state_dir=tmp_path).ensure_runtime() == "started"
 
 
 def test_an_unreachable_store_is_reported_with_a_remedy(ctl: Ctl) -> None:
