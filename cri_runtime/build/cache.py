@@ -8,6 +8,7 @@ layers of :meth:`BuildCache.digests`.
 import json
 import os
 import secrets
+import threading
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
@@ -25,7 +26,7 @@ from knarr.cri_runtime.images.oci.manifest import Descriptor, dump, parse_descri
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import disk_usage, remove_tree
-from knarr.storage.files import make_directory, replace_file, sync_directory
+from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 
 
 @dataclass(frozen=True)
@@ -45,6 +46,8 @@ class BuildCache:
         self._root = root
         self._notes = root / "notes"
         make_directory(self._notes, 0o700)
+        for leftover in root.rglob(f"{SHARED_TEMP_PREFIX}*"):
+            leftover.unlink(missing_ok=True)
         self._parsed: dict[tuple[str, int, int], Record] = {}
         """A cache of the parsed record files, keyed by file name, inode and modification time."""
         self.additions = 0
@@ -119,7 +122,8 @@ class BuildCache:
     def clear(self, among: Collection[str] = ()) -> None:
         """Remove the records with these keys, or all records if no keys are given."""
         for path in [*self._root.iterdir(), *self._notes.iterdir()]:
-            if path.is_file() and (not among or path.name in among):
+            is_being_written = path.name.startswith(SHARED_TEMP_PREFIX)
+            if path.is_file() and not is_being_written and (not among or path.name in among):
                 path.unlink(missing_ok=True)
         sync_directory(self._root)
 
@@ -132,6 +136,9 @@ class CacheMounts:
         self._root = root
         self._locks = KeyedLocks()
         self._used: Counter[str] = Counter()
+        self._claiming = threading.Lock()
+        """Held while a build begins to use a directory, or while :meth:`clear` checks and renames one in its thread."""
+        self._clearing = threading.Lock()
         self._sizes: dict[str, int] = {}  # of the directories that no build has used since they were measured
         self.uses = 0
         """How many times builds have used a directory."""
@@ -153,7 +160,8 @@ class CacheMounts:
                     number += 1
                 name = f"{name}-{number}"
                 await stack.enter_async_context(self._locks(name))
-            self._used[name] += 1
+            with self._claiming:
+                self._used[name] += 1
             stack.callback(self._used.subtract, [name])
             start_ns = time.time_ns()
             path = self._directory(name, mount)
@@ -189,14 +197,16 @@ class CacheMounts:
 
         If ``among`` is not empty, only directories with those names are removed. Does blocking I/O.
         """
-        freed = 0
-        for path in [*self._root.iterdir()]:
-            if not self._used[path.name] and (not among or path.name in among):
-                trash = path.rename(
-                    self._root / f"gone-{secrets.token_hex(8)}"
-                )  # a build may create it again meanwhile
-                sync_directory(self._root)
-                self._sizes.pop(path.name, None)
-                freed += disk_usage(trash)[0]
-                remove_tree(trash)
+        with self._clearing:
+            return sum(self._remove_unused(path) for path in [*self._root.iterdir()] if not among or path.name in among)
+
+    def _remove_unused(self, path: Path) -> int:
+        with self._claiming:
+            if self._used[path.name]:
+                return 0
+            trash = path.rename(self._root / f"gone-{secrets.token_hex(8)}")  # a build may now create it again
+        sync_directory(self._root)
+        self._sizes.pop(path.name, None)
+        freed = disk_usage(trash)[0]
+        remove_tree(trash)
         return freed

@@ -371,7 +371,7 @@ async def _lines(output: Output) -> AsyncIterator[list[int]]:
         yield ends
         while ends:
             os.close(ends.pop())  # the command has its own copies
-        await asyncio.gather(*(reader.ended for reader in readers))
+        await asyncio.wait([reader.ended for reader in readers])
     finally:
         for reader in readers:
             loop.remove_reader(reader.fd)

@@ -7,10 +7,10 @@ owner and mode that the mount requests, and only the builder connects to the age
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.linux.constants import O_PATH
 from knarr.linux.privileges import PRIVILEGES
 from knarr.streams.pump import join_unix
@@ -24,23 +24,18 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
 
     Open connections are closed when the block exits.
     """
-    tasks: set[asyncio.Task[None]] = set()
+    connections = TaskSet()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        tasks.add(task)
-        try:
+        with closing(writer), suppress(OSError):  # if one side disconnects, the command sees its connection close
             await join_unix(agent, reader, writer)
-        except OSError:
-            pass  # one side has disconnected: the command sees the end of its connection
-        finally:
-            tasks.discard(task)
-            writer.close()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connections.start(serve(reader, writer), name="ssh agent")
 
     fd = os.open(directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        server = await asyncio.start_unix_server(serve, f"/proc/self/fd/{fd}/{NAME}")  # the real path may be too long
+        server = await asyncio.start_unix_server(accept, f"/proc/self/fd/{fd}/{NAME}")  # the real path may be too long
     finally:
         os.close(fd)
     try:
@@ -49,4 +44,4 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
         yield directory / NAME
     finally:
         server.close()
-        await cancel_and_wait(*tasks)
+        await connections.close()

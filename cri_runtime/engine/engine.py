@@ -1,7 +1,9 @@
 """The Engine class, which creates and connects the engine's components."""
 
+import asyncio
 from pathlib import Path
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.containers import Containers
 from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
@@ -26,16 +28,25 @@ class Engine:
         self.cri = runtime.cri
         self.images = runtime.images
         self.state_dir = state_dir
+        self.tasks = TaskSet()
+        """The tasks that outlive requests, such as exec commands and health checks."""
+        self.image_removal = asyncio.Lock()
+        """Serializes ``docker rmi``, so that one of the requests for an image's last two tags deletes the image."""
         table: dict[str, Container] = {}
         self.events = Events(state_dir / "events.jsonl")
         self.volumes = Volumes(state_dir / "volumes", table, self.events)
-        self.networks = Networks(runtime, state_dir, table, self.events)
+        self.networks = Networks(runtime, state_dir, table, self.events, self.tasks)
         sharing = VolumeSharing(self.volumes, table)
         attempts = Attempts(runtime, self.volumes, sharing, self.networks, program, socket)
         self.containers = Containers(runtime, state_dir / "containers", table, attempts, self.events)
-        self.streams = Streams(runtime, self.containers, self.volumes)
-        self._health = HealthMonitor(self.containers, self.streams.execs)
+        self.streams = Streams(runtime, self.containers, self.volumes, self.tasks)
+        self._health = HealthMonitor(self.containers, self.streams.execs, self.tasks)
         self.containers.observers += [self._health, self.streams]
+
+    async def aclose(self) -> None:
+        """Cancel the engine's tasks, and wait for them. Containers keep running."""
+        async with self.tasks:
+            await self.containers.aclose()
 
     async def recover(self) -> None:
         """Read the records, query the runtime, and perform the work that became due while no engine was running.

@@ -117,7 +117,8 @@ class Events:
                 remaining_s := None if until_ns is None else (until_ns - time.time_ns()) / 1e9
             ) is None or remaining_s > 0:
                 try:
-                    event = await asyncio.wait_for(queue.get(), remaining_s)
+                    async with asyncio.timeout(remaining_s):
+                        event = await queue.get()
                 except TimeoutError:
                     return
                 if event is None:

@@ -1,6 +1,5 @@
 """The engine's connection to the node's runtime: CRI, and knarr's image service."""
 
-import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
@@ -9,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.containers import id_sharing
 from knarr.cri_runtime.engine import legacy_runtime
 from knarr.cri_runtime.engine.model.record import Container
@@ -178,6 +178,7 @@ class Stub:
 
 async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncGenerator[Any, None]:
     """Send the requests while reading the responses. An error from ``requests`` cancels the call and is re-raised."""
+    tasks = TaskSet()
     sending = None
     try:
         with _translate_errors():
@@ -187,7 +188,7 @@ async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> Asy
                     await stream.done_writing()
                 else:
                     await stream.write(first)  # begins the call before two tasks use it
-                    sending = asyncio.create_task(_send(stream, iterator))
+                    sending = tasks.submit(_send(stream, iterator))
             async for response in stream:
                 yield response
     except CallFailed as err:
@@ -196,8 +197,7 @@ async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> Asy
         raise
     finally:
         stream.cancel()
-        if sending:
-            sending.cancel()
+        await tasks.close()
 
 
 async def _send(stream: Stream, requests: AsyncIterator[Any]) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.api.app import application, unavailable_application
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.runtime import Runtime
@@ -41,8 +42,8 @@ async def serve(
         try:
             await runtime.connect()
             engine = Engine(runtime, state_dir, program, Path(sockets[0].getsockname()).absolute())
-            watching = asyncio.create_task(engine.containers.watch())  # before recovery, so that no exit is missed
-            stack.callback(watching.cancel)
+            stack.push_async_callback(engine.aclose)
+            watching = engine.tasks.submit(engine.containers.watch())  # before recovery, so that no exit is missed
             await engine.recover()
         except CallFailed as err:
             raise OSError(f"the runtime at {endpoint} does not respond: {err.details}") from err
@@ -74,14 +75,17 @@ async def _listen(
     server = runner.server
     assert server is not None
     loop = asyncio.get_running_loop()
+    connections = await stack.enter_async_context(TaskSet())
+
+    def accept_tls(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        assert tls is not None
+        connections.start(Connection(tls, reader, writer).serve(server), name="tls")
+
     for listener in sockets:
         if listener.family == socket.AF_UNIX:
             listening = await loop.create_server(server, sock=listener)
         else:
-            assert tls is not None
-            listening = await asyncio.start_server(
-                lambda *streams: Connection(tls, *streams).serve(server), sock=listener
-            )
+            listening = await asyncio.start_server(accept_tls, sock=listener)
         stack.callback(listening.close)
     return server
 

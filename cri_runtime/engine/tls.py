@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TypeVar
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import race
 from knarr.rpc.client_trust import rejection_of
 from knarr.streams.transport import send, send_eof
 
@@ -43,18 +43,14 @@ class Connection:
 
     async def serve(self, protocol: Callable[[], asyncio.Protocol]) -> None:
         """Authenticate the client, then relay data between it and a new ``protocol`` until either side closes."""
-        # Engine shutdown cancels this task, which asyncio's server would log as a failure.
-        with closing(self._writer), suppress(OSError, asyncio.CancelledError):
-            await asyncio.wait_for(self._drive(self._tls.do_handshake), HANDSHAKE_S)
+        with closing(self._writer), suppress(OSError):
+            async with asyncio.timeout(HANDSHAKE_S):
+                await self._drive(self._tls.do_handshake)
             relay_socket, server_socket = socket.socketpair()
             await asyncio.get_running_loop().connect_accepted_socket(protocol, server_socket)
             reader, writer = await asyncio.open_unix_connection(sock=relay_socket)
-            tasks = [asyncio.create_task(self._copy_inbound(writer)), asyncio.create_task(self._copy_outbound(reader))]
-            try:
-                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                writer.close()
-                await cancel_and_wait(*tasks)
+            with closing(writer):
+                await race(self._copy_inbound(writer), self._copy_outbound(reader))
 
     async def _copy_inbound(self, server: asyncio.StreamWriter) -> None:
         while data := await self._drive(lambda: self._tls.read(CHUNK_BYTES)):

@@ -10,7 +10,6 @@ import os
 import re
 import secrets
 import socket
-from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import JsonObject
+from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount
 from knarr.linux.trees import disk_usage, remove_tree
@@ -104,7 +104,7 @@ class Volumes:
         self._table = table
         self._events = events
         self._holders: set[tuple[str, str]] = set()  # the volume and the holder of each call of mount()
-        self._mounting: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._mounting = KeyedLocks()
 
     async def recover(self) -> None:
         """Remove the incomplete volumes that a killed engine left, and unmount those that no container uses."""
@@ -170,7 +170,7 @@ class Volumes:
         """
         volume = self.get(name) if self._exists(name) else self.create(name, {}, {})
         source = str(volume.data)
-        async with self._mounting[name]:
+        async with self._mounting(name):
             try:
                 if volume.flags & (linux.MS_BIND | linux.MS_RDONLY) == linux.MS_BIND:
                     # Do not mount it here: deleting the state directory would then delete the user's files.
@@ -188,7 +188,7 @@ class Volumes:
     async def unmount(self, name: str, holder: str) -> None:
         """Undo :meth:`mount`. The filesystem is unmounted when it is no longer in use. Idempotent."""
         self._holders.discard((name, holder))
-        async with self._mounting[name]:
+        async with self._mounting(name):
             is_held = any(held == name for held, _ in self._holders)
             # Containers that were started by an earlier engine are not among the holders.
             if not is_held and not any(
@@ -204,7 +204,6 @@ class Volumes:
             raise Conflict(f"remove {name}: volume is in use - [{', '.join(container.id for container in users)}]")
         _unmount(volume)
         renamed = volume.data.parent.rename(self._directory / f"{_REMOVED}{secrets.token_hex(8)}")
-        self._mounting.pop(name, None)
         self._publish("destroy", name)
         await in_thread(_remove_renamed, renamed)
 
@@ -216,9 +215,10 @@ class Volumes:
             if volume.is_prunable(filters, with_named) and not self.users(volume.name):
                 size = await volume.size_bytes()
                 with suppress(Conflict, NotFound):  # a concurrent request used or removed it
-                    await self.remove(volume.name)
-                    names = [*names, volume.name]
-                    freed = freed + size
+                    if self.get(volume.name).is_prunable(filters, with_named):  # another volume may have the name now
+                        await self.remove(volume.name)
+                        names.append(volume.name)
+                        freed += size
         self._events.publish("volume", "prune", "", {"reclaimed": str(freed)})
         return names, freed
 

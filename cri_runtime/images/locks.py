@@ -1,8 +1,8 @@
 """Per-key asyncio locks, which keep concurrent tasks from doing the same work twice."""
 
 import asyncio
-from collections.abc import AsyncIterator, Hashable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Hashable, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager
 
 
 class KeyedLocks:
@@ -25,6 +25,14 @@ class KeyedLocks:
                 del self._locks[key]
             else:
                 self._locks[key] = (lock, users - 1)
+
+    @asynccontextmanager
+    async def all_of(self, keys: Iterable[str]) -> AsyncIterator[None]:
+        """Hold the locks of several keys. They are taken in sorted order, so that two callers cannot deadlock."""
+        async with AsyncExitStack() as stack:
+            for key in sorted(set(keys)):
+                await stack.enter_async_context(self(key))
+            yield
 
     def held(self, key: Hashable) -> bool:
         """Whether a task holds or awaits the lock of ``key``."""

@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from knarr.concurrency.tasks import shielded
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.network.cni_config import (
     NetworkConfig,
@@ -102,7 +103,7 @@ class CNINetwork:
                 bring_up_loopback(netns)
                 record.result = await self._add(config, record)
             except BaseException:
-                await asyncio.shield(self._delete(record))
+                await shielded(self._delete(record))
                 raise
             record.save()
         addresses, device, mac = addresses_of(record.result)

@@ -14,7 +14,7 @@ from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.linux.constants import IP_PKTINFO, IP_TRANSPARENT, SOL_IP
 
 log = logging.getLogger(__name__)
@@ -31,8 +31,8 @@ RETRY_S = 0.01
 
 Endpoint = tuple[str, int]
 
-_connections: set["asyncio.Task[None]"] = set()
-"""Strong references to the connection tasks, because the event loop keeps only weak references."""
+_connections = TaskSet()
+"""The TCP connections, which outlive their relays. The event loop's runner cancels and awaits them when it exits."""
 
 
 class Side:
@@ -143,9 +143,7 @@ class Relay:
             self._timer = self._loop.call_later(PAUSE_S, self._loop.add_reader, self._socket, self._accept)
             return
         connect = partial(self._connect, client[:2], near)
-        task = self._loop.create_task(relay_connection(near, connect), name="connection")
-        _connections.add(task)
-        task.add_done_callback(_connections.discard)
+        _connections.start(relay_connection(near, connect), name="connection")
 
     async def _connect(self, client: Endpoint, near: socket.socket) -> socket.socket:
         """Connect to the server for the client on ``near``. Raises OSError."""

@@ -37,7 +37,7 @@ class Containers:
 
         Raises NotFound, WrongState or StartFailed. A container that fails to start exits with code 128.
         """
-        await asyncio.shield(self._start(self._runtime.container(name), size))
+        await self._runtime.operations.run(self._start(self._runtime.container(name), size))
 
     async def _start(self, container: Container, size: tuple[int, ...]) -> None:
         """Start a container under its lock. Do not cancel this call, or the container may be left half started."""
@@ -50,6 +50,7 @@ class Containers:
         sandbox = self._runtime.sandbox(record.sandbox_id)
         lifecycle.require_ready(sandbox.record)
         await self._runtime.hooks.start_container(record)
+        lifecycle.require_ready(sandbox.record)  # a stop of the sandbox does not wait for this container's lock
         if record.log_path:
             Path(record.log_path).parent.mkdir(parents=True, exist_ok=True)
         early_pipes, container.early_pipes = (
@@ -136,7 +137,7 @@ class Containers:
             container = self._runtime.container(name)
         except NotFound:
             return
-        await asyncio.shield(self._remove(container))
+        await self._runtime.operations.run(self._remove(container))
 
     async def _remove(self, container: Container) -> None:
         async with container.lock:

@@ -1,6 +1,5 @@
 """Creates containers, up to the point where their first process waits to be started."""
 
-import asyncio
 import functools
 import os
 import secrets
@@ -29,7 +28,7 @@ from knarr.cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_lay
 from knarr.cri_runtime.pod.keep_id import accounts, mapping
 from knarr.cri_runtime.pod.records import ContainerRecord
 from knarr.cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
-from knarr.cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
+from knarr.cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox, roll_back
 from knarr.cri_runtime.pod.users import User, UserRequest, read_tables, resolve
 from knarr.cri_runtime.pod.validate import validate_container, validate_user_namespace_of
 from knarr.cri_runtime.shim.spec import Hook
@@ -74,7 +73,7 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
             lifecycle.require_ready(sandbox.record)  # it may have been stopped or removed meanwhile
     except BaseException:
         try:
-            await asyncio.shield(_roll_back(runtime, container_id, [image.id, *volumes]))
+            await roll_back(_remove_partial(runtime, container_id, [image.id, *volumes]))
         finally:
             runtime.names.discard(name)
         raise
@@ -251,7 +250,7 @@ def _volume_images(runtime: RuntimeState, config: cri.ContainerConfig) -> list[s
     return list(dict.fromkeys(mount.image.image_ref for mount in mounts))
 
 
-async def _roll_back(runtime: RuntimeState, container_id: str, image_ids: Sequence[str]) -> None:
+async def _remove_partial(runtime: RuntimeState, container_id: str, image_ids: Sequence[str]) -> None:
     for image_id in image_ids:
         runtime.images.unpin(image_id, container_id)
     for record in runtime.records.load_container(container_id):

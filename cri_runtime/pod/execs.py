@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import background
 from knarr.cri_runtime.pod import lifecycle
 from knarr.cri_runtime.pod.errors import (
     ExecTimeout,
@@ -138,10 +138,10 @@ class Execs:
             async with asyncio.timeout(timeout_s or None):
                 code = await process.wait()
         except TimeoutError:
-            await asyncio.shield(process.kill())
+            await self._runtime.operations.run(process.kill())
             raise ExecTimeout(f"command {command[0]!r} timed out after {timeout_s:g} s and was killed") from None
         except asyncio.CancelledError:
-            await asyncio.shield(process.kill())
+            await self._runtime.operations.run(process.kill())
             raise
         finally:
             process.forget()
@@ -407,11 +407,10 @@ class ExecSession(Session):
 
     async def _finish(self) -> None:
         outputs = {fd for fd in (self.stdout, self.stderr, self._terminal) if fd is not None and fd >= 0}
-        readers = [asyncio.create_task(discard(fd), name="discard") for fd in outputs]
         try:
-            await (self._process.kill() if self._kills else self._process.wait())
+            async with background(*map(discard, outputs)):
+                await (self._process.kill() if self._kills else self._process.wait())
         finally:
-            await cancel_and_wait(*readers)
             self._release()
 
     def _release(self) -> None:

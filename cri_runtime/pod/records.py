@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from knarr.concurrency.cancellation import await_protected
+from knarr.concurrency.tasks import run_all
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory, write_all
 from knarr.storage.stored_records import NewerFormat, check_version, from_stored
@@ -152,11 +154,12 @@ class Records:
     async def save(self, record: Record) -> None:
         """Replace the record, durably. A canceled save still happens. Raises OSError."""
         write = partial(replace_file, self._path(record), encode(record), 0o600, durable=True)
-        await asyncio.shield(self._run(record, write))
+        await await_protected(self._run(record, write))
 
     async def delete(self, *records: Record) -> None:
         """Delete the records. Idempotent. Raises OSError."""
-        await asyncio.shield(asyncio.gather(*(self._run(r, remove_durably, self._path(r)) for r in records)))
+        removals = [self._run(record, remove_durably, self._path(record)) for record in records]
+        await run_all(*map(await_protected, removals))
 
     def _run(self, record: Record, function: Callable[..., T], *args: object) -> "asyncio.Future[T]":
         """Run blocking disk work in the record's thread, after earlier work for the same record."""

@@ -26,7 +26,7 @@ async def update_resources(
     validate_resources(change, "linux")
     container = runtime.container(name)
     async with container.lock:
-        record = container.record
+        record = runtime.container(container.record.id).record  # it may have been removed
         if record.status.state == "exited":
             lifecycle.require_running(record)
         if notify_plugins:
@@ -41,7 +41,7 @@ async def update_resources(
         await _join_new_cgroups(runtime, container)
         if change.oom_score_adj:
             await _set_oom_score(runtime, record, change.oom_score_adj)
-        container.record = replace(container.record, resources=merged.SerializeToString())
+        container.set(replace(container.record, resources=merged.SerializeToString()))
         await runtime.records.save(container.record)
     runtime.hooks.updated(container.record)
 

@@ -10,6 +10,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.errors import PodError
@@ -43,7 +44,7 @@ class SandboxPool:
         self._target_size = 1
         self._requests = 0  # pods requested since all were running
         self._surplus: asyncio.TimerHandle | None = None
-        self._removals: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     async def take(self, config: cri.PodSandboxConfig) -> Sandbox | None:
         """Remove and return a pre-created sandbox that suits the pod, or None if the pool has none.
@@ -88,7 +89,7 @@ class SandboxPool:
         busy = self._requests or (self._pool and not self._pool[-1].done())
         if self._kind is None or busy or len(self._pool) >= self._target_size:
             return
-        creation = asyncio.create_task(self._attempt(self._kind))
+        creation = self._tasks.start(self._attempt(self._kind))
         self._pool.append(creation)
         creation.add_done_callback(self._on_done)
 
@@ -115,9 +116,7 @@ class SandboxPool:
             return None
 
     def _discard(self, creation: CreationTask) -> None:
-        task = asyncio.create_task(self._remove(creation))
-        self._removals.add(task)
-        task.add_done_callback(self._removals.discard)
+        self._tasks.start(self._remove(creation))
 
     async def _remove(self, creation: CreationTask) -> None:
         sandbox = await creation
@@ -135,7 +134,8 @@ class SandboxPool:
         if self._surplus:
             self._surplus.cancel()
         self._shrink(0)
-        await asyncio.gather(*self._removals)
+        async with self._tasks:
+            await self._tasks.wait()
 
 
 def _is_dead(sandbox: Sandbox | None) -> bool:

@@ -1,6 +1,5 @@
 """Creates, stops and removes pod sandboxes."""
 
-import asyncio
 import functools
 import logging
 import secrets
@@ -23,7 +22,7 @@ from knarr.cri_runtime.pod.records import SandboxRecord
 from knarr.cri_runtime.pod.reports import finalize_containers, on_event
 from knarr.cri_runtime.pod.sandbox_pool import SandboxPool
 from knarr.cri_runtime.pod.shim_client import Supervisor
-from knarr.cri_runtime.pod.state import RuntimeState, Sandbox, sandbox_name
+from knarr.cri_runtime.pod.state import RuntimeState, Sandbox, roll_back, sandbox_name
 from knarr.cri_runtime.pod.validate import has_user_namespace, validate_sandbox
 from knarr.cri_runtime.shim.messages import SYSCTL_STEP
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
@@ -82,7 +81,7 @@ class Sandboxes:
         except BaseException:
             try:
                 if sandbox is not None:
-                    await asyncio.shield(self._roll_back(sandbox))
+                    await roll_back(self._roll_back(sandbox))
             finally:
                 self._runtime.names.discard(name)
             raise
@@ -115,7 +114,7 @@ class Sandboxes:
             if self._runtime.network.is_pod_independent:
                 await self._attach(sandbox)
         except BaseException:
-            await asyncio.shield(self._roll_back(sandbox))
+            await roll_back(self._roll_back(sandbox))
             raise
         return sandbox
 
@@ -161,7 +160,7 @@ class Sandboxes:
                 raise InvalidConfig("pod_sandbox_id", "needs a pod with a network of its own")
             if not is_attached:
                 await self._detach(before)
-                sandbox.record = replace(before, ips=())
+                sandbox.record = replace(sandbox.record, ips=())
             elif not before.ips:
                 await self._attach(sandbox)
                 await self.protect(sandbox.record)
@@ -185,7 +184,7 @@ class Sandboxes:
         )
         netns = self._runtime.sandbox_state(record.id) / NETNS
         network = await self._runtime.network.attach(record.id, netns, identity, config.port_mappings)
-        sandbox.record = replace(record, ips=tuple(network.ips))
+        sandbox.record = replace(sandbox.record, ips=tuple(network.ips))
 
     async def protect(self, record: SandboxRecord) -> None:
         """Block other hosts from reaching a Docker container's unpublished ports.
@@ -253,7 +252,7 @@ class Sandboxes:
             sandbox = self._runtime.sandbox(name)
         except NotFound:
             return
-        await asyncio.shield(self._stop(sandbox))
+        await self._runtime.operations.run(self._stop(sandbox))
 
     async def _stop(self, sandbox: Sandbox) -> None:
         """Stop a sandbox under its lock. Do not cancel this call, or the sandbox may be left half stopped."""
@@ -316,7 +315,7 @@ class Sandboxes:
             sandbox = self._runtime.sandbox(name)
         except NotFound:
             return
-        await asyncio.shield(self._remove(sandbox))
+        await self._runtime.operations.run(self._remove(sandbox))
 
     async def _remove(self, sandbox: Sandbox) -> None:
         async with sandbox.lock:
@@ -344,7 +343,7 @@ class Sandboxes:
         """Store the resource limits of the pod as a whole in its record. Raises NotFound."""
         sandbox = self._runtime.sandbox(name)
         async with sandbox.lock:
-            config = sandbox.record.message
+            config = self._runtime.sandbox(sandbox.record.id).record.message  # it may have been removed
             config.linux.overhead.CopyFrom(overhead)
             config.linux.resources.CopyFrom(resources)
             sandbox.record = replace(sandbox.record, config=config.SerializeToString())

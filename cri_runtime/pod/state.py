@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from knarr.concurrency.tasks import TaskGroup, in_thread
+from knarr.concurrency.tasks import TaskGroup, TaskSet, in_thread, shielded
 from knarr.cri_runtime.cgroups import Cgroups
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
@@ -163,6 +163,8 @@ class RuntimeState:
     """Limits how many directories are removed at the same time."""
     tasks: TaskGroup | None = None
     """The task group for background work, or None if the runtime is not serving."""
+    operations: TaskSet = field(default_factory=lambda: TaskSet(_log_error))
+    """The starts, stops and removals in progress, which go on if their clients disconnect."""
 
     def __post_init__(self) -> None:
         self.cgroup_parent = f"/knarr-{hashlib.sha256(os.fsencode(self.root)).hexdigest()[:8]}"
@@ -174,7 +176,7 @@ class RuntimeState:
 
         If the runtime is not serving, return None without running ``work``.
         """
-        if self.tasks is None or (task := self.tasks.create_task(_log_errors(work))).cancelled():
+        if self.tasks is None or (task := self.tasks.create_task(_log_errors(work))).cancelling():
             work.close()
             return None
         task.add_done_callback(lambda _: work.close())  # it has not started if the task was canceled immediately
@@ -232,13 +234,23 @@ class RuntimeState:
 T = TypeVar("T")
 
 
+async def roll_back(undo: Coroutine[Any, Any, None]) -> None:
+    """Undo a failed or canceled creation. An error is only logged, so that it cannot replace the original cause."""
+    await shielded(_log_errors(undo))
+
+
 async def _log_errors(work: Coroutine[Any, Any, None]) -> None:
     try:
         await work
-    except (PodError, NetworkError, OSError) as err:
-        log.error("background task failed", extra={"cause": str(err)})
-    except Exception:
-        log.exception("background task failed")
+    except Exception as err:
+        _log_error(err)
+
+
+def _log_error(error: BaseException) -> None:
+    if isinstance(error, PodError | NetworkError | OSError):
+        log.error("background task failed", extra={"cause": str(error)})
+    else:
+        log.error("background task failed", exc_info=error)
 
 
 def _find(table: dict[str, T], name: str, kind: str) -> T:

@@ -1,10 +1,10 @@
 """The resource usage of containers and pods, as CRI messages."""
 
-import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import replace
 
+from knarr.concurrency.tasks import gather
 from knarr.cri_runtime.cgroups import Usage
 from knarr.cri_runtime.pod.layer_usage import LayerUsage
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
@@ -51,7 +51,7 @@ class Stats:
         stats.attributes.annotations.update(config.annotations)
         containers = self._runtime.containers_of(record.id)
         running = [container for container in containers if container.record.status.state == "running"]
-        stats.linux.containers.extend(await asyncio.gather(*(self.container(container) for container in running)))
+        stats.linux.containers.extend(await gather([self.container(container) for container in running]))
         usages = {c.record.id: self._runtime.cgroups.usage(c.record.cgroup) for c in containers}
         sandbox.cpu_ns |= {name: usage.cpu_ns for name, usage in usages.items() if usage}
         total = sum((usages[container.record.id] or Usage() for container in running), Usage())

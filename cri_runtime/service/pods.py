@@ -34,7 +34,7 @@ class PodsService(PodsServicer):
     ) -> pods_pb2.SetNetworkResponse:
         """Connect a sandbox to the pod network or disconnect it, and replace its host ports."""
         work = self._sandboxes.set_network(request.pod_sandbox_id, request.is_attached, request.port_mappings)
-        return pods_pb2.SetNetworkResponse(ips=await asyncio.shield(work))
+        return pods_pb2.SetNetworkResponse(ips=await self._runtime.operations.run(work))
 
     @translate_errors
     async def SetLimits(
@@ -64,7 +64,7 @@ class PodsService(PodsServicer):
         """Give the writable layer of one container to another."""
         if not re.fullmatch("[0-9a-f]{64}", request.from_container_id):  # it becomes part of a path
             raise InvalidConfig("from_container_id", "must be the complete ID of a container")
-        await asyncio.shield(self._move_layer(request.from_container_id, request.to_container_id))
+        await self._runtime.operations.run(self._move_layer(request.from_container_id, request.to_container_id))
         return pods_pb2.MoveWritableLayerResponse()
 
     @translate_errors
@@ -72,13 +72,14 @@ class PodsService(PodsServicer):
         self, request: pods_pb2.InterceptRequest, context: grpc.aio.ServicerContext
     ) -> pods_pb2.InterceptResponse:
         """Temporarily replace containers with a process that runs on the host."""
-        return await asyncio.shield(intercept(self._runtime, Containers(self._runtime), request))
+        return await self._runtime.operations.run(intercept(self._runtime, Containers(self._runtime), request))
 
     async def _move_layer(self, source_id: str, target_name: str) -> None:
         target = self._runtime.container(target_name)
         ids = source_id, target.record.id
         source_home, target_home = map(self._runtime.container_home, ids)
         async with target.lock:  # it must not start meanwhile
+            self._runtime.container(target.record.id)  # raises NotFound if it was removed
             if source_home != target_home and has_layer(source_home):
                 for container in filter(None, map(self._runtime.containers.get, ids)):
                     if container.record.status.state == "running":

@@ -2,10 +2,11 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing
 
 import grpc
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.tasks import TaskSet
 from knarr.protos.knarr import images_pb2 as pb
 
 Offer = Callable[[pb.Progress], None]
@@ -50,23 +51,12 @@ async def stream_progress(context: grpc.aio.ServicerContext, operation: Callable
     """
     mailbox = _CoalescingQueue()
 
-    async def work() -> str | Exception:
-        """Run the operation, returning any exception so that the task group does not cancel a write in progress."""
-        try:
+    async def work() -> str:
+        with closing(mailbox):
             return await operation(mailbox.offer)
-        except Exception as err:
-            return err
-        finally:
-            mailbox.close()
 
-    try:
-        async with TaskGroup() as tasks:
-            worker = tasks.create_task(work())
-            async for progress in mailbox:
-                await context.write(progress)
-    except BaseExceptionGroup as group:
-        raise group.exceptions[0] from None
-    outcome = worker.result()
-    if isinstance(outcome, Exception):
-        raise outcome
-    await context.write(pb.Progress(status="done", result=outcome))
+    async with TaskSet() as tasks:
+        worker = tasks.submit(work())
+        async for progress in mailbox:
+            await context.write(progress)
+    await context.write(pb.Progress(status="done", result=worker.result()))

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import grpc
 
+from knarr.concurrency.tasks import gather
 from knarr.containers import id_sharing
 from knarr.cri_runtime.pod import metrics
 from knarr.cri_runtime.pod.containers import Containers
@@ -348,7 +349,7 @@ class RuntimeService(RuntimeServiceServicer):
     ) -> cri.ListContainerStatsResponse:
         """Return the resource usage of running containers."""
         containers = self._running_containers(request.filter)
-        stats = await asyncio.gather(*(self._stats.container(container) for container in containers))
+        stats = await gather([self._stats.container(container) for container in containers])
         return cri.ListContainerStatsResponse(stats=stats)
 
     @translate_errors
@@ -386,7 +387,7 @@ class RuntimeService(RuntimeServiceServicer):
     ) -> cri.ListPodSandboxStatsResponse:
         """Return the resource usage of ready pods."""
         sandboxes = self._ready_sandboxes(request.filter)
-        stats = await asyncio.gather(*(self._stats.sandbox(sandbox) for sandbox in sandboxes))
+        stats = await gather([self._stats.sandbox(sandbox) for sandbox in sandboxes])
         return cri.ListPodSandboxStatsResponse(stats=stats)
 
     @translate_errors
@@ -421,7 +422,7 @@ class RuntimeService(RuntimeServiceServicer):
     ) -> cri.ListPodSandboxMetricsResponse:
         """Return the metrics of ready pods, under cadvisor's names."""
         sandboxes = self._ready_sandboxes(cri.PodSandboxStatsFilter())
-        pods = await asyncio.gather(*(self._metrics.sandbox(pod) for pod in sandboxes))
+        pods = await gather([self._metrics.sandbox(pod) for pod in sandboxes])
         return cri.ListPodSandboxMetricsResponse(pod_metrics=pods)
 
     @translate_errors

@@ -14,7 +14,7 @@ import socket
 import ssl
 from collections.abc import Callable, Sequence
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.service.streams.http import HEAD_BYTES, BadRequest, read_request, response
 from knarr.cri_runtime.service.streams.port_forward import Dialer
 from knarr.cri_runtime.service.streams.upgrade import (
@@ -83,7 +83,7 @@ class StreamingServer:
         self._port = int(port)
         self._tls = tls
         self._server: asyncio.Server | None = None
-        self._connections: set[asyncio.Task[None]] = set()
+        self._connections = TaskSet()
         self._tokens = Tokens(lambda: asyncio.get_running_loop().time())
 
     async def start(self) -> None:
@@ -100,7 +100,7 @@ class StreamingServer:
         """Stop listening and close every stream."""
         if self._server is not None:
             self._server.close()
-        await cancel_and_wait(*self._connections)
+        await self._connections.close()
 
     @property
     def base_url(self) -> str:
@@ -127,14 +127,7 @@ class StreamingServer:
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # With keepalive the kernel detects a client whose host has disappeared.
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        task = asyncio.get_running_loop().create_task(self._serve_connection(reader, writer), name="stream")
-        self._connections.add(task)
-        task.add_done_callback(self._on_close)
-
-    def _on_close(self, connection: asyncio.Task[None]) -> None:
-        self._connections.discard(connection)
-        if not connection.cancelled() and (err := connection.exception()):
-            log.error("a stream failed", exc_info=err)
+        self._connections.start(self._serve_connection(reader, writer), name="stream")
 
     async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one client. Its errors close only its own connection."""

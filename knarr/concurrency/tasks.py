@@ -81,6 +81,21 @@ class TaskSet:
             task.cancel()
         return task
 
+    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Await ``work`` in a task. If the caller is canceled, the task goes on, and the set reports its error.
+
+        Unlike :func:`shielded`, this lets the caller leave at once, so it suits work that has no time limit.
+        """
+        task = self.submit(work)
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            self._tasks[task] = True
+            if task.done():
+                self._remove(task)
+            raise
+        return task.result()
+
     async def wait(self) -> None:
         """Wait until all tasks have finished, including any that start meanwhile."""
         while self._tasks:

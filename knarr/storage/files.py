@@ -48,10 +48,12 @@ def overwrite_file(path: Path, text: str) -> None:
     """Write a file that is bind-mounted into containers, which would not see a replacement. Raises OSError.
 
     This is neither atomic nor durable. But the file is truncated only after the write, so it never appears empty.
+    Until then, empty lines cover the rest of the old content.
     """
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT, 0o666), "wb") as file:
-        file.write(text.encode())
-        file.truncate()
+        data = text.encode()
+        file.write(data.ljust(os.fstat(file.fileno()).st_size, b"\n"))
+        file.truncate(len(data))
 
 
 def write_all(fd: int, data: bytes | memoryview) -> None:

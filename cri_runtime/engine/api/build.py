@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from aiohttp import web
 
+from knarr.concurrency.tasks import race
 from knarr.containers.docker_responses import ErrorDetail, JsonMessage
 from knarr.cri_runtime.engine.api.httputils import (
     HijackedResponse,
@@ -36,29 +37,26 @@ T = TypeVar("T")
 routes = web.RouteTableDef()
 
 _CHUNK_BYTES = 1 << 18
-_running: dict["asyncio.Task[None]", str] = {}
-"""Maps each running build task to the build ID that the client chose."""
+_running: dict[asyncio.Event, str] = {}
+"""Maps the event that cancels each running build to the build ID that the client chose."""
 
 
 @routes.post("/build")
 async def build(request: web.Request) -> web.StreamResponse:
     """Build an image. Progress is sent in BuildKit's format for ``version=2``, and otherwise in the classic format."""
     lines = JsonLinesResponse(request)
-    task = asyncio.create_task(_build(request, lines))
-    _running[task] = request.query.get("buildid", "")
+    canceled = asyncio.Event()
+    _running[canceled] = request.query.get("buildid", "")
     try:
-        await task
-    except asyncio.CancelledError:
-        if task in _running:  # the client has disconnected
-            raise
-        await lines.send(_error_line("context canceled"))
+        if await race(_build(request, lines), canceled.wait()):
+            await lines.send(_error_line("context canceled"))
     except (*EXPECTED_ERRORS, ImageError) as err:
         error = BadRequest(str(err)) if isinstance(err, ImageError) else to_engine_error(err)
         if not lines.prepared:
             raise error from err
         await lines.send(_error_line(str(error), getattr(err, "exit_code", 0)))
     finally:
-        _running.pop(task, None)
+        del _running[canceled]
     return lines
 
 
@@ -131,9 +129,9 @@ async def cancel(request: web.Request) -> web.Response:
     """Cancel the build with a ``buildid``. As in Docker, an unknown ID is not an error."""
     if not (build_id := request.query.get("id")):
         raise BadRequest("build ID not provided")
-    for task in [task for task, task_build_id in _running.items() if task_build_id == build_id]:
-        del _running[task]
-        task.cancel()
+    for canceled, running_id in _running.items():
+        if running_id == build_id:
+            canceled.set()
     return web.Response()
 
 

@@ -166,13 +166,19 @@ def _signal_of(request: web.Request) -> int:
 
 @routes.post("/containers/{name}/{action:pause|unpause}")
 async def pause(request: web.Request) -> web.Response:
-    engine_of(request).containers.pause(container_of(request), request.match_info["action"] == "pause")
+    containers = engine_of(request).containers
+    container = container_of(request)
+    async with containers.locked(container):
+        containers.pause(container, request.match_info["action"] == "pause")
     return no_content()
 
 
 @routes.post("/containers/{name}/rename")
 async def rename(request: web.Request) -> web.Response:
-    engine_of(request).containers.rename(container_of(request), request.query.get("name", ""))
+    containers = engine_of(request).containers
+    container = container_of(request)
+    async with containers.locked(container):
+        containers.rename(container, request.query.get("name", ""))
     return no_content()
 
 
@@ -224,7 +230,7 @@ async def prune(request: web.Request) -> web.Response:
         is_selected = container.created_ns < until and filters.has_labels(container.labels)
         if is_selected and not container.is_running:
             size = (await sizes(engine, container))["SizeRw"]
-            with suppress(Conflict, NotFound):  # it is restarting, or another client removed it first
+            with suppress(Conflict, NotFound):  # it has started, is restarting, or another client removed it first
                 await engine.containers.remove(container)
                 removed.append(container.id)
                 freed += size

@@ -1,5 +1,7 @@
 """The ``/networks`` routes."""
 
+from contextlib import suppress
+
 from aiohttp import web
 
 from knarr.concurrency.tasks import shielded
@@ -14,7 +16,7 @@ from knarr.cri_runtime.engine.api.httputils import (
     version_of,
     warnings_of,
 )
-from knarr.cri_runtime.engine.errors import BadRequest, NotFound
+from knarr.cri_runtime.engine.errors import BadRequest, Forbidden, NotFound
 from knarr.cri_runtime.engine.model.request_types import NetworkConnect, NetworkCreate, NetworkDisconnect
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.engine.model.views import timestamp
@@ -67,8 +69,9 @@ async def prune(request: web.Request) -> web.Response:
     removed = []
     for network in engine.networks.catalog.all():
         if engine.networks.is_dangling(network) and network.created_at < until and filters.has_labels(network.labels):
-            await shielded(engine.networks.remove(network.id))
-            removed.append(network.name)
+            with suppress(Forbidden, NotFound):  # a concurrent request used or removed it
+                await shielded(engine.networks.remove(network.id))
+                removed.append(network.name)
     engine.events.publish("network", "prune", "", {"reclaimed": "0"})
     return json_response({"NetworksDeleted": removed or None})
 

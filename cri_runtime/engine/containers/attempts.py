@@ -23,6 +23,7 @@ from knarr.cri_runtime.engine.model.translate import SandboxConnections
 from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.volumes import Volumes
+from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.rootfs import fill_volumes
 from knarr.cri_runtime.pod.users import read_from_layers
@@ -47,6 +48,7 @@ class Attempts:
     ) -> None:
         self._engine_socket = engine_socket
         self._sharing = sharing
+        self._filling = KeyedLocks()  # by the directory of a volume
         self._runtime = runtime
         self._cri = runtime.cri
         self.volumes = volumes
@@ -173,8 +175,9 @@ class Attempts:
         names = {mount.target: mount.name for mount in container.mounts if mount.kind == "volume" and not mount.nocopy}
         try:
             paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
-            if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
-                await in_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
+            async with self._filling.all_of(path for _, path in paths):
+                if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
+                    await in_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
         finally:
             await self._unmount_volumes(container)
 

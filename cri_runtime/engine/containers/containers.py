@@ -13,13 +13,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import cast
 
-from knarr.concurrency.tasks import in_thread, shielded
+from knarr.concurrency.tasks import in_thread, run_all, shielded
 from knarr.containers import interception
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine import own_socket, stored
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
-from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
+from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, log_errors, remove_directory
 from knarr.cri_runtime.engine.containers.limits import NodeLimits
 from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
@@ -61,6 +61,7 @@ class Containers(Lifecycle):
         super().__init__(runtime, table, attempts, events, Journal(directory.parent / PENDING / engine_id))
         self._directory = directory
         self._interrupted: dict[str, JournalEntry] = {}
+        self._has_converged = asyncio.Event()
         self.unreadable: list[str] = []
         """The paths of container records that could not be loaded."""
 
@@ -130,11 +131,13 @@ class Containers(Lifecycle):
         container.config = settings.merge_image_config(config, image.get("config") or {}, id)
         if keep_id.is_requested(host) and not container.config["User"]:
             container.config["User"] = keep_id.requested_user(host, host_ids())
-        mounts = requested_mounts(container.config, host, self.find)
+        mounts = [*map(_with_volume_name, requested_mounts(container.config, host, self.find))]
+        container.mounts = [request.mount for request in mounts]  # this protects the volumes from removal
         container.name = name.removeprefix("/") or random_name(self._names(), random.SystemRandom())
         check_name(container.name, self._names())
         self._table[id] = container
-        await shielded(self._make(container, mounts))
+        async with container.lock:  # no other request can take it first
+            await shielded(self._make(container, mounts))
         return container, warnings + await self._keep_id_warnings(container)
 
     async def _keep_id_warnings(self, container: Container) -> list[str]:
@@ -151,23 +154,19 @@ class Containers(Lifecycle):
         return warnings
 
     async def _make(self, container: Container, mounts: list[MountRequest]) -> None:
-        mounts = [*map(_with_volume_name, mounts)]
-        entry = JournalEntry(anonymous_volumes(request.mount for request in mounts))
-        async with container.lock:
-            try:
-                await container.on_disk(self._pending.add, container.id, entry)
-                for mount_request in mounts:
-                    container.mounts.append(await self._ensure_volume(mount_request))
-                await self._attempts.create_first(container)
-                await container.on_disk(self._pending.commit, container.id)
-            except BaseException:
-                with suppress(CallFailed):  # the runtime is gone: the journal leaves the removal to the next engine
-                    await self._attempts.adopt_orphans(container)
-                    await self.discard(container, with_volumes=True)
-                raise
+        try:
+            await container.on_disk(self._pending.add, container.id, JournalEntry(anonymous_volumes(container.mounts)))
+            container.mounts = [*map(self._ensure_volume, mounts)]
+            await self._attempts.create_first(container)
+            await container.on_disk(self._pending.commit, container.id)
+        except BaseException:
+            with suppress(CallFailed):  # the runtime is gone: the journal leaves the removal to the next engine
+                await self._attempts.adopt_orphans(container)
+                await self.discard(container, with_volumes=True)
+            raise
         self.announce(container, "create")
 
-    async def _ensure_volume(self, request: MountRequest) -> Mount:
+    def _ensure_volume(self, request: MountRequest) -> Mount:
         if request.mount.kind != "volume":
             return request.mount
         volume = self._attempts.volumes.create(request.mount.name, request.labels, request.options)
@@ -189,7 +188,7 @@ class Containers(Lifecycle):
         return {container.name: container.id for container in self._table.values()}
 
     def rename(self, container: Container, name: str) -> None:
-        """Rename a container. Its sandbox keeps the old name until the next start."""
+        """Rename a container whose lock the caller holds. Its sandbox keeps the old name until the next start."""
         old_name = container.name
         name = name.removeprefix("/")
         if name == old_name:
@@ -205,6 +204,9 @@ class Containers(Lifecycle):
 
     async def update(self, container: Container, update: ContainerUpdate) -> list[str]:
         """Update the limits and the restart policy, and return warnings. Fields that are zero are left unchanged."""
+        return await self._tasks.run(self._update(container, update))
+
+    async def _update(self, container: Container, update: ContainerUpdate) -> list[str]:
         policy = update["RestartPolicy"]
         check_policy(policy)
         changes = {name: value for name, value in update.items() if value or (name, value) == ("PidsLimit", 0)}
@@ -233,11 +235,8 @@ class Containers(Lifecycle):
 
     async def _mark_stopped(self, container: Container) -> None:
         """Prevent a new restart policy from starting a stopped container."""
-        self._forget_restart(container)
-        state = container.state
-        state.stopped_at = state.stopped_at or time.time_ns()
-        state.status = "exited" if container.is_restarting else state.status
-        await container.commit_state()
+        container.state.stopped_at = container.state.stopped_at or time.time_ns()
+        await self._call_off_restart(container)
 
     # --- records and runtime
 
@@ -272,9 +271,8 @@ class Containers(Lifecycle):
 
     async def converge(self) -> None:
         """Catch up on the container exits, restarts and removals that were missed while the engine was not running."""
-        for container in list(self._table.values()):
-            self.spawn(container, self._converge(container))
-        await asyncio.gather(*self._tasks)
+        await run_all(*(log_errors(container, self._converge(container)) for container in self._table.values()))
+        self._has_converged.set()
         for id, entry in self._interrupted.items():  # those without a sandbox
             await in_thread(remove_directory, self._directory / id)
             await self._finish_removal(id, entry)
@@ -297,6 +295,7 @@ class Containers(Lifecycle):
         """Reconcile each container that exits, until the runtime stops. Return the reason why it stopped."""
         try:
             async for event in self._runtime.cri.GetContainerEvents(cri.GetEventsRequest()):
+                await self._has_converged.wait()  # recovery restores the networks without the containers' locks
                 if event.container_event_type in (cri.CONTAINER_STOPPED_EVENT, cri.CONTAINER_DELETED_EVENT):
                     self._on_exit(event.container_id, event.container_event_type == cri.CONTAINER_DELETED_EVENT)
                 elif event.container_event_type == cri.CONTAINER_STARTED_EVENT:

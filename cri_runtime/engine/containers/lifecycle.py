@@ -24,15 +24,15 @@ Why it is safe:
 - **The runtime is the source of truth for processes.** An event only triggers :meth:`Lifecycle.observe`, which
   compares the runtime's status with the record. That also runs after every stop and at startup, so recording an exit
   never depends on a single event, and a duplicate event changes nothing.
-- **Transitions of a container are serialized** by its lock, and check the state again once they hold it. A stop
-  releases the lock during the grace period, so that the exit can be recorded. Pause and unpause take no lock: they
-  never yield to the event loop, and a new engine reads the paused state from the cgroup freezer.
+- **Transitions of a container are serialized** by its lock, and check the state only while they hold it. A stop
+  releases the lock during the grace period, so that the exit can be recorded. If another client starts the container
+  again meanwhile, the stop leaves that new run alone.
 - **Intent is saved before it takes effect.** A stop saves ``stopped_at`` before it sends a signal, so the next engine
   does not mistake the exit for a crash. A start saves its ports and restart count first. A removal first writes a
   journal entry (``journal.py``), and the next engine completes it.
 - **Cleanup is idempotent,** and a new engine repeats it for every container that has exited. Restart times are
-  computed from the record, so a scheduled restart survives a crash.
-- **Operations are shielded from cancellation,** so a client that disconnects cannot interrupt a transition.
+  computed from the record, so a scheduled restart survives a crash. The paused state is read from the cgroup freezer.
+- **Operations run in the engine's own tasks,** so a client that disconnects cannot interrupt a transition.
 """
 
 import asyncio
@@ -41,16 +41,17 @@ import os
 import signal
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
-from knarr.concurrency.tasks import run_all, shielded
+from knarr.concurrency.tasks import TaskSet, run_all
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
 from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
+from knarr.cri_runtime.engine.containers.transitions import Transitions
 from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -108,11 +109,19 @@ class Lifecycle:
         self._attempts = attempts
         self._events = events
         self.observers: list[Observer] = []
-        self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
+        self._transitions = Transitions(table)
+        self.wait = self._transitions.wait
         self._restarts: dict[Container, asyncio.TimerHandle] = {}
-        self._held: set[Container] = set()  # in ``docker restart``, so their exit does not trigger AutoRemove
+        self._held: list[Container] = []
+        """An entry for each ``docker restart`` in progress. Only a forced removal may remove such a container."""
         self._is_closing = False
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet(_log_abandoned)
+
+    async def aclose(self) -> None:
+        """Cancel the operations in progress. Containers keep running, and the next engine catches up."""
+        for container in list(self._restarts):
+            self._forget_restart(container)
+        await self._tasks.close()
 
     def announce(self, container: Container, action: str, at_ns: int = 0, /, **extra: str) -> None:
         """Publish a container event."""
@@ -131,26 +140,30 @@ class Lifecycle:
 
     async def start(self, container: Container) -> None:
         """Start a container at the user's request. Raises NotModified if it is already running."""
-        await shielded(self._start_for_user(container))
+
+        async def lock_and_start() -> None:
+            async with self.locked(container):
+                await self._start_for_user(container)
+
+        await self._tasks.run(lock_and_start())
 
     async def _start_for_user(self, container: Container) -> None:
-        async with self.locked(container):
-            if container.is_paused:
-                raise Conflict("cannot start a paused container, try unpause instead")
-            if container.is_running:
-                raise NotModified
-            if container.is_removing or container.id in self._pending:
-                raise Conflict("container is marked for removal and cannot be started")
-            state = container.state
-            state.stopped_at = 0
-            state.restarts = 0
-            state.delay_ms = 0
-            try:
-                await self._start(container)
-            except EngineError:
-                state.stopped_at = restarts.NEVER
-                await self._after_exit(container)
-                raise
+        if container.is_paused:
+            raise Conflict("cannot start a paused container, try unpause instead")
+        if container.is_running:
+            raise NotModified
+        if container.id in self._pending:  # a removal has failed halfway
+            raise Conflict("container is marked for removal and cannot be started")
+        state = container.state
+        state.stopped_at = 0
+        state.restarts = 0
+        state.delay_ms = 0
+        try:
+            await self._start(container)
+        except EngineError:
+            state.stopped_at = restarts.NEVER
+            await self._after_exit(container)
+            raise
 
     async def _start(self, container: Container) -> None:
         """Start a container, or record why it cannot start and raise that as an EngineError."""
@@ -178,15 +191,17 @@ class Lifecycle:
         self.announce(container, "start", status.started_at)
         await container.commit_state()
 
-    def _mark_running(self, container: Container, status: cri.ContainerStatus, process: Process) -> None:
+    def _mark_running(
+        self, container: Container, status: cri.ContainerStatus, process: Process, is_paused: bool = False
+    ) -> None:
         state = container.state
-        state.status = "running"
         state.exit_code = 0
         state.error = ""
         state.is_oom_killed = False
         container.set_process(status, *process)
-        for observer in self.observers:
-            observer.started(container)
+        with self._transitions.change(container, "paused" if is_paused else "running"):
+            for observer in self.observers:
+                observer.started(container)
 
     # --- exit
 
@@ -196,23 +211,25 @@ class Lifecycle:
         ``is_recovery`` means that this engine checks the container for the first time.
         """
         async with container.lock:
-            if container.id not in self._table or not (is_recovery or container.is_running):
-                return
-            state = container.state
+            if container.id in self._table and (is_recovery or container.is_running):
+                await self._observe(container, is_recovery)
+
+    async def _observe(self, container: Container, is_recovery: bool = False) -> None:
+        state = container.state
+        status, process = await self._status(container)
+        if is_recovery and status.state == cri.CONTAINER_CREATED:
+            await self._attempts.release(container)  # the previous engine may have begun to start it
             status, process = await self._status(container)
-            if is_recovery and status.state == cri.CONTAINER_CREATED:
-                await self._attempts.release(container)  # the previous engine may have begun to start it
-                status, process = await self._status(container)
-            if status.state == cri.CONTAINER_RUNNING:
-                container.set_process(status, *process)  # an interception replaces the first process
-                if is_recovery:
-                    self._mark_running(container, status, process)
-                    container.set_paused(bool(container.cgroup) and detect().is_frozen(container.cgroup))
-            elif container.is_running or status.started_at > state.started_at:
-                self._record_exit(container, status)
-                await self._after_exit(container)
-            elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
-                await self._after_exit(container)
+        if status.state == cri.CONTAINER_RUNNING:
+            container.set_process(status, *process)  # an interception replaces the first process
+            if is_recovery:
+                is_paused = bool(container.cgroup) and detect().is_frozen(container.cgroup)
+                self._mark_running(container, status, process, is_paused)
+        elif container.is_running or status.started_at > state.started_at:
+            self._record_exit(container, status)
+            await self._after_exit(container)
+        elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
+            await self._after_exit(container)
 
     async def _status(self, container: Container) -> tuple[cri.ContainerStatus, Process]:
         """Get the container's status from the runtime. A container that no longer exists is reported as killed."""
@@ -236,7 +253,6 @@ class Lifecycle:
         container.interceptor = ""
         state.started_at = status.started_at or state.started_at
         state.finished_at = status.finished_at or time.time_ns()
-        state.status = "exited"
         state.exit_code = status.exit_code
         state.is_oom_killed = status.reason == "OOMKilled"
         if state.is_oom_killed:
@@ -250,22 +266,15 @@ class Lifecycle:
         state = container.state
         restart_at = restarts.next_start(container.host["RestartPolicy"], state, self._runtime.started_at)
         restart_at = None if self._is_closing else restart_at
-        if restart_at is not None:
-            state.status = "restarting"
-        elif state.started_at:
-            state.status = "exited"
-        else:
-            state.status = "created"
+        stopped = "exited" if state.started_at else "created"
         should_remove = container.host["AutoRemove"] and container not in self._held
-        if not should_remove:
-            await container.commit_state()
-        try:
+        with self._transitions.change(container, stopped if restart_at is None else "restarting"):
+            if not should_remove:
+                await container.commit_state()
             for observer in self.observers:
                 await observer.ended(container)
             if not should_remove:
                 await self._attempts.release(container)
-        finally:
-            self._wake(container, "next-exit", "not-running")
         if should_remove:
             await self._remove(container, with_volumes=True)
         elif restart_at is not None and container not in self._restarts:
@@ -292,20 +301,12 @@ class Lifecycle:
 
     def spawn(self, container: Container, work: Coroutine[Any, Any, None]) -> None:
         """Run background work for a container, and log its errors."""
-
-        async def run_and_log() -> None:
-            try:
-                await work
-            except EXPECTED_ERRORS as err:
-                log.warning("container failed", extra={"container": container.name, "cause": str(to_engine_error(err))})
-
-        task = asyncio.create_task(run_and_log())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = self._tasks.start(log_errors(container, work))
+        task.add_done_callback(lambda _: work.close())  # it has not started if the task was canceled immediately
 
     @property
     def has_work(self) -> bool:
-        """Whether a restart is scheduled or background work is in progress."""
+        """Whether a restart is scheduled or an operation is in progress."""
         return bool(self._tasks or self._restarts)
 
     # --- stop and signals
@@ -316,7 +317,7 @@ class Lifecycle:
         ``number`` overrides the stop signal, and a negative timeout waits forever. Raises NotModified if the container
         is neither running nor restarting.
         """
-        await shielded(self._stop(container, timeout_s, number))
+        await self._tasks.run(self._stop(container, timeout_s, number))
 
     async def shut_down(self, timeout_s_max: int) -> None:
         """Stop all containers, as dockerd does on shutdown. Their restart policies apply when the runtime restarts."""
@@ -327,53 +328,56 @@ class Lifecycle:
                 await self._stop(container, timeout_s if 0 <= timeout_s < timeout_s_max else timeout_s_max, 0)
 
         self._is_closing = True
-        await shielded(run_all(*map(stop, list(self._table.values()))))
+        await self._tasks.run(run_all(*map(stop, list(self._table.values()))))
 
     async def _stop(self, container: Container, timeout_s: int | None, number: int) -> None:
-        if not await self._disable_restart(container):
-            raise NotModified
         timeout_s = stop_timeout_s(container) if timeout_s is None else timeout_s
-        if container.is_running:
-            exited = self.wait(container, "next-exit")
+        async with self.locked(container):
+            if not (container.is_running or container.is_restarting):
+                raise NotModified
+            await self._disable_restart(container)
             await self._signal(container, number or _stop_signal(container))
-            await asyncio.wait([exited], timeout=timeout_s if timeout_s >= 0 else None)
-            exited.cancel()
-        await self._kill(container)
+            exited = self.wait(container, "not-running")
+        await asyncio.wait([exited], timeout=timeout_s if timeout_s >= 0 else None)
+        async with container.lock:
+            if not exited.done():
+                await self._kill(container)
         self.announce(container, "stop")
 
-    async def _disable_restart(self, container: Container) -> bool:
-        """Disable automatic restarts, as a manual stop does. Return whether the container was running or restarting."""
-        async with self.locked(container):  # waits for a start in progress
-            if not (container.is_running or container.is_restarting):
-                return False
-            self._forget_restart(container)
-            container.state.stopped_at = 0 if self._is_closing else time.time_ns()
-            container.state.status = "exited" if container.is_restarting else container.state.status
+    async def _disable_restart(self, container: Container) -> None:
+        """Disable automatic restarts, as a manual stop does."""
+        container.state.stopped_at = 0 if self._is_closing else time.time_ns()
+        await self._call_off_restart(container)
+
+    async def _call_off_restart(self, container: Container) -> None:
+        """Cancel the container's pending restart, if it has one, and save its state."""
+        self._forget_restart(container)
+        with self._transitions.change(container, "exited") if container.is_restarting else nullcontext():
             await container.commit_state()
-            return True
 
     async def kill(self, container: Container, number: int = signal.SIGKILL) -> None:
         """Signal the main process. For SIGKILL, return only after the container has exited."""
-        if not (container.is_running or container.is_restarting):
-            raise Conflict(f"cannot kill container: {container.name}: container {container.id} is not running")
 
         async def record_and_signal() -> None:
-            if number in (signal.SIGKILL, _stop_signal(container)):
-                await self._disable_restart(container)
-            await (self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
+            async with self.locked(container):
+                if not (container.is_running or container.is_restarting):
+                    raise Conflict(f"cannot kill container: {container.name}: container {container.id} is not running")
+                if number in (signal.SIGKILL, _stop_signal(container)):
+                    await self._disable_restart(container)
+                await (self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
 
-        await shielded(record_and_signal())
+        await self._tasks.run(record_and_signal())
 
     async def _kill(self, container: Container) -> None:
-        """Kill all processes, and wait until the exit has been handled."""
+        """Kill all processes, and handle the exit."""
         if container.is_running:
             self.announce(container, "kill", signal=str(signal.SIGKILL.value))
             self._thaw(container)
             await self._runtime.cri.StopContainer(cri.StopContainerRequest(container_id=container.cri_id))
-        await self.observe(container)
+            await self._observe(container)
 
     async def _signal(self, container: Container, number: int) -> None:
-        if not container.pid:  # it has exited in the meantime
+        if not container.pid:  # it was waiting for a restart
             return
         with suppress(ProcessLookupError):
             fd = compat.pidfd_open(pid := container.pid)
@@ -392,22 +396,23 @@ class Lifecycle:
             raise Unsupported("the runtime is older than the installed knarr: run 'ctl upgrade', and try again")
 
         async def stop_and_start() -> None:
-            self._held.add(container)
-            try:
+            with ExitStack() as held:
+                self._held.append(container)
+                held.callback(self._held.remove, container)
                 with suppress(NotModified):
                     await self._stop(container, timeout_s, number)
-            finally:
-                self._held.discard(container)
-            with suppress(NotModified):
-                await self._start_for_user(container)
+                async with self.locked(container):
+                    held.close()  # AutoRemove applies again if the start fails
+                    with suppress(NotModified):
+                        await self._start_for_user(container)
             self.announce(container, "restart")
 
-        await shielded(stop_and_start())
+        await self._tasks.run(stop_and_start())
 
     # --- pause
 
     def pause(self, container: Container, frozen: bool) -> None:
-        """Freeze or thaw the container's cgroup. CRI has no paused state, and reports the container as running."""
+        """Freeze or thaw the container's cgroup, which CRI cannot do. The caller must hold the container's lock."""
         if container.is_restarting:
             raise Conflict(f"Container {container.id} is restarting, wait until the container is running")
         if frozen and not container.is_running:
@@ -417,54 +422,39 @@ class Lifecycle:
                 f"Container {container.id} is {'already' if frozen else 'not'} paused"
             )
         detect().freeze(container.cgroup, frozen)
-        container.set_paused(frozen)
-        self.announce(container, "pause" if frozen else "unpause")
+        with self._transitions.change(container, "paused" if frozen else "running"):
+            self.announce(container, "pause" if frozen else "unpause")
 
     def _thaw(self, container: Container) -> None:
         """Unpause a paused container so that it can exit."""
         if container.is_paused:
             self.pause(container, False)
 
-    # --- wait and remove
-
-    def wait(self, container: Container, condition: str) -> asyncio.Future[None]:
-        """Return a future that completes when the container meets ``condition``.
-
-        The condition is ``not-running``, ``next-exit`` or ``removed``. Removing the container satisfies any of them.
-        """
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters[future] = container, condition
-        future.add_done_callback(self._waiters.pop)
-        if condition == "not-running" and not (container.is_running or container.is_restarting):
-            future.set_result(None)
-        return future
-
-    def _wake(self, container: Container, *conditions: str) -> None:
-        for future, (awaited, condition) in self._waiters.items():
-            if awaited is container and condition in conditions and not future.done():
-                future.set_result(None)
+    # --- remove
 
     async def remove(self, container: Container, force: bool = False, with_volumes: bool = False) -> None:
         """Remove a container. If ``with_volumes`` is true, remove its anonymous volumes too."""
+        await self._tasks.run(self._remove_for_user(container, force, with_volumes))
+
+    async def _remove_for_user(self, container: Container, force: bool, with_volumes: bool) -> None:
         if container.is_removing:
             raise Conflict(f"removal of container {container.name} is already in progress")
-        if (container.is_running or container.is_restarting) and not force:
-            advice = f"{container.state.status}: stop the container before removing or force remove"
-            advice = "paused and must be unpaused first" if container.is_paused else advice
-            raise Conflict(f'cannot remove container "{container.name}": container is {advice}')
-
-        async def kill_and_remove() -> None:
-            await self._disable_restart(container)
-            await self._kill(container)
-            async with container.lock:
+        async with self.locked(container):
+            is_active = container.is_running or container.is_restarting
+            if (is_active or container in self._held) and not force:
+                status = "running" if container.is_running else "restarting"
+                advice = f"{status}: stop the container before removing or force remove"
+                advice = "paused and must be unpaused first" if container.is_paused else advice
+                raise Conflict(f'cannot remove container "{container.name}": container is {advice}')
+            container.is_removing = True
+            try:
+                if is_active:
+                    await self._disable_restart(container)
+                    await self._kill(container)
                 if container.id in self._table:  # otherwise AutoRemove has removed it
                     await self._remove(container, with_volumes)
-
-        container.is_removing = True
-        try:
-            await shielded(kill_and_remove())
-        finally:
-            container.is_removing = False
+            finally:
+                container.is_removing = False
 
     async def lose(self, container: Container, sandbox_id: str) -> None:
         """Remove a container whose sandbox another client of the runtime has removed."""
@@ -476,10 +466,7 @@ class Lifecycle:
     async def _remove(self, container: Container, with_volumes: bool) -> None:
         self._forget_restart(container)
         await self.discard(container, with_volumes)
-        for observer in self.observers:
-            observer.removed(container)
         self.announce(container, "destroy")
-        self._wake(container, "removed", "next-exit", "not-running")
 
     async def discard(self, container: Container, with_volumes: bool) -> None:
         """Delete a container's sandboxes, files and record. The caller must hold the container's lock."""
@@ -490,15 +477,32 @@ class Lifecycle:
 
     async def _erase(self, container: Container, entry: JournalEntry) -> None:
         await self._attempts.remove_all(container)
-        self._table.pop(container.id, None)
-        await container.on_disk(remove_directory, container.directory)
-        await self._finish_removal(container.id, entry)
+        with self._transitions.removal(container):
+            for observer in self.observers:
+                observer.removed(container)
+            await container.on_disk(remove_directory, container.directory)
+            await self._finish_removal(container.id, entry)
 
     async def _finish_removal(self, id: str, entry: JournalEntry) -> None:
         for name in entry.volumes:
             with suppress(Conflict, NotFound):  # another container uses the volume, or it is already gone
                 await self._attempts.volumes.remove(name)
         self._pending.clear(id)
+
+
+async def log_errors(container: Container, work: Coroutine[Any, Any, None]) -> None:
+    """Await work that no client has requested, and log its expected errors."""
+    try:
+        await work
+    except EXPECTED_ERRORS as err:
+        log.warning("container failed", extra={"container": container.name, "cause": str(to_engine_error(err))})
+
+
+def _log_abandoned(error: BaseException) -> None:
+    if isinstance(error, EXPECTED_ERRORS):
+        log.info("an operation failed after its client had left", extra={"cause": repr(error)})
+    else:
+        log.error("an operation failed", exc_info=error)
 
 
 def anonymous_volumes(mounts: Iterable[Mount]) -> list[str]:

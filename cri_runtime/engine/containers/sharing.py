@@ -1,7 +1,7 @@
 """Tell the runtime which containers share volumes, so that it can give them the same user ID mapping."""
 
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 
 from knarr.containers import id_sharing
 from knarr.containers.id_sharing import SharedVolume, Sharing
@@ -29,9 +29,7 @@ class VolumeSharing:
     async def locked(self, container: Container) -> AsyncIterator[None]:
         """Lock a container's volumes, so that no other container changes their file owners while they are populated."""
         names = keep_id.volume_names(container) if PRIVILEGES.has_subordinate_ids else ()
-        async with AsyncExitStack() as stack:
-            for name in sorted(names):
-                await stack.enter_async_context(self._locks(name))
+        async with self._locks.all_of(names):
             yield
 
     def annotate(self, config: cri.ContainerConfig, container: Container) -> None:

@@ -59,7 +59,7 @@ def _paused(engine: Engine, container: Container, should_pause: bool) -> Iterato
     try:
         yield
     finally:
-        if paused_here and container.is_paused:  # a stop may have unpaused it
+        if paused_here:
             engine.containers.pause(container, False)
 
 

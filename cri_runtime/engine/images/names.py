@@ -4,6 +4,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.cri_runtime.engine.engine import Engine
@@ -97,16 +98,22 @@ async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]
 
     Raises Conflict, NotFound, BadRequest, CallFailed.
     """
-    image = await find(engine, name)
-    if names := plan_removal(image, name, engine.containers.all(), force):
-        return await _untag(engine, image, names)
-    try:
-        await engine.images.Remove(pb.RemoveRequest(image=image.id, force=force))
-    except CallFailed as err:
-        if err.code != "FAILED_PRECONDITION":
-            raise
-        raise _cannot_delete(image, f"(must be forced) - image is being used by a pod: {err.details}") from None
-    return report_removal(engine, image)
+    async with engine.image_removal:
+        image = await find(engine, name)
+        if names := plan_removal(image, name, engine.containers.all(), force):
+            return await _untag(engine, image, names)
+        # Given a name instead of the ID, the runtime keeps the image if another client has just added a tag.
+        is_name = bool(_names_to_remove(image, name))
+        try:
+            removal = await engine.images.Remove(pb.RemoveRequest(image=name if is_name else image.id, force=force))
+        except CallFailed as err:
+            if err.code != "FAILED_PRECONDITION":
+                raise
+            raise _cannot_delete(image, f"(must be forced) - image is being used by a pod: {err.details}") from None
+        if is_name and image.id not in removal.deleted:
+            with suppress(NotFound):  # the image is gone, although its content stays for a container
+                return _report_untagging(engine, await find(engine, image.id), removal.untagged)
+        return report_removal(engine, image)
 
 
 def plan_removal(image: pb.Image, name: str, containers: Iterable[Container], force: bool) -> list[str]:
@@ -162,6 +169,10 @@ def _names_to_remove(image: pb.Image, name: str) -> list[str]:
 async def _untag(engine: Engine, image: pb.Image, names: list[str]) -> list[dict[str, str]]:
     for name in names:
         await engine.images.Remove(pb.RemoveRequest(image=name, untag=True))
+    return _report_untagging(engine, image, names)
+
+
+def _report_untagging(engine: Engine, image: pb.Image, names: Iterable[str]) -> list[dict[str, str]]:
     publish(engine, "untag", image)
     return [{"Untagged": familiar(name)} for name in names]
 

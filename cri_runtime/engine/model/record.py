@@ -137,12 +137,6 @@ class Container:
     saved_state: str = ""
     """The last content written to the state file, used to skip redundant writes."""
 
-    def set_paused(self, is_paused: bool) -> None:
-        """Set the status to paused or running. As in Docker, a paused container with a health check is unhealthy."""
-        self.state.status = "paused" if is_paused else "running"
-        if is_paused and self.state.health:
-            self.state.health["Status"] = "unhealthy"
-
     def set_process(self, status: cri.ContainerStatus, pid: int, cgroup: str) -> None:
         """Record the PID, cgroup and start time of the container's main process."""
         self.pid = pid

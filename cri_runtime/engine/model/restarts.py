@@ -3,6 +3,7 @@
 This module is pure (it does no I/O).
 """
 
+from knarr.concurrency.backoff import Backoff
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.model.docker_types import (
     HostConfig,
@@ -11,8 +12,8 @@ from knarr.cri_runtime.engine.model.docker_types import (
 from knarr.cri_runtime.engine.model.record import State
 
 POLICIES = ("no", "always", "on-failure", "unless-stopped")
-DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000
-"""The delay of the first restart, and the maximum. Each further restart waits twice as long as the last."""
+BACKOFF = Backoff(0.1, 60)
+"""The delays between the automatic restarts of a container."""
 BACKOFF_RESET_S = 10
 """The restart backoff is reset after a container has run for this many seconds."""
 NEVER = 1 << 62
@@ -56,9 +57,8 @@ def next_start(policy: RestartPolicy, state: State, runtime_started_at: int) -> 
 def delay_ms(state: State) -> int:
     """Return the delay between the container's exit and its next restart."""
     ran_ns = state.finished_at - state.started_at if state.started_at and not state.error else 0
-    if not state.delay_ms or ran_ns >= BACKOFF_RESET_S * 1_000_000_000:
-        return DELAY_MIN_MS
-    return min(2 * state.delay_ms, DELAY_MAX_MS)
+    previous_ms = 0 if ran_ns >= BACKOFF_RESET_S * 1_000_000_000 else state.delay_ms
+    return round(BACKOFF.after(previous_ms / 1000) * 1000)
 
 
 def count_restart(state: State, runtime_started_at: int) -> tuple[int, int]:

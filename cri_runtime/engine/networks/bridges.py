@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import TaskSet, in_thread
 from knarr.cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
 from knarr.cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
 from knarr.cri_runtime.linux import links
@@ -25,7 +25,8 @@ from knarr.linux.netlink import Netlink
 class Bridges:
     """Manages the Linux bridges of user-defined networks. ``cluster`` lists the pod and service CIDRs."""
 
-    def __init__(self, directory: Path, cluster: list[str]) -> None:
+    def __init__(self, directory: Path, cluster: list[str], tasks: TaskSet) -> None:
+        self._tasks = tasks
         self._directory = directory
         self._cluster = cluster
         self._active: dict[str, BridgeNetwork] = {}
@@ -88,7 +89,7 @@ class Bridges:
             raise
         self._active[network.id] = self._watched[bridge.table] = bridge
         if self._watcher is None or self._watcher.done():
-            self._watcher = asyncio.create_task(repair_forever(self._watched), name="keep bridges")
+            self._watcher = self._tasks.start(repair_forever(self._watched), name="keep bridges")
         return bridge
 
     async def remove(self, name: str, id: str = "") -> None:

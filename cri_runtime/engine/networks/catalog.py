@@ -14,6 +14,7 @@ from dataclasses import asdict, replace
 from ipaddress import ip_network
 from pathlib import Path
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.containers.kind import NETWORK as KIND_NETWORK
 from knarr.containers.kind.network import ClusterRecord, follow_pointers
 from knarr.cri_runtime.engine import stored
@@ -47,7 +48,7 @@ log = logging.getLogger(__name__)
 class Catalog:
     """All networks, by name. Operations raise EngineError and OSError."""
 
-    def __init__(self, runtime: Runtime, directory: Path, events: Events) -> None:
+    def __init__(self, runtime: Runtime, directory: Path, events: Events, tasks: TaskSet) -> None:
         self._runtime = runtime
         self._directory = directory
         self._events = events
@@ -56,7 +57,7 @@ class Catalog:
         """The cluster's address ranges, starting with the pod range."""
         if config["pod_cidr"] and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
             self.cluster.insert(0, config["pod_cidr"])
-        self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster)
+        self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster, tasks)
         set_up_at = Path(config["root"]).stat().st_mtime_ns  # these networks exist since the runtime was set up
         self._by_name = {name: replace(predefined(name), created_at=set_up_at) for name in PREDEFINED}
         self.unreadable: list[str] = []

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import TaskSet, in_thread
 from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -57,10 +57,12 @@ class Networks:
     Callers must hold the lock of any container that they pass. Methods raise EngineError, CallFailed, OSError.
     """
 
-    def __init__(self, runtime: Runtime, state_dir: Path, table: dict[str, Container], events: Events) -> None:
+    def __init__(
+        self, runtime: Runtime, state_dir: Path, table: dict[str, Container], events: Events, tasks: TaskSet
+    ) -> None:
         self._runtime = runtime
         self._table = table
-        self.catalog = Catalog(runtime, state_dir / "networks", events)
+        self.catalog = Catalog(runtime, state_dir / "networks", events, tasks)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._reserved = ports.Reservations(self._published_address)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.

@@ -9,14 +9,13 @@ import logging
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
-from knarr.concurrency.tasks import race
+from knarr.concurrency.tasks import TaskSet, race
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input
 from knarr.cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, open_connection
 from knarr.protos.cri import runtime_pb2 as cri
-from knarr.streams.transport import in_background
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +26,8 @@ DRAIN_S = 20.0
 class Console:
     """Connects attached clients to a container's stdin, stdout and stderr during its current or next run."""
 
-    def __init__(self, runtime: Runtime, container: Container) -> None:
+    def __init__(self, runtime: Runtime, container: Container, tasks: TaskSet) -> None:
+        self._tasks = tasks
         self._runtime = runtime
         self._container = container
         self._tty = container.config["Tty"]
@@ -93,7 +93,7 @@ class Console:
         The input is delivered even if the caller is canceled because the client has disconnected. With StdinOnce, the
         runtime closes the container's input when this connection closes.
         """
-        is_detached = await asyncio.shield(in_background(self._deliver_input(client, keys)))
+        is_detached = await self._tasks.run(self._deliver_input(client, keys))
         if is_detached is None:  # the container has exited, and its output may still be in transit
             return await asyncio.Future[bool]()
         return is_detached
@@ -130,7 +130,7 @@ class Console:
         if not self._is_open:
             self._opened = asyncio.Event()
             self._unused = asyncio.Event()
-            self._feed = asyncio.create_task(self._read(self._opened, self._unused), name="output")
+            self._feed = self._tasks.start(self._read(self._opened, self._unused), name="output")
 
     async def _read(self, opened: asyncio.Event, unused: asyncio.Event) -> None:
         """Attach to the container, and copy its output to the buffer of each client."""

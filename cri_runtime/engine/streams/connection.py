@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.errors import EngineError
 from knarr.streams.client import PROTOCOLS, CommandClient, unverified_tls
 from knarr.streams.websocket.connection import WebSocket
@@ -49,12 +50,9 @@ async def open_connection(url: str) -> AsyncIterator[StreamConnection]:
     """Connect to a URL that Exec or Attach has returned. Raises EngineError, ConnectionError."""
     tls = unverified_tls() if url.startswith("https:") else None
     try:
-        async with connect(url, PROTOCOLS, tls, "localhost") as socket:
+        async with connect(url, PROTOCOLS, tls, "localhost") as socket, TaskSet() as tasks:
             link = StreamConnection(socket)
-            alive = asyncio.create_task(link.keep_alive())
-            try:
-                yield link
-            finally:
-                alive.cancel()
+            tasks.start(link.keep_alive())
+            yield link
     except UpgradeRefused as err:
         raise EngineError(f"the runtime refused a stream: {err}") from err

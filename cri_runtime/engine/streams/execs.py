@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread, race
+from knarr.concurrency.tasks import TaskSet, in_thread, race
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
 from knarr.cri_runtime.engine.go_json import decode
@@ -88,7 +88,8 @@ class Exec:
         """Resize the command's terminal. Raises Conflict if the command is not running."""
         # Clients send the resize request concurrently with the start request.
         with suppress(TimeoutError):
-            await asyncio.wait_for(self.start_attempted.wait(), RESIZE_TIMEOUT_S)
+            async with asyncio.timeout(RESIZE_TIMEOUT_S):
+                await self.start_attempted.wait()
         if self.link is None:
             raise Conflict(f"exec {self.id} is not running")
         await self.link.resize(width, height)
@@ -97,7 +98,8 @@ class Exec:
 class Execs:
     """The exec instances of all containers."""
 
-    def __init__(self, runtime: Runtime, containers: Lifecycle) -> None:
+    def __init__(self, runtime: Runtime, containers: Lifecycle, tasks: TaskSet) -> None:
+        self._tasks = tasks
         self._runtime = runtime
         self._containers = containers
         self._execs: dict[str, Exec] = {}
@@ -189,7 +191,7 @@ class Execs:
             raise Conflict(f"exec command {command.id} {state}")
         _require_runnable(command.container)
         self.publish(command, f"exec_start: {_command_line(command)}")
-        command.task = asyncio.create_task(self._run(command, tap, stays), name="exec")
+        command.task = self._tasks.start(self._run(command, tap, stays), name="exec")
         return command.task
 
     async def serve(self, command: Exec, tap: OutputBuffer, client: Client) -> None:

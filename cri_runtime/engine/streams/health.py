@@ -8,6 +8,7 @@ import time
 from dataclasses import dataclass
 from typing import Self
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
 from knarr.cri_runtime.engine.errors import Conflict
 from knarr.cri_runtime.engine.go_json import zero_value
@@ -80,16 +81,17 @@ class HealthCheck:
 class HealthMonitor:
     """Runs the health checks of all running containers. Implements :class:`lifecycle.Observer`."""
 
-    def __init__(self, containers: Lifecycle, execs: Execs) -> None:
+    def __init__(self, containers: Lifecycle, execs: Execs, tasks: TaskSet) -> None:
+        self._tasks = tasks
         self._containers = containers
         self._execs = execs
-        self._tasks: dict[Container, asyncio.Task[None]] = {}
+        self._watchers: dict[Container, asyncio.Task[None]] = {}
         self._starting: set[Container] = set()
 
     @property
     def is_needed(self) -> bool:
         """Whether any container is being monitored."""
-        return bool(self._tasks)
+        return bool(self._watchers)
 
     async def before_start(self, container: Container) -> None:
         """Discard the health status of the previous run."""
@@ -105,13 +107,13 @@ class HealthMonitor:
                     "FailingStreak": 0,
                     "Log": state.health["Log"] if state.health else [],
                 }
-            self._tasks[container] = asyncio.create_task(self._watch(container, check), name="health")
+            self._watchers[container] = self._tasks.start(self._watch(container, check), name="health")
         self._starting.discard(container)
 
     async def ended(self, container: Container) -> None:
         """Stop monitoring. As in Docker, a stopped container is unhealthy."""
         self._starting.discard(container)
-        if task := self._tasks.pop(container, None):
+        if task := self._watchers.pop(container, None):
             task.cancel()
         if (health := container.state.health) and health["Status"] != "unhealthy":
             health["Status"] = "unhealthy"

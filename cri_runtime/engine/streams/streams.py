@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from knarr.concurrency.tasks import race
+from knarr.concurrency.tasks import TaskSet, race
 from knarr.containers.docker_responses import Processes, Stats
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine.containers.containers import Containers
@@ -43,16 +43,17 @@ class Streams:
     Methods raise EngineError, CallFailed, OSError.
     """
 
-    def __init__(self, runtime: Runtime, containers: Containers, volumes: Volumes) -> None:
+    def __init__(self, runtime: Runtime, containers: Containers, volumes: Volumes, tasks: TaskSet) -> None:
+        self._tasks = tasks
         self._runtime = runtime
         self._containers = containers
-        self.execs = Execs(runtime, containers)
+        self.execs = Execs(runtime, containers, tasks)
         self.files = Files(runtime, volumes)
         self._consoles: dict[Container, Console] = {}
 
     def _console(self, container: Container) -> Console:
         if container not in self._consoles:
-            self._consoles[container] = Console(self._runtime, container)
+            self._consoles[container] = Console(self._runtime, container, self._tasks)
         return self._consoles[container]
 
     async def before_start(self, container: Container) -> None:

@@ -16,6 +16,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, quote, urlsplit
 
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.cri_runtime.images.client.auth import authorization
 from knarr.cri_runtime.images.client.bodies import chunks, read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges
@@ -32,8 +34,7 @@ if TYPE_CHECKING:
 
 ATTEMPTS = 4
 _PAGES_MAX = 1000
-_BACKOFF_S = 0.25
-_BACKOFF_S_MAX = 8.0
+_BACKOFF = Backoff(0.25, 8.0)
 _WAIT_S_MAX = 30.0
 """The longest retry delay that a registry may request. If it asks for more, the request fails immediately."""
 _REPORTED_WAIT_S_MIN = 1.0
@@ -143,7 +144,8 @@ class Remote:
         while True:
             attempted = self.endpoint, url
             try:
-                response = await self._send_authorized(method, url, actions, sources, headers, data)
+                with keep_cancellation():
+                    response = await self._send_authorized(method, url, actions, sources, headers, data)
             except aiohttp.TooManyRedirects as err:
                 raise RegistryError(self.host, f"{what}: too many redirects from registry {self.host}") from err
             except (TimeoutError, aiohttp.ClientError, OSError) as err:
@@ -446,7 +448,7 @@ def _certificate_error(err: aiohttp.ClientConnectorCertificateError) -> str:
 
 def backoff_s(attempt: int) -> float:
     """How long to wait after a failed attempt. The first attempt is 0."""
-    return min(_BACKOFF_S * 2.0 ** min(attempt, 16), _BACKOFF_S_MAX) * random.uniform(0.5, 1)
+    return _BACKOFF.delay_s(attempt + 1) * random.uniform(0.5, 1)
 
 
 async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:

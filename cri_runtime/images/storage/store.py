@@ -333,10 +333,14 @@ class ImageStore:
 
     async def untag(self, reference: str) -> Removal:
         """Remove a name and keep its image. Raises ImageNotFound."""
-        name = find_name(self._table, reference)
-        if name is None:
-            raise ImageNotFound(reference)
-        await self._commit(lambda table: table.without_names({name}))
+        name = find_name(self._table, reference) or ""
+
+        def change(table: catalog.Table) -> catalog.Table:
+            if name not in table.names:
+                raise ImageNotFound(reference)
+            return table.without_names({name})
+
+        await self._commit(change)
         return Removal((name,))
 
     async def remove_image(self, image: Image) -> Removal:

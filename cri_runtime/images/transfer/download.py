@@ -10,6 +10,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.client.bodies import chunks, encoding_of
 from knarr.cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries
@@ -55,7 +56,8 @@ async def _complete(remote: Remote, url: str, blob: Descriptor, writer: BlobWrit
     furthest = writer.size
     while writer.size < blob.size or not blob.size:
         try:
-            await _request_rest(remote, url, blob, writer, report)
+            with keep_cancellation():
+                await _request_rest(remote, url, blob, writer, report)
             break
         except _RangeRefused:
             writer.restart()

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import gather, in_thread
 from knarr.cri_runtime.images.client.auth import basic
 from knarr.cri_runtime.images.client.hosts import Auth, Registries
@@ -426,8 +427,9 @@ async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[byte
     retries = Retries(ATTEMPTS)
     while True:
         try:
-            async with remote.request("GET", url, what, headers={"Accept": _ACCEPT}) as response:
-                return await read_bounded(response, MANIFEST_BYTES_MAX), response.content_type
+            with keep_cancellation():
+                async with remote.request("GET", url, what, headers={"Accept": _ACCEPT}) as response:
+                    return await read_bounded(response, MANIFEST_BYTES_MAX), response.content_type
         except (TimeoutError, aiohttp.ClientError):
             if (wait_s := retries.next_wait_s()) is None:
                 raise

@@ -3,10 +3,11 @@
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.streams.forwarding import Receive, Send
-from knarr.streams.transport import READ_BYTES, send, send_eof
+from knarr.streams.transport import READ_BYTES, log_stream_error, send, send_eof
 
 Dialer = Callable[[int], Awaitable[socket.socket]]
 """A function that connects to a port inside the pod. The message of any OSError is sent to the client."""
@@ -20,13 +21,11 @@ async def relay_connection(dial: Dialer, port: int, take: Receive, give: Send) -
     connection = await dial(port)
     connection.setblocking(False)
     reader, writer = await asyncio.open_connection(sock=connection)
-    inward = asyncio.create_task(_copy_to_pod(writer, take), name="forward-inward")
-    try:
-        while chunk := await reader.read(READ_BYTES):
-            await give(chunk)
-    finally:
-        await cancel_and_wait(inward)
-        writer.close()
+    with closing(writer):
+        async with TaskSet(log_stream_error) as tasks:  # the pod may still respond after it has stopped reading
+            tasks.start(_copy_to_pod(writer, take), name="forward-inward")
+            while chunk := await reader.read(READ_BYTES):
+                await give(chunk)
 
 
 async def _copy_to_pod(writer: asyncio.StreamWriter, take: Receive) -> None:

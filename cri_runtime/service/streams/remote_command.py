@@ -8,7 +8,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Protocol
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet, race
 from knarr.cri_runtime.service.streams.descriptors import read_some, write_all
 from knarr.cri_runtime.session import Session, discard
 from knarr.streams import status
@@ -75,39 +75,25 @@ async def serve_session(session: Session, channels: Channels) -> None:
     closed afterwards. Raises ConnectionError if the connection to the client is lost.
     """
     try:
-        code = await _relay(session, channels)
+        code = await race(_relay_output(session, channels), _relay_input(session, channels))
     finally:
         session.close()
     if code is not None:
         await channels.finish(status.exited(code))
 
 
-async def _relay(session: Session, channels: Channels) -> int | None:
-    """Relay a session and return its exit code. Return 0 if the client detaches, or None if the client disconnects."""
-    client = asyncio.create_task(_relay_input(session, channels), name="stream-input")
-    process = asyncio.create_task(_relay_output(session, channels), name="stream-output")
-    tasks = (client, process)
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if process.done():
-            return process.result()
-        return 0 if client.result() else None  # a lost connection is raised
-    finally:
-        await cancel_and_wait(*tasks)
-
-
-async def _relay_input(session: Session, channels: Channels) -> bool:
-    """Relay the client's input. Return True if the client detaches by closing stdin, or False if it disconnects."""
+async def _relay_input(session: Session, channels: Channels) -> int | None:
+    """Relay the client's input. Return exit code 0 if it detaches by closing stdin, or None if it disconnects."""
     sizes = SizeReader()
     while (message := await channels.receive()) is not None:
         if message.channel == STDIN:
             await _feed(session, message)
             if message.end and session.detaches_at_eof:
-                return True
+                return 0
         elif message.channel == RESIZE:
             for width, height in sizes.feed(message.data):
                 session.resize(width, height)
-    return False
+    return None
 
 
 async def _feed(session: Session, message: Input) -> None:
@@ -124,27 +110,16 @@ async def _feed(session: Session, message: Input) -> None:
 async def _relay_output(session: Session, channels: Channels) -> int:
     pairs = ((session.stdout, STDOUT), (None if session.tty else session.stderr, STDERR))
     outputs = [Output(fd, channel) for fd, channel in pairs if fd is not None]
-    copies = {asyncio.create_task(output.copy(channels), name=f"stream-{output.channel}") for output in outputs}
-    try:
-        code = await _wait_and_watch(session, copies)
-        await _drain(outputs, copies)
-        return code
-    finally:
-        await cancel_and_wait(*copies)
-
-
-async def _wait_and_watch(session: Session, copies: set[asyncio.Task[None]]) -> int:
-    """Wait for the process's exit code, and propagate any error from the tasks that copy its output."""
-    waiting = asyncio.create_task(session.wait(), name="stream-wait")
-    pending = {waiting, *copies}
-    try:
-        while not waiting.done():
+    async with TaskSet() as tasks:
+        copies = {tasks.submit(output.copy(channels), name=f"stream-{output.channel}") for output in outputs}
+        exited = tasks.submit(session.wait(), name="stream-wait")
+        pending = {exited, *copies}
+        while not exited.done():
             done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
-                task.result()
-        return waiting.result()
-    finally:
-        waiting.cancel()
+                task.result()  # raises the error of a failed copy
+        await _drain(outputs, copies)
+        return exited.result()
 
 
 async def _drain(outputs: list[Output], copies: set[asyncio.Task[None]]) -> None:

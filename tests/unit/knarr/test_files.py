@@ -1,10 +1,11 @@
 """Files are replaced atomically."""
 
+import sys
 from pathlib import Path
 
 import pytest
 
-from knarr.storage.files import replace_file, replacing
+from knarr.storage.files import overwrite_file, replace_file, replacing
 
 
 @pytest.mark.parametrize("shared", [False, True])
@@ -26,3 +27,18 @@ def test_writers_of_a_shared_file_do_not_mix_their_content(tmp_path: Path) -> No
         file.write(b"slow")
         replace_file(path, "a quick writer", shared=True)
     assert path.read_text() == "slow"
+
+
+def test_a_file_that_is_overwritten_never_shows_its_old_tail(tmp_path: Path) -> None:
+    path = tmp_path / "hosts"
+    old, new = "10.0.0.1 web\n" * 20_000, "10.0.0.3 cache\n" * 10_000  # too large for a write buffer
+    path.write_text(old)
+    inode = path.stat().st_ino
+    seen = set()
+    sys.setprofile(lambda *event: seen.add(path.read_text().strip()))  # a reader looks before and after every call
+    try:
+        overwrite_file(path, new)
+    finally:
+        sys.setprofile(None)
+    assert seen == {old.strip(), new.strip()}
+    assert (path.read_text(), path.stat().st_ino) == (new, inode)

@@ -131,7 +131,8 @@ class _Services:
             return bk.SolveResponse(exported=await exporters.export(client, image_id))
 
     async def _build(self, job: _Job, gateway: bk.GatewayRequest) -> str:
-        request = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S)
+        async with asyncio.timeout(session.WAIT_S):
+            request = await asyncio.shield(job.request)
         frontend_options = gateway.options
         options.check_frontend(gateway.frontend, frontend_options)
         if request.source_policy_session and await (await session.find(request.source_policy_session)).has_policy():

@@ -1,12 +1,12 @@
 """``POST /build?version=2``: BuildKit for clients without gRPC, such as Docker's libraries and ``docker`` before 23."""
 
-import asyncio
 from base64 import b64encode
 from collections.abc import AsyncIterable, Sequence
 from contextlib import AsyncExitStack
 
 import grpc
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.build.builder import Send
 from knarr.cri_runtime.engine.build.buildkit import session
 from knarr.cri_runtime.engine.build.buildkit.exporters import Exporters
@@ -52,12 +52,11 @@ async def build(
             await exporters.export(client, image_id)
             return image_id
 
-    solving = asyncio.create_task(solve())
     try:
-        async for status in feed:
-            await send({"id": "moby.buildkit.trace", "aux": b64encode(status.SerializeToString()).decode()})
-        await send({"id": "moby.image.id", "aux": {"ID": await solving}})
+        async with TaskSet() as tasks:
+            solving = tasks.submit(solve())
+            async for status in feed:
+                await send({"id": "moby.buildkit.trace", "aux": b64encode(status.SerializeToString()).decode()})
+            await send({"id": "moby.image.id", "aux": {"ID": await solving}})
     except grpc.aio.AioRpcError as err:
         raise EngineError(error_message(err)) from err
-    finally:
-        solving.cancel()

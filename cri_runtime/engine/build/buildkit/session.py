@@ -12,7 +12,7 @@ from urllib.parse import quote_plus
 import grpc
 from google.protobuf.message import Message
 
-from knarr.concurrency.tasks import gather
+from knarr.concurrency.tasks import TaskSet, gather
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.protos.knarr import images_pb2 as pb
@@ -103,8 +103,12 @@ class Session(Channel):
                 await stream.write(bk.Bytes())  # begins the call before two tasks use it
                 await gather([_to_client(reader, stream), _from_client(stream, writer)])
 
-        with closing(await asyncio.start_unix_server(serve, path)):
-            yield
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            connections.start(serve(reader, writer), name="ssh agent")
+
+        async with TaskSet() as connections:
+            with closing(await asyncio.start_unix_server(accept, path)):
+                yield
 
     async def _accepts(self, method: str, name: str) -> bool:
         try:

@@ -95,7 +95,7 @@ async def server(
     store: ImageStore, add: Callable[..., Any], tar: Any, e: Any, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Server]:
     """A running Server whose layer is ten steps long. Its clients hardly wait between attempts."""
-    monkeypatch.setattr(remote, "_BACKOFF_S_MAX", 0.001)
+    monkeypatch.setattr(remote._BACKOFF, "max_s", 0.001)
     layer = tar(e("data", random.Random(1).randbytes(10 * STEP)))
     server = Server(store, await add("docker.io/library/app:latest", layers=[layer]))
     await server.listen()

@@ -1,0 +1,57 @@
+"""Changes the status of containers, and wakes the clients that wait for those changes."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from knarr.cri_runtime.engine.model.record import Container
+
+
+class Transitions:
+    """The only code that assigns ``container.state.status``. ``table`` holds the existing containers by ID."""
+
+    def __init__(self, table: dict[str, Container]) -> None:
+        self._table = table
+        self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
+
+    @contextmanager
+    def change(self, container: Container, status: str) -> Iterator[None]:
+        """Set a container's status now, and wake its waiters after the block. The caller holds the container's lock.
+
+        The block completes the change. For example, a client that has waited for an exit expects free ports.
+        """
+        container.state.status = status
+        if container.is_paused and container.state.health:  # Docker reports a paused container as unhealthy
+            container.state.health["Status"] = "unhealthy"
+        try:
+            yield
+        finally:
+            if not container.is_running:
+                self._wake(container, "next-exit", "not-running")
+
+    @contextmanager
+    def removal(self, container: Container) -> Iterator[None]:
+        """Take a container out of the table now, and wake all its waiters after the block has deleted its files."""
+        self._table.pop(container.id, None)
+        try:
+            yield
+        finally:
+            self._wake(container, "removed", "next-exit", "not-running")
+
+    def wait(self, container: Container, condition: str) -> asyncio.Future[None]:
+        """Return a future that completes when the container meets ``condition``.
+
+        The condition is ``not-running``, ``next-exit`` or ``removed``. Removing the container satisfies any of them.
+        """
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters[future] = container, condition
+        future.add_done_callback(self._waiters.pop)
+        is_stopped = not (container.is_running or container.is_restarting)
+        if container.id not in self._table or (condition == "not-running" and is_stopped):
+            future.set_result(None)
+        return future
+
+    def _wake(self, container: Container, *conditions: str) -> None:
+        for future, (awaited, condition) in self._waiters.items():
+            if awaited is container and condition in conditions and not future.done():
+                future.set_result(None)
