@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 import grpc
 from grpc._cython import cygrpc
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.control import spdystreams
 from knarr.control.api import errors
 from knarr.control.api.formats import times
@@ -151,12 +151,10 @@ async def _bidirectional(
     call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]"
 ) -> AsyncGenerator[T, None]:
     """Send ``first`` and ``rest``, and yield the responses until the kubelet closes the stream."""
-    sending = asyncio.create_task(_send(call, first, rest), name="relay-input")
-    try:
-        async for message in _responses(call):
+    async with TaskSet() as tasks, aclosing(_responses(call)) as responses:
+        tasks.start(_send(call, first, rest), name="relay-input")
+        async for message in responses:
             yield message
-    finally:
-        await cancel_and_wait(sending)
 
 
 async def _send(call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]") -> None:

@@ -193,34 +193,29 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         registry.auditor = options.auditor
         registry.retention_s = max(options.retention.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None
-        background = [
-            tasks.create_task(feed.run(), name="feed"),
-            tasks.create_task(run_definition_lifecycle(registry), name="definitions"),
-            tasks.create_task(run_unsupported_events(registry), name="unsupported fields"),
-            tasks.create_task(storage.journal.run(), name="journal"),
-            tasks.create_task(
-                run_compaction(etcd, journal=storage.journal, retention=options.retention), name="compaction"
-            ),
-        ]
+        tasks.create_task(feed.run(), name="feed")
+        tasks.create_task(run_definition_lifecycle(registry), name="definitions")
+        tasks.create_task(run_unsupported_events(registry), name="unsupported fields")
+        tasks.create_task(storage.journal.run(), name="journal")
+        tasks.create_task(run_compaction(etcd, journal=storage.journal, retention=options.retention), name="compaction")
         await feed.ready.wait()
         if registry.auditor.fairness is not None:
-            background.append(tasks.create_task(run_flow_status(registry, registry.auditor.fairness), name="flows"))
+            tasks.create_task(run_flow_status(registry, registry.auditor.fairness), name="flows")
         for name, run in _controllers(options, registry).items():
             if name in options.controllers:
-                background.append(tasks.create_task(run(), name=name))
-        background.append(tasks.create_task(run_ranges(registry), name="ranges"))
+                tasks.create_task(run(), name=name)
+        tasks.create_task(run_ranges(registry), name="ranges")
         if options.collector:
-            background.append(tasks.create_task(run_export(registry, options.collector), name="traces"))
+            tasks.create_task(run_export(registry, options.collector), name="traces")
         reconciler = EndpointReconciler(etcd, registry, advertised_address(options.rest_listen))
         registry.leave = reconciler.leave
         await _bootstrap_with_retry(registry, options, reconciler)
-        background.append(tasks.create_task(reconciler.run(), name="presence"))
+        tasks.create_task(reconciler.run(), name="presence")
         try:
             yield registry
         finally:
             await reconciler.leave()
-            for task in background:
-                task.cancel()
+            tasks.cancel()
             await registry.admission.webhooks.aclose()
             await webhook_client.aclose()
 

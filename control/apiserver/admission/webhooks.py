@@ -4,7 +4,6 @@ Mutating webhooks are called in sequence before the object is validated; validat
 Source: Kubernetes' pages "Dynamic Admission Control" and "Admission Webhook Good Practices".
 """
 
-import asyncio
 import base64
 import binascii
 import json
@@ -14,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import outcomes
 from knarr.control.api import errors
 from knarr.control.api.admission.matching import EXEMPT, matches_rules
 from knarr.control.api.cel.budget import ExpressionError
@@ -108,12 +108,9 @@ class Webhooks:
         hooks = list(self._hooks(VALIDATING, request.kind)) if plugins.VALIDATING_WEBHOOK in self._enabled else []
         calls = [call for hook in hooks if (call := await self._call(hook, request))]
         if calls:
-            responses = await asyncio.gather(
-                *(self._invoke(call, request, is_mutating=False) for call in calls), return_exceptions=True
-            )
-            for response in responses:
-                if isinstance(response, BaseException):
-                    raise response
+            for outcome in await outcomes([self._invoke(call, request, is_mutating=False) for call in calls]):
+                if isinstance(outcome, BaseException):
+                    raise outcome
 
     def _hooks(self, configurations: Kind, kind: Kind) -> Iterator[Any]:
         """Yield the registered webhooks, ordered by configuration name."""

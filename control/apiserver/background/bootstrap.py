@@ -1,10 +1,10 @@
 """Create a cluster's initial objects: namespaces, roles, classes, and the services of the API and of DNS."""
 
-import asyncio
 import logging
 from collections.abc import Iterable
 from typing import Any
 
+from knarr.concurrency.tasks import gather
 from knarr.control.api import errors
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.kind import Kind
@@ -64,7 +64,7 @@ async def bootstrap(
 
 async def _ensure_all(registry: Registry, objects: Iterable[ApiObject]) -> None:
     """Create the missing objects concurrently, so that the store can save them with a single disk sync."""
-    await asyncio.gather(*(_ensure(registry, obj) for obj in objects))
+    await gather([_ensure(registry, obj) for obj in objects])
 
 
 async def _ensure(registry: Registry, obj: ApiObject) -> None:

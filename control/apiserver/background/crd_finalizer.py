@@ -11,7 +11,7 @@ from knarr.control.api.custom.definitions import kind_of
 from knarr.control.api.custom.status import warnings_of
 from knarr.control.apiserver.objects.deletion import CLEANUP
 from knarr.control.apiserver.objects.reader import select
-from knarr.control.apiserver.objects.registry import Registry
+from knarr.control.apiserver.objects.registry import DeleteOptions, Registry
 from knarr.control.apiserver.store.feed import DEFINITIONS
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
@@ -29,20 +29,21 @@ async def run_definition_lifecycle(registry: Registry) -> None:
     while True:
         seen = feed.revision
         changes = cache.changes
-        is_deleting = False
+        is_unfinished = False
         for item in list(cache.items(DEFINITIONS.registry_prefix)):
             try:
                 if meta.is_deleting(item.obj):
-                    is_deleting = True
+                    is_unfinished = True
                     await _delete_objects(registry, item.obj)
                 elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted") or warnings_of(item.obj):
-                    await registry.update(_copy_without_version(item.obj), "status")
-            except errors.NotFound:
+                    await registry.update(meta.copy_of(item.obj), "status")
+            except (errors.NotFound, errors.Conflict):  # something has changed, which starts another round
                 continue
             except errors.ApiError as err:
                 extra = {"definition": item.obj.metadata.name, "cause": err.message}
                 log.warning("cannot process a custom resource definition yet", extra=extra)
-        if is_deleting:
+                is_unfinished = True
+        if is_unfinished:
             await feed.reach(seen + 1, RESYNC_S)
         else:
             await cache.changed(changes)  # there may have been changes during this round
@@ -55,18 +56,16 @@ async def _delete_objects(registry: Registry, definition: CustomResourceDefiniti
     if definition.status.acceptedNames.kind:
         storage = next(version for version in definition.spec.versions if version.storage)
         selection = select(kind_of(definition, storage), "", "", "")
-        for obj in (await registry.scan(selection)).items:
-            await registry.delete(selection.kind, obj.metadata.namespace, obj.metadata.name)
+        listing = await registry.scan(selection)
+        current = await registry.get(DEFINITIONS, "", definition.metadata.name)
+        if current.metadata.uid != definition.metadata.uid:
+            return  # another API server has finished the cleanup, and the objects belong to a new CRD
+        for obj in listing.items:
+            options = DeleteOptions(uid=obj.metadata.uid)
+            await registry.delete(selection.kind, obj.metadata.namespace, obj.metadata.name, options)
         if (await registry.scan(selection)).items:
             return
-    updated = _copy_without_version(definition)
+    updated = meta.copy_of(definition)
     updated.metadata.finalizers.remove(CLEANUP)
     await registry.update(updated)
     log.info("custom kind deleted", extra={"definition": definition.metadata.name})
-
-
-def _copy_without_version(definition: CustomResourceDefinition) -> CustomResourceDefinition:
-    """Return a copy without a resourceVersion, for an unconditional update."""
-    changed: CustomResourceDefinition = meta.copy_of(definition)
-    changed.metadata.resourceVersion = ""
-    return changed

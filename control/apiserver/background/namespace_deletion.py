@@ -16,7 +16,7 @@ from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject
 from knarr.control.apiserver.admission.admission import NAMESPACES
 from knarr.control.apiserver.admission.strategy import NAMESPACE_FINALIZER
-from knarr.control.apiserver.objects.reader import Selection, select
+from knarr.control.apiserver.objects.reader import select
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.protos.k8s.core_v1_pb2 import Namespace
 
@@ -112,40 +112,56 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
     try:
         kinds = [kind for kind in registry.feed.kinds.stored() if kind.namespaced]
         for kind in sorted(kinds, key=lambda kind: kind.native != "Pod"):
-            await _delete(registry, select(kind, name, "", ""), remaining)
+            await _delete(registry, namespace, kind, remaining)
             if kind.native == "Pod" and remaining.objects:
                 break
         else:
-            await _delete_aggregated(registry, name, remaining)
+            await _delete_aggregated(registry, namespace, remaining)
         if remaining.objects or remaining.failures or remaining.unknown:
             await _update_conditions(registry, namespace, remaining)
         else:
             await _finalize(registry, namespace)
-    except errors.NotFound:
+    except (errors.NotFound, errors.Conflict):  # the namespace has changed, which starts another pass
         return
     except errors.ApiError as err:
         log.warning("cannot empty a namespace yet", extra={"namespace": name, "cause": err.message})
 
 
-async def _delete(registry: Registry, selection: Selection, remaining: RemainingContent) -> None:
-    """Delete the selected objects, and record any that still exist in ``remaining``."""
-    if not registry.feed.cache(selection.kind).count(selection.prefix):
+async def _delete(registry: Registry, namespace: Namespace, kind: Kind, remaining: RemainingContent) -> None:
+    """Delete the namespace's objects of one kind, and record any that still exist in ``remaining``."""
+    selection = select(kind, namespace.metadata.name, "", "")
+    if not registry.feed.cache(kind).count(selection.prefix):
         return
     try:
-        await registry.delete_collection(selection)
+        listing = await registry.list(selection)
+        if not await _still_exists(registry, namespace):
+            return
+        await registry.delete_listed(kind, listing)
         for obj in (await registry.list(selection)).items:
-            remaining.add(selection.kind, obj)
+            remaining.add(kind, obj)
     except errors.ApiError as err:
         remaining.failures.append(err.message)
         log.warning("cannot empty a namespace yet", extra={"namespace": selection.namespace, "cause": err.message})
 
 
-async def _delete_aggregated(registry: Registry, namespace: str, remaining: RemainingContent) -> None:
+async def _still_exists(registry: Registry, namespace: Namespace) -> bool:
+    """Return whether the namespace is still stored, which proves that objects listed earlier belong to it.
+
+    Another API server may have finished the cleanup, and a user may have created a namespace of the same name.
+    """
+    try:
+        current: Namespace = await registry.get(NAMESPACES, "", namespace.metadata.name)
+    except errors.NotFound:
+        return False
+    return current.metadata.uid == namespace.metadata.uid
+
+
+async def _delete_aggregated(registry: Registry, namespace: Namespace, remaining: RemainingContent) -> None:
     """Delete the objects that extension API servers have in the namespace."""
-    if registry.extension_servers is None:
+    if registry.extension_servers is None or not await _still_exists(registry, namespace):
         return
     try:
-        async for resource, objects in registry.extension_servers.empty(namespace):
+        async for resource, objects in registry.extension_servers.empty(namespace.metadata.name):
             for obj in objects:
                 remaining.objects[resource] += 1
                 remaining.finalizers.update(set(obj.get("metadata", {}).get("finalizers") or ()))
@@ -155,7 +171,6 @@ async def _delete_aggregated(registry: Registry, namespace: str, remaining: Rema
 
 async def _update_conditions(registry: Registry, namespace: Namespace, remaining: RemainingContent) -> None:
     changed: Namespace = meta.copy_of(namespace)
-    changed.metadata.resourceVersion = ""
     differs = [meta.set_condition(changed.status.conditions, *condition) for condition in remaining.conditions()]
     if any(differs):
         await registry.update(changed, "status")
@@ -164,7 +179,6 @@ async def _update_conditions(registry: Registry, namespace: Namespace, remaining
 async def _finalize(registry: Registry, namespace: Namespace) -> None:
     """Remove the ``kubernetes`` finalizer. The namespace is deleted once it has no finalizers left."""
     updated: Namespace = meta.copy_of(namespace)
-    updated.metadata.resourceVersion = ""
     if NAMESPACE_FINALIZER in updated.spec.finalizers:
         updated.spec.finalizers.remove(NAMESPACE_FINALIZER)
         await registry.update(updated, "finalize")

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
+from knarr.concurrency.tasks import race
 from knarr.control.api import errors, meta
 from knarr.control.api.security.ca_certificates import covers
 from knarr.control.apiserver.admission.service_account import CA_KEY
@@ -39,12 +40,8 @@ async def run_token_secrets(registry: Registry, read_ca: Callable[[], str]) -> N
                 log.warning("cannot update a token Secret", extra={"secret": meta.key(secret), "cause": err.message})
                 timeout_s = RETRY_S
         await asyncio.sleep(PAUSE_S)  # one round serves a burst of changes
-        waits = [asyncio.create_task(cache.changed(since)) for cache, since in zip(caches, seen, strict=True)]
-        try:
-            await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in waits:
-                task.cancel()
+        changes = [cache.changed(since) for cache, since in zip(caches, seen, strict=True)]
+        await race(*changes, asyncio.sleep(timeout_s))
 
 
 async def _reconcile(registry: Registry, secret: Secret, ca: str) -> None:
@@ -57,7 +54,8 @@ async def _reconcile(registry: Registry, secret: Secret, ca: str) -> None:
     # One watch feeds all caches in order, so an account that is older than the Secret is in its cache.
     account = registry.feed.cache(ACCOUNTS).get(key_of(ACCOUNTS, namespace, name))
     if account is None or uid not in ("", account.metadata.uid):
-        await registry.delete(SECRETS, namespace, secret.metadata.name, DeleteOptions(uid=secret.metadata.uid))
+        unchanged = DeleteOptions(uid=secret.metadata.uid, resource_version=secret.metadata.resourceVersion)
+        await registry.delete(SECRETS, namespace, secret.metadata.name, unchanged)
         return
     desired: Secret = meta.copy_of(secret)
     desired.metadata.annotations[ACCOUNT_UID] = account.metadata.uid

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from knarr.concurrency.offload import compute
+from knarr.concurrency.tasks import gather
 from knarr.control.api import errors
 from knarr.control.api.kinds import by_name
 from knarr.control.apiserver.auth.authorization import is_allowed
@@ -61,7 +62,7 @@ async def explain_with_node_data(
         if not questions:
             return result
         results.update(dict.fromkeys(questions))
-        await asyncio.gather(*map(fetch, questions))
+        await gather([fetch(question) for question in questions])
     return (await compute(run_explanation))[0]
 
 
@@ -97,7 +98,7 @@ class _GrpcKubelets:
             with suppress(errors.ApiError):
                 responses.append(await self.call(node, "Callers", request, QUERY_TIMEOUT_S - 1))
 
-        await asyncio.gather(*map(fetch, nodes))
+        await gather([fetch(node) for node in nodes])
         return responses
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from fractions import Fraction
 from typing import Any
 
+from knarr.concurrency.tasks import gather
 from knarr.control.api import errors
 from knarr.control.api.cluster.nodes import HOLLOW
 from knarr.control.api.formats.quantity import format_value
@@ -50,7 +51,7 @@ class UsageCollector:
         async with self._fetch_lock:
             if time.monotonic() - self._fetched_at >= INTERVAL_S:
                 nodes = [node for node in self._nodes() if HOLLOW not in node.metadata.labels]
-                responses = await asyncio.gather(*(self._fetch(node) for node in nodes))
+                responses = await gather([self._fetch(node) for node in nodes])
                 names = (node.metadata.name for node in nodes)
                 self._responses = {name: response for name, response in zip(names, responses, strict=True) if response}
                 self._fetched_at = time.monotonic()

@@ -48,8 +48,11 @@ class Decisions:
     def admission_basis(self, kind: Kind, subresource: str = "") -> Basis:
         """Return the precondition that the authorization and admission configuration is unchanged.
 
-        For a write to that configuration itself, return an operation that marks the configuration as changed.
+        For a write to that configuration itself, return an operation that marks the configuration as changed. A
+        write to a ServiceCIDR or an IPAddress also makes any Service that is being allocated an address start again.
         """
+        if kind.native in ("ServiceCIDR", "IPAddress") and not subresource:
+            return Basis({RULES_TABLE: self._feed.revision}, written=("services",))
         if kind not in RULES or subresource == "status":
             return Basis({RULES_TABLE: self._feed.revision})
         return Basis(written=(RULES_TABLE,))

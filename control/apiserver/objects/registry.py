@@ -216,7 +216,12 @@ class Registry(Writer):
 
         Objects that were removed or replaced concurrently are skipped.
         """
-        listing = await self.list(selection)
+        return await self.delete_listed(selection.kind, await self.list(selection), options, user)
+
+    async def delete_listed(
+        self, kind: Kind, listing: Listing, options: DeleteOptions = NOW, user: User = LOCAL
+    ) -> Listing:
+        """Like :meth:`delete_collection`, for objects that the caller has already listed."""
         waiting = iter([*listing.items])
         deleted = dict[str, Any]()
 
@@ -227,7 +232,7 @@ class Registry(Writer):
                     errors.NotFound, *(() if options.uid or options.resource_version else (errors.Conflict,))
                 ):
                     object_options = replace(options, uid=options.uid or obj.metadata.uid, is_collection=True)
-                    deleted[obj.metadata.uid] = (await self.delete(selection.kind, *identity, object_options, user))[0]
+                    deleted[obj.metadata.uid] = (await self.delete(kind, *identity, object_options, user))[0]
 
         await gather([work() for _ in range(min(DELETE_CONCURRENCY, len(listing.items)))])
         uids = (obj.metadata.uid for obj in listing.items)

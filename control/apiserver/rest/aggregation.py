@@ -19,6 +19,7 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api import errors, meta
 from knarr.control.api.codec import from_json
 from knarr.control.api.formats.selectors import required_value
@@ -207,7 +208,10 @@ class Aggregator:
             for name in self._resources.keys() - {service.metadata.name for service in services}:
                 del self._resources[name]
                 self._documents.pop(name, None)
-            await asyncio.gather(*(self._check(service) for service in services if self._is_due(service)))
+            async with TaskSet() as checks:
+                for service in filter(self._is_due, services):
+                    checks.start(self._check(service), name=f"check {service.metadata.name}")
+                await checks.wait()
             if services:
                 await feed.reach(seen + 1, CHECK_S)
                 await asyncio.sleep(0.2)

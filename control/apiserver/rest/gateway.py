@@ -1,6 +1,5 @@
 """The HTTP API's entry point, which authenticates each request and routes it to a handler by path."""
 
-import asyncio
 import logging
 import re
 import uuid
@@ -11,7 +10,7 @@ from aiohttp import web
 from aiohttp.http import SERVER_SOFTWARE
 
 from knarr.concurrency.offload import compute
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api import errors
 from knarr.control.apiserver.auth.authorization import authorize_path, resolve_impersonation
 from knarr.control.apiserver.auth.revocation import require_not_revoked
@@ -135,10 +134,10 @@ class Gateway:
 
     async def _watch_api_services(self, app: web.Application) -> AsyncGenerator[None, None]:
         """Watch the API services while the application runs."""
-        task = asyncio.create_task(self._aggregator.watch(), name="api-services")
-        self._registry.extension_servers = self._aggregator
-        yield
-        await cancel_and_wait(task)
+        async with TaskSet() as tasks:
+            tasks.start(self._aggregator.watch(), name="api-services")
+            self._registry.extension_servers = self._aggregator
+            yield
 
     async def _dispatch(self, request: web.Request) -> web.StreamResponse:
         path = "/" + request.path.strip("/")

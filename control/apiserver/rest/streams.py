@@ -8,7 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import race
 from knarr.control.api import errors
 from knarr.control.apiserver.rest.responses import status_json
 from knarr.control.apiserver.rest.websocket import accept, accept_lossless
@@ -31,17 +31,11 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
     async with accept_lossless(request, PROTOCOLS) as socket:
         channels = WebSocketChannels(socket, PROTOCOLS[socket.protocol or V1])
         disconnected = asyncio.Event()
-        pump = asyncio.create_task(
-            _pump(channels, relay(_requests(channels, message, disconnected))), name="channel-output"
-        )
-        client = asyncio.create_task(disconnected.wait(), name="channel-client")
-        try:
-            await asyncio.wait([pump, client], return_when=asyncio.FIRST_COMPLETED)
-            if pump.done():
-                with suppress(ConnectionError):  # the client disconnected before the last message arrived
-                    await channels.finish(pump.result())
-        finally:
-            await cancel_and_wait(pump, client)
+        output = relay(_requests(channels, message, disconnected))
+        outcome: object = await race(_pump(channels, output), disconnected.wait())
+        if isinstance(outcome, dict):
+            with suppress(ConnectionError):  # the client disconnected before the last message arrived
+                await channels.finish(outcome)
     return HijackedResponse(101)
 
 

@@ -7,13 +7,13 @@ import asyncio
 import random
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 from aiohttp import web
 
 from knarr.concurrency.offload import compute
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import race
 from knarr.control.api import errors
 from knarr.control.api.kind import Kind
 from knarr.control.api.serialization.encode import to_json
@@ -97,12 +97,8 @@ async def _stream_messages(
     async def send(event: bytes) -> None:
         await socket.send_str(event.decode())
 
-    sending = asyncio.create_task(_send_all(events, renderer, timeout_s, send), name="watch-events")
-    closing = asyncio.create_task(ClientMessages(socket).receive(), name="watch-client")
-    try:
-        await asyncio.wait([sending, closing], return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        await cancel_and_wait(sending, closing)
+    with suppress(ConnectionError):
+        await race(_send_all(events, renderer, timeout_s, send), ClientMessages(socket).receive())
     await socket.close()
     return socket
 

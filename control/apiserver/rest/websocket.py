@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 from aiohttp import WSMsgType, web
 
+from knarr.concurrency.tasks import background
 from knarr.control.api import errors
 from knarr.control.tunnel import hijack, wants_upgrade
 from knarr.streams import bearer
@@ -58,11 +59,10 @@ async def accept_lossless(request: web.Request, protocols: Iterable[str]) -> Asy
     lines = ["HTTP/1.1 101 Switching Protocols", *(f"{name}: {value}" for name, value in headers), "", ""]
     send_nowait(writer, "\r\n".join(lines).encode())
     socket = WebSocket(reader, writer, protocol or "", message_bytes=INPUT_MESSAGE_BYTES)
-    heartbeat = asyncio.create_task(_keep_alive(socket), name="heartbeat")
     try:
-        yield socket
+        async with background(_keep_alive(socket)):
+            yield socket
     finally:
-        heartbeat.cancel()
         writer.close()
 
 

@@ -146,8 +146,10 @@ class WebUI:
 
     async def aclose(self) -> None:
         """Stop serving."""
-        if self._runner is not None:
-            await self._runner.cleanup()
+        async with self._starting:  # a server that is still starting must be stopped too
+            runner = self._runner
+        if runner is not None:
+            await runner.cleanup()
 
     async def _start(self) -> "web.AppRunner":
         from aiohttp import web
