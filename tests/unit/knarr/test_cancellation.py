@@ -172,3 +172,17 @@ async def test_a_timeout_inside_an_attempt_is_not_taken_for_a_cancellation():
     with pytest.raises(TimeoutError), keep_cancellation():
         async with asyncio.timeout(0):
             await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_the_error_of_work_that_outlives_its_caller_is_seen_exactly_once(turns):
+    errors = []
+    async with TaskSet(errors.append) as tasks:
+        caller = asyncio.create_task(tasks.run(fail_after(0)))
+        for _ in range(turns + 1):
+            await asyncio.sleep(0)
+        was_canceled = caller.cancel()
+        await asyncio.wait([caller])
+        await tasks.wait()
+    assert caller.cancelled() == was_canceled
+    assert [*map(str, errors if was_canceled else [*errors, caller.exception()])] == ["failed"]
