@@ -347,6 +347,40 @@ def test_a_failure_due_to_one_id_is_explained(many: User, one: User) -> None:
         user.ctl("container", "rm", "owner")
 
 
+def test_with_one_id_an_exec_opens_the_proc_files_of_its_own_user(one: User) -> None:
+    idle = ("python3", "-c", "import time; time.sleep(999)")
+    one.ctl("container", "run", "-d", "--name=hooked", "-u5:6", "python:host", *idle)
+    hook = ("python3", "-c", "import os; print(os.getuid(), os.getgid()); open('/proc/1/fd/1', 'w')")
+    assert one.ctl("container", "exec", "hooked", *hook) == "5 6\n"
+    other = one.run("ctl", "container", "exec", "-u7:6", "hooked", *hook, check=False)
+    assert other.stdout == "7 6\n" and "PermissionError" in other.stderr
+    one.ctl("container", "rm", "-f", "hooked")
+
+
+def test_with_one_id_chown_needs_no_capability(one: User) -> None:
+    program = "import os; os.chown('/tmp', 999, 999); print('done')"
+    assert one.ctl("container", "run", "--rm", "--cap-drop=ALL", "python:host", "python3", "-c", program) == "done\n"
+
+
+def test_a_private_key_is_either_roots_or_closed_to_its_group(many: User, one: User) -> None:
+    """PostgreSQL requires this."""
+    program = "import os; key = os.fstat(os.open('/tls/key', os.O_RDONLY)); print(key.st_uid, oct(key.st_mode)[-3:])"
+    container = {"volumeMounts": [{"name": "tls", "mountPath": "/tls"}]}
+    volumes = [{"name": "tls", "secret": {"secretName": "tls", "defaultMode": 0o600}}]
+    context = {"runAsUser": 999, "fsGroup": 999}
+    for user, expected in ((many, "0 640"), (one, "999 600")):
+        user.ctl("create", "secret", "generic", "tls", "--from-literal=key=x")
+        assert user.output("key", program, container, volumes=volumes, securityContext=context) == expected
+
+
+def test_why_suggests_keep_id_for_a_failed_chmod_on_a_bind_mount(many: User) -> None:
+    run = ("ctl", "container", "run", "--name=mode", "-u1000", f"--volume={many.home}/pgdata:/data", "python:host")
+    many.run(*run, "python3", "-c", "import os; os.chmod('/data', 0o700)", check=False)
+    explanation = many.run("ctl", "why", "container/mode", check=False).stdout
+    assert "/data" in explanation and "ctl up --keep-id" in explanation
+    many.ctl("container", "rm", "mode")
+
+
 def test_a_ulimit_above_the_users_own_is_lowered_with_a_warning(one: User) -> None:
     program = "import resource; print(*resource.getrlimit(resource.RLIMIT_NOFILE))"
     run = ("ctl", "container", "run", "--rm", "--ulimit=core=0", "--ulimit=nofile=-1", "--ulimit=memlock=-1")
@@ -400,6 +434,15 @@ def test_a_container_above_its_memory_limit_is_killed(one: User) -> None:
     one.output("greedy", "import time; data = b'x' * 100_000_000; time.sleep(999)", limits)
     pods = one.ctl("get", "pods")
     assert re.search(r"greedy +0/1 +OOMKilled", pods) and not re.search("modest.*OOMKilled", pods)
+    assert "-Xmx30m" in one.why("greedy")
+    until(lambda: "MemoryLimitHidden" in one.ctl("describe", "pod/modest"))
+
+
+def test_a_docker_container_that_cannot_read_its_memory_limit_gets_advice(one: User) -> None:
+    python = ("python3", "-c", "import time; data = b'x' * 100_000_000; time.sleep(999)")
+    result = one.run("ctl", "container", "run", "--name=greedy", "-m60m", "python:host", *python, check=False)
+    assert "-Xmx30m" in result.stderr and "-Xmx30m" in one.run("ctl", "why", "container/greedy", check=False).stdout
+    one.ctl("container", "rm", "greedy")
 
 
 def test_the_containers_of_a_pod_share_its_memory_limit(one: User) -> None:
