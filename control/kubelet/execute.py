@@ -221,7 +221,7 @@ class Executor:
         request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
         response = await self.services.runtime.call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
-        if node.keeps_id and keep_id.may_be_mapped(pod):
+        if (node.keeps_id or PRIVILEGES.has_subordinate_ids) and keep_id.may_be_mapped(pod):
             await self._report_id_warnings(response.container_id, spec.name)
         limit_bytes = config.linux.resources.memory_limit_in_bytes
         if PRIVILEGES.is_confined and limit_bytes > 0 and not action.attempt:

@@ -114,7 +114,7 @@ async def _create(
             os.chown(home / name, ids["uid"], ids["gid"])
         if PRIVILEGES.is_confined:
             lower = await in_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
-    kept = mapping.Mapping() if ids else await mapping.assign(runtime, container_id, config, user, tables)
+    kept = mapping.Mapping() if ids else await mapping.assign(runtime, container_id, config, user, tables, lower)
     if kept.is_swapped:
         os.chown(home / "upper", *kept.ids)
         lower = [await _swap_layer(runtime, layer, IdSwap(*kept.ids)) for layer in lower]

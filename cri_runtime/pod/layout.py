@@ -3,7 +3,9 @@
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.containers import single_id
 from knarr.cri_runtime.pod.id_shifting import copy_atomically
+from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.shim.spec import Spec
 from knarr.linux.id_swap import IdSwap
@@ -41,6 +43,10 @@ def has_layer(home: Path) -> bool:
 
 def move_layer(source: Path, target: Path) -> None:
     """Move the writable layer between the directories of two containers, unless already done. Blocks."""
+    if (source / single_id.MARKER).exists() and has_layer(source) and (spec := read_spec(source)):
+        # The image's layers got their owners back when the target container was created.
+        user = spec["process"]["uid"], spec["process"]["gid"]
+        adopt_layer(source / "upper", user, [*map(Path, spec["lower"])])
     _convert_layer(source, target)
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory

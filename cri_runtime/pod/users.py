@@ -154,6 +154,15 @@ def _link(lower: Sequence[Path], path: str) -> str:
         return os.readlink("", dir_fd=fd) if stat.S_ISLNK(os.fstat(fd).st_mode) else ""
 
 
+def owner_of(fd: int) -> tuple[int, int] | None:
+    """Close a file that was opened in an image's layers, and return its UID and GID. Return None if ``fd`` is -1."""
+    if fd < 0:
+        return None
+    with Held(fd):
+        info = os.fstat(fd)
+    return info.st_uid, info.st_gid
+
+
 def open_entry(lower: Sequence[Path], path: str) -> int:
     """Open ``path`` in the topmost layer that has it, without following any symlinks. Return -1 if it is missing."""
     for layer in lower:

@@ -8,6 +8,7 @@ from pathlib import Path
 import grpc
 
 from knarr.concurrency.tasks import in_thread
+from knarr.containers import single_id
 from knarr.cri_runtime.build.execute import Builder
 from knarr.cri_runtime.images.client.hosts import load_registries
 from knarr.cri_runtime.images.client.remote import Session
@@ -55,7 +56,17 @@ async def open_images(
     async with Session(docker_socket, borrowed_port_file) as session:
         puller = Puller(store, hosts, session)
         builder = Builder(store, puller.pull_base, session)
+        if (root / single_id.MARKER).exists():
+            await in_thread(_leave_single_id, store, builder)
         yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))
+
+
+def _leave_single_id(store: ImageStore, builder: Builder) -> None:
+    """Stop trusting the file owners in layers and build caches, because the node has just got subordinate IDs."""
+    store.snapshots.mark_as_lacking_owners()
+    builder.cache.clear()
+    builder.cache_mounts.clear()
+    (store.root / single_id.MARKER).unlink()  # last, so that a crash repeats the steps above
 
 
 def add_image_services(

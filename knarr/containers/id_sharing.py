@@ -27,6 +27,8 @@ class SharedVolume:
     is_readonly: bool = False
     is_owned: bool = False
     """Whether knarr created the directory. Only then may the runtime change the ownership of its files."""
+    target: str = ""
+    """The path at which the container mounts the volume, or "" if it mounts only subpaths."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +73,7 @@ def decode(text: str) -> Sharing:
         peers = [from_stored(Member, peer) for peer in row.get("peers", ())]
     except (TypeError, AttributeError) as err:
         raise ValueError(str(err)) from None
-    texts = [text for volume in volumes for text in (volume.name, volume.path)]
+    texts = [text for volume in volumes for text in (volume.name, volume.path, volume.target)]
     texts += [text for peer in peers for text in (peer.name, peer.image, peer.user, peer.bind_user, peer.request or "")]
     if not all(isinstance(text, str) for text in texts):
         raise ValueError("a name, path, image or user is not a string")

@@ -8,6 +8,8 @@ from collections.abc import Iterable
 
 SECURITY_OPTION = "name=single-id"
 """The entry in ``SecurityOptions`` of Docker's /info response that marks a node with a single user ID."""
+MARKER = "single-id"
+"""The file that marks an image store or a container's directory as written before the node got subordinate IDs."""
 CAUSE = "runs without root and without subordinate IDs (/etc/subuid), so containers have a single user ID"
 EXPLANATION = (
     f"the command reported a problem with a user or a file's owner. A likely cause is that this node {CAUSE}. "

@@ -39,7 +39,8 @@ def sharing(
         path = paths[volume.name]
         is_owned = is_empty_dir or _is_provisioned(claimed.get(claim), path, claims_root)
         is_readonly = all(mount.readOnly for mount in mounts)
-        volumes.append(SharedVolume(volume.name, path, is_readonly, is_owned))
+        target = next((mount.mountPath for mount in mounts if not (mount.subPath or mount.subPathExpr)), "")
+        volumes.append(SharedVolume(volume.name, path, is_readonly, is_owned, target))
     others = [other for other in (*pod.spec.initContainers, *pod.spec.containers) if other.name != spec.name]
     members = [_to_member(pod, other, paths) for other in others]
     peers = [member for member in members if member.sources]

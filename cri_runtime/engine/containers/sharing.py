@@ -54,4 +54,6 @@ class VolumeSharing:
             return SharedVolume(mount.name, mount.source, mount.readonly)
         # A volume with options is another file system or one of the user's directories, so its owners are left alone.
         is_owned = not volume.options and not volume.is_damaged
-        return SharedVolume(mount.name, str(volume.data), mount.readonly, is_owned)
+        return SharedVolume(
+            mount.name, str(volume.data), mount.readonly, is_owned, "" if mount.subpath else mount.target
+        )

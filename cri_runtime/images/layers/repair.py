@@ -52,6 +52,10 @@ def _repair_directory(damaged: int, source: int) -> int:
                 os.unlink(name, dir_fd=damaged)
             os.rename(name, name, src_dir_fd=source, dst_dir_fd=damaged)
             count += 1
+    current = os.fstat(damaged)
+    if (current.st_uid, current.st_gid) != (original.st_uid, original.st_gid):
+        os.fchown(damaged, original.st_uid, original.st_gid)
+        count += 1
     if count:
         os.utime(damaged, ns=(original.st_atime_ns, original.st_mtime_ns))
     return count

@@ -19,7 +19,7 @@ import logging
 import os
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
@@ -33,6 +33,7 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.bulk_sync import sync_counted_tree, sync_tree
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import make_directory, replace_file, sync_directory
 from knarr.storage.stored_records import from_stored
@@ -56,6 +57,13 @@ class Snapshot:
     """Whether the files were flushed to disk after unpacking, which older releases did not do."""
     file_bytes: int | None = None
     """The total size of the layer's regular files on disk, excluding files that the layer itself overwrote."""
+    lacks_owners: bool = False
+    """Whether the layer was unpacked on a node with a single user ID, so that all of its files belong to root."""
+
+    @property
+    def has_wrong_owners(self) -> bool:
+        """Whether the layer lacks owners that this node can now give it, by repairing it from its blob."""
+        return self.lacks_owners and not PRIVILEGES.has_one_id
 
 
 StartCallback = Callable[[], None]
@@ -105,11 +113,21 @@ class Snapshots:
     def is_usable(self, chain_id: Digest) -> bool:
         """Whether the snapshot exists and needs no check by :meth:`ensure`."""
         snapshot = self.get(chain_id)
-        return snapshot is not None and (snapshot.is_synced or chain_id in self._checked)
+        if snapshot is None or snapshot.has_wrong_owners:
+            return False
+        return snapshot.is_synced or chain_id in self._checked
+
+    def mark_as_lacking_owners(self) -> None:
+        """Record that all layers were unpacked with a single user ID, which older releases did not record. Blocks."""
+        for snapshot in self.all():
+            if not snapshot.lacks_owners:
+                marked = replace(snapshot, lacks_owners=True)
+                replace_file(self.path(snapshot.chain_id).with_suffix(".json"), json.dumps(asdict(marked)))
+        self._known.clear()
 
     async def _is_intact(self, snapshot: Snapshot, verify: bool) -> bool:
         """Return whether the snapshot can be trusted without comparing it with its layer blob."""
-        if verify and not snapshot.is_synced:
+        if snapshot.has_wrong_owners or (verify and not snapshot.is_synced):
             return False
         if snapshot.chain_id not in self._checked and (verify or not snapshot.is_synced):
             expected = snapshot.file_bytes if snapshot.is_synced else snapshot.size_bytes
@@ -223,7 +241,9 @@ class Snapshots:
             raise ContentMismatch(f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}")
         # The counts from unpacking save listing the layer again, an eighth of the CPU time to pull one with many files.
         size_on_disk = usage.size_bytes if usage.is_exact else file_bytes(scratch)
-        snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes, True, size_on_disk)
+        snapshot = Snapshot(
+            chain_id, diff_id, usage.size_bytes, usage.inodes, True, size_on_disk, PRIVILEGES.has_one_id
+        )
         target = self.path(chain_id)
         sync_counted_tree(scratch, usage.inodes, usage.size_bytes)
         try:

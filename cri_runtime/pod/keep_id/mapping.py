@@ -15,7 +15,7 @@ from knarr.containers import id_sharing
 from knarr.containers.id_sharing import Member, SharedVolume, Sharing
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.extensions import KEEP_ID, KUBELET_LABEL, NO_KEEP_ID
-from knarr.cri_runtime.pod.keep_id import choice, needs, volume_owners
+from knarr.cri_runtime.pod.keep_id import adoption, choice, needs, volume_owners
 from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
 from knarr.cri_runtime.pod.records import ContainerRecord
@@ -66,11 +66,17 @@ class _Use:
 
 
 async def assign(
-    runtime: RuntimeState, container_id: str, config: cri.ContainerConfig, user: User, tables: needs.Tables
+    runtime: RuntimeState,
+    container_id: str,
+    config: cri.ContainerConfig,
+    user: User,
+    tables: needs.Tables,
+    lower: Sequence[Path],
 ) -> Mapping:
     """Choose a new container's user ID mapping, and prepare its volumes for that mapping.
 
-    The choice is registered in ``runtime.mapped_in_creation``. Raises InvalidConfig, OSError.
+    ``lower`` holds the image's layers. The choice is registered in ``runtime.mapped_in_creation``.
+    Raises InvalidConfig, OSError.
     """
     process_user = [(user.uid, user.gid)] if user.uid else []
     if not PRIVILEGES.is_confined:
@@ -87,13 +93,18 @@ async def assign(
             await stack.enter_async_context(runtime.volume_mapping(path))
         uses = [await _inspect(runtime, volume) for volume in volumes.values()]
         running = [ids for use in uses for ids in use.running.values()]
-        recorded = [use.record.ids for use in uses if use.record]
+        recorded = [use.record.ids for use in uses if use.record and not use.record.lacks_owners]
         ids = choice.choose(own, [ids for _, ids in peers], running, recorded, runtime.keeps_id)
         # A placeholder of the engine has no mounts, and never runs.
         may_write = user.uid != 0 and bool(config.mounts)
         warnings = []
         for use in uses:
-            warnings += await _prepare(runtime, use, ids, may_write)
+            record = use.record
+            if record and record.lacks_owners and all(other == ids for other in use.running.values()):
+                # The volume may be in use, since the mapping stays the same, and only files of root get a new owner.
+                warnings += await in_thread(adoption.adopt_volume, use.volume, (user.uid, user.gid), lower, ids)
+                record = await in_thread(volume_owners.read, Path(use.volume.path))
+            warnings += await _prepare(runtime, replace(use, record=record), ids, may_write)
         runtime.mapped_in_creation[container_id] = config, ids
     warnings = warnings or _peer_conflicts(peers, ids)
     for warning in warnings:
@@ -199,7 +210,7 @@ async def _prepare(runtime: RuntimeState, use: _Use, ids: Ids, may_write: bool) 
             highest = max(ids, *others.values())
             await in_thread(volume_owners.write, path, Record(highest, is_mixed=True))
         return [choice.conflict_warning(f"volume {volume.name}", ids, *other) for other in others.items()]
-    if not volume.is_owned or use.record == Record(ids):
+    if not volume.is_owned or use.record in (Record(ids), Record(ids, lacks_owners=True)):
         return []
     if use.record is None and _is_known_to_fit(runtime, use, ids):
         await in_thread(volume_owners.write, path, Record(ids), (), ids != UNMAPPED)

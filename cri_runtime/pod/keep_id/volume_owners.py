@@ -7,14 +7,14 @@ after a crash. Instead, the list of new owners is first saved in the record. App
 The mapping is unknown if the volume comes from an older release, or was used with two mappings at once. The user's
 files may then have either ID, so the user becomes the owner of both kinds (see :func:`plan_owner`).
 
-The I/O functions block and may raise OSError. A volume must not be in use while it is converted.
+The I/O functions block and may raise OSError. A volume must not be in use while its mapping changes.
 """
 
 import errno
 import json
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,6 +43,8 @@ class Record:
     ids: Ids
     is_mixed: bool = False
     """Whether a container with a different ID mapping may also have written to the volume."""
+    lacks_owners: bool = False
+    """Whether the volume was written on a node with a single user ID (see ``lost_owners.py``)."""
 
 
 class Change(NamedTuple):
@@ -79,7 +81,7 @@ def read(volume: Path) -> Record | None:
     try:
         row = json.loads(path.read_bytes())
         check_version(row, VERSION, path)
-        record = Record((int(row["uid"]), int(row["gid"])), bool(row.get("is_mixed")))
+        record = Record((int(row["uid"]), int(row["gid"])), bool(row.get("is_mixed")), bool(row.get("lacks_owners")))
         changes = [Change(*change) for change in row.get("changes", ())]
     except NewerFormat as err:
         raise OSError(errno.ENOTSUP, str(err)) from None
@@ -94,7 +96,14 @@ def read(volume: Path) -> Record | None:
 def write(volume: Path, record: Record, changes: Sequence[Change] = (), is_durable: bool = True) -> None:
     """Save a volume's ID mapping, along with any pending changes of file owners."""
     uid, gid = record.ids
-    row = {"version": VERSION, "uid": uid, "gid": gid, "is_mixed": record.is_mixed, "changes": changes}
+    row = {
+        "version": VERSION,
+        "uid": uid,
+        "gid": gid,
+        "is_mixed": record.is_mixed,
+        "lacks_owners": record.lacks_owners,
+        "changes": changes,
+    }
     parent = volume.parent.stat()
     replace_file(record_path(volume), json.dumps(row), 0o600, durable=is_durable)
     # The engine reports this time as that of the volume's creation.
@@ -111,11 +120,23 @@ def convert(volume: Path, source: Ids | None, target: Ids) -> int:
     """Change a volume's file owners to match the ID mapping ``target``, and return the number of files changed."""
     if source is None and target == UNMAPPED:
         return 0  # the mapping stays unknown
+    return change_owners(volume, target, lambda _, info: plan_owner((info.st_uid, info.st_gid), source, target))
+
+
+def has_owners(volume: Path) -> bool:
+    """Return whether any file in a volume belongs to a user other than the node's root."""
+    return bool(volume.stat().st_uid) or any(info.st_uid for _, info in walk(volume))
+
+
+def change_owners(volume: Path, target: Ids, choose: Callable[[str, os.stat_result], Ids]) -> int:
+    """Give each file the owner that ``choose`` returns, record the mapping ``target``, and return the number changed.
+
+    ``choose`` gets the relative path and the status of each file. It sees a directory before that directory's entries.
+    """
     changes = []
     for path, info in [(".", volume.stat()), *walk(volume)]:
-        owner = info.st_uid, info.st_gid
-        new_owner = plan_owner(owner, source, target)
-        if new_owner != owner:
+        new_owner = choose(path, info)
+        if new_owner != (info.st_uid, info.st_gid):
             changes.append(Change(path, *new_owner, info.st_mode, _read_capabilities(volume / path)))
     if changes:
         write(volume, Record(target), changes)

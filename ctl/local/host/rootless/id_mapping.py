@@ -14,6 +14,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.linux import procfs
 
@@ -21,9 +22,9 @@ Ranges = list[tuple[int, int]]
 """The first ID on the host and the number of IDs, for each range."""
 NSSWITCH = Path("/etc/nsswitch.conf")
 LOOKUP_TIMEOUT_S = 30
-REMEDY = (
-    "ask an administrator to install newuidmap (package uidmap or shadow-utils) and add you to /etc/subuid and subgid"
-)
+FIRST_ID = 100_000
+RANGE_LENGTH = 65_536
+"""The number of subordinate IDs that useradd grants by default. It starts at FIRST_ID."""
 
 
 def ranges_in(text: str, names: Collection[str]) -> Ranges:
@@ -33,7 +34,7 @@ def ranges_in(text: str, names: Collection[str]) -> Ranges:
         if len(fields) == 3 and fields[0] in names and fields[1].isdecimal() and fields[2].isdecimal():
             first = int(fields[1])
             count = int(fields[2])
-            if count and not any(first < other + length and other < first + count for other, length in ranges):
+            if count and not _overlaps(first, count, ranges):
                 ranges.append((first, count))
     return ranges
 
@@ -55,9 +56,7 @@ def subordinate_ranges() -> dict[str, Ranges]:
     """
     if procfs.status("self").get("NoNewPrivs") == "1":
         return {}
-    name = str(os.geteuid())
-    with suppress(KeyError):
-        name = pwd.getpwuid(os.geteuid()).pw_name
+    name = _name_of(os.geteuid())
     try:
         ranges = {kind: granted_ranges(kind, name) for kind in ("uid", "gid")}
     except OSError:
@@ -90,10 +89,48 @@ def granted_ranges(kind: str, name: str) -> Ranges:
     return ranges_in("\n".join(f":{first}:{count}" for first, count in rows), {""})
 
 
-def remedy() -> str:
-    """Return instructions that tell the user how to get subordinate IDs."""
+def _name_of(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def grant_command(name: str, uid: int, files: dict[str, str], lost: dict[str, Ranges]) -> str:
+    """Return the command that grants subordinate IDs to a user, or "" if the user already has them.
+
+    ``files`` holds the text of /etc/subuid and /etc/subgid under the keys "uid" and "gid". The command grants the
+    ranges in ``lost``, which the user had before, unless someone else has them now. Otherwise it grants a free range.
+    """
+    options = []
+    for kind, text in files.items():
+        if ranges_in(text, {name, str(uid)}):
+            continue
+        taken = [(int(first), int(count)) for first, count in re.findall(r":(\d+):(\d+)\s*$", text, re.MULTILINE)]
+        taken.append((uid, 1))
+        ranges = lost.get(kind)
+        if not ranges or any(_overlaps(first, count, taken) for first, count in ranges):
+            start = max(FIRST_ID, *(first + count for first, count in taken))
+            ranges = [(start, RANGE_LENGTH)]
+        options += [f"--add-sub{kind}s {first}-{first + count - 1}" for first, count in ranges]
+    return f"sudo usermod {' '.join(options)} {shlex.quote(name)}" if options else ""
+
+
+def _overlaps(first: int, count: int, ranges: Ranges) -> bool:
+    return any(first < other + length and other < first + count for other, length in ranges)
+
+
+def remedy(lost: dict[str, Ranges] | None = None) -> str:
+    """Return instructions that tell the user how to get subordinate IDs, or how to get the ``lost`` ones back."""
     if not (service := directory_service()):
-        return REMEDY
+        files = dict.fromkeys(("uid", "gid"), "")
+        for kind in files:
+            with suppress(OSError):
+                files[kind] = Path(f"/etc/sub{kind}").read_text(errors="replace")
+        uid = rootless_user()
+        command = grant_command(_name_of(uid), uid, files, lost or {})
+        grant = f"add IDs to /etc/subuid with '{command}'" if command else "check your IDs in /etc/subuid"
+        return f"install newuidmap (package uidmap or shadow-utils), {grant}, and run 'ctl down' and 'ctl up'"
     return (
         "ask an administrator to install newuidmap and getsubids (package uidmap or shadow-utils-subid) and to grant "
         f"you subordinate IDs in the directory service {service}"

@@ -177,9 +177,12 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
             fcntl.flock(file, fcntl.LOCK_SH)
             keeper_input, confirmation = os.pipe()
             with Held(keeper_input), Held(confirmation):
-                record = _enter(layout, record, keeper_input)
+                before = record
+                record = _enter(layout, before, keeper_input)
                 namespace = _hold_mount_namespace(record.holder, stack)
                 os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
+                if record is not before:
+                    os.fsync(file)  # the record tells with which IDs the cluster's data was written
                 os.write(confirmation, b"+")
             fcntl.flock(directory, fcntl.LOCK_UN)
             yield
@@ -213,6 +216,8 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     if record.has_cgroup and not record.has_stop_unit:
         record = replace(record, has_stop_unit=stop_unit.start(layout, cgroup.scope_of(record.pid).name))
     try:
+        if is_fresh and before.pid:
+            _adapt_to_ids(layout, before, record)
         layout.logs.mkdir(mode=0o755, exist_ok=True)
         outside.ensure(record.pid, layout.logs, layout.log("outside"))
         _join(record, is_fresh)
@@ -221,6 +226,16 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
             asyncio.run(subprocesses.stop(record.holder))
         raise
     return record
+
+
+def _adapt_to_ids(layout: Layout, before: Record, after: Record) -> None:
+    """Prepare the stored data, and warn the user, if the subordinate IDs have changed. Raises OSError."""
+    ranges = {kind: [(first, count) for first, count in rows] for kind, rows in before.ranges.items()}  # JSON has lists
+    if ranges != after.ranges:
+        from knarr.ctl.local.host.rootless import id_changes
+
+        if warning := id_changes.prepare(layout, ranges, after.ranges):
+            cli.echo(f"warning: {warning}", err=True)
 
 
 def read_record(layout: Layout) -> Record:
@@ -268,7 +283,8 @@ def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int
     ranges = before.ranges if member else id_mapping.subordinate_ranges()
     if before.ranges and not ranges:
         raise LocalClusterError(
-            f"files in {layout.state_dir} belong to subordinate IDs that you no longer have: {id_mapping.remedy()}"
+            f"files in {layout.state_dir} belong to subordinate IDs that you no longer have: "
+            f"{id_mapping.remedy(before.ranges)}"
         )
     scope = [] if member else cgroup.scope_command(systemd.unit_name(layout))
     argv = [*scope, *keeper_command(str(layout.state_dir), NAMESPACES, member)]

@@ -1,0 +1,55 @@
+"""Keeps a rootless cluster's data usable when its user gets subordinate IDs, and warns if those IDs change.
+
+With a single ID, all stored files belong to root. This module only marks that data. The runtime gives it owners when a
+container next uses it (``cri_runtime/pod/lost_owners.py``). The marks are written before the new IDs are recorded, and
+so before any container can use those IDs. After an interruption, the next command writes the marks again.
+"""
+
+from pathlib import Path
+
+from knarr.containers import single_id
+from knarr.cri_runtime.pod.keep_id import volume_owners
+from knarr.ctl.local.host.rootless.id_mapping import Ranges
+from knarr.ctl.local.state.layout import Layout
+from knarr.storage.files import replace_file
+
+GAINED = (
+    "You now have subordinate IDs, so files in containers have separate owners. knarr adjusts each image, container "
+    "and volume when it is next used. Rebuild the images that you built here, since they lack the owners that RUN "
+    "sets. If a container can no longer use a file, run 'ctl why', and see \"Getting subordinate IDs later\" in "
+    "docs/operate/rootless.md."
+)
+
+
+def prepare(layout: Layout, before: dict[str, Ranges], after: dict[str, Ranges]) -> str:
+    """Prepare the stored data for other subordinate IDs, and return a warning for the user or "". Raises OSError."""
+    if after and not before:
+        for directory in (layout.state_dir, *layout.state_dir.glob("nodes/*")):
+            _mark_node(Layout(directory))
+        return GAINED
+    moved = [kind for kind in before if not keeps_owners(before[kind], after[kind])]
+    if not moved:
+        return ""
+    entries = ", ".join(f"{first}:{count} in /etc/sub{kind}" for kind in moved for first, count in before[kind])
+    return (
+        "Your subordinate IDs have changed, so containers may be unable to use their stored files. In that case, run "
+        f"'ctl down', and ask an administrator to restore these ranges in this order: {entries}."
+    )
+
+
+def keeps_owners(before: Ranges, after: Ranges) -> bool:
+    """Return whether the new ranges only add IDs after the old ones, so that each stored file keeps its owner."""
+    last = len(before) - 1
+    if len(after) <= last or after[:last] != before[:last]:
+        return False
+    old_first, old_count = before[last]
+    new_first, new_count = after[last]
+    return new_first == old_first and new_count >= old_count
+
+
+def _mark_node(node: Layout) -> None:
+    for directory in (node.runtime_root / "images", *node.runtime_root.glob("containers/*")):
+        if directory.is_dir():
+            replace_file(directory / single_id.MARKER, "")
+    for volume in filter(Path.is_dir, (*node.volumes.glob("*/_data"), *node.kubelet.glob("claims/pvc-*"))):
+        volume_owners.write(volume, volume_owners.Record((0, 0), lacks_owners=True))
