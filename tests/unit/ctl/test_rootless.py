@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from knarr.cri_runtime.pod.keep_id import volume_owners
 from knarr.ctl.lib.defaults import directories
 from knarr.ctl.local.host import systemd
-from knarr.ctl.local.host.rootless import apparmor, id_mapping
+from knarr.ctl.local.host.rootless import apparmor, id_changes, id_mapping
 from knarr.ctl.local.host.rootless.id_mapping import mapping, ranges_in
 from knarr.ctl.local.host.rootless.namespaces import keeper_command
 from knarr.ctl.local.state.layout import Layout
@@ -85,3 +86,43 @@ def test_the_apparmor_profile_replaces_that_of_a_release_with_top_level_packages
     (tmp_path / "knarr").mkdir()
     (tmp_path / "knarr/__init__.py").touch()
     assert apparmor.profile_name(tmp_path / "knarr" / script) == released
+
+
+@pytest.mark.parametrize(
+    ("text", "lost", "expected"),
+    [
+        ("", [], "100000-165535"),
+        ("bob:200000:65536\n# note\ncy:100000:65536\n", [], "265536-331071"),
+        ("bob:100000:65536", [(300000, 10)], "300000-300009"),
+        ("bob:100000:65536", [(100005, 10)], "165536-231071"),
+        ("1000:100000:65536", [], ""),
+    ],
+)
+def test_the_suggested_ids_belong_to_nobody_else(text: str, lost: id_mapping.Ranges, expected: str) -> None:
+    command = id_mapping.grant_command("ann", 1000, {"uid": text, "gid": text}, {"uid": lost, "gid": lost})
+    assert command == (expected and f"sudo usermod --add-subuids {expected} --add-subgids {expected} ann")
+
+
+@pytest.mark.parametrize(
+    ("after", "is_warned"),
+    [([(100, 20)], False), ([(100, 10), (500, 5)], False), ([(100, 9)], True), ([(500, 5), (100, 10)], True)],
+)
+def test_ids_that_change_the_owners_of_files_cause_a_warning(
+    tmp_path: Path, after: id_mapping.Ranges, is_warned: bool
+) -> None:
+    (tmp_path / "volumes/a/_data").mkdir(parents=True)
+    warning = id_changes.prepare(Layout(tmp_path), {"uid": [(100, 10)]}, {"uid": after})
+    assert ("100:10 in /etc/subuid" in warning) == is_warned
+    assert volume_owners.read(tmp_path / "volumes/a/_data") is None
+
+
+def test_the_first_subordinate_ids_mark_the_data_of_all_nodes(tmp_path: Path) -> None:
+    volumes = [tmp_path / name for name in ("volumes/a/_data", "kubelet/claims/pvc-1", "nodes/2/kubelet/claims/pvc-2")]
+    others = [tmp_path / name for name in ("cri/images", "cri/containers/1", "nodes/2/cri/images")]
+    for directory in (*volumes, *others):
+        directory.mkdir(parents=True)
+    for _ in range(2):  # as after an interruption
+        assert id_changes.prepare(Layout(tmp_path), {}, {"uid": [(100, 10)]}) == id_changes.GAINED
+    assert all(volume_owners.read(volume).lacks_owners for volume in volumes)
+    assert all((directory / "single-id").exists() for directory in others)
+    assert sum(path.is_file() for path in tmp_path.rglob("*")) == 6

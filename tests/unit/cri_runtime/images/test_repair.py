@@ -1,6 +1,7 @@
 """Unpacked layers that a power cut has damaged are repaired from their blobs. Needs root: layers are unpacked."""
 
 import json
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -56,3 +57,16 @@ async def test_an_earlier_releases_layer_is_repaired_before_its_first_use(lab: A
     DAMAGE[damage](layer)
     assert await ImageStore(lab.store.root).lower_dirs("app") == [layer]
     assert content(layer) == FILES
+
+
+async def test_a_layer_that_was_unpacked_with_one_id_gets_its_owners(lab: Any, add: Make, tar: Make, e: Make) -> None:
+    entries = e("db", uid=7, gid=8), e("db/table", b"rows", uid=7, gid=8)
+    image = await add("docker.io/library/db:latest", layers=[tar(*entries)])
+    (layer,) = await lab.store.lower_dirs(image.id)
+    for path in layer.rglob("*"):
+        os.chown(path, 0, 0)
+    lab.store.snapshots.mark_as_lacking_owners()
+    restarted = ImageStore(lab.store.root)
+    assert await restarted.lower_dirs("db") == [layer]
+    assert [path.stat()[4:6] for path in layer.rglob("*")] == [(7, 8), (7, 8)]
+    assert not any(snapshot.lacks_owners for snapshot in restarted.snapshots.all())
