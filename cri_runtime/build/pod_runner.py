@@ -230,7 +230,8 @@ class _Run:
         hosts = list(self._command.hosts)
         if self._command.network != "none":
             host = host_access.host_address(source_address(ips[0]) if ips else "127.0.0.1")
-            hosts += [(name, host) for name in host_access.HOST_NAMES if host and name not in dict(hosts)]
+            names = [name for name in host_access.HOST_NAMES if host and name not in dict(hosts)]
+            hosts += [(name, host_access.lima_host_address(name) or host) for name in names]
         extra_hosts = "".join(f"{address}\t{name}\n" for name, address in hosts)
         self._network_files = {
             "hosts": (files.hosts(ips, _HOSTNAME) + extra_hosts).encode(),

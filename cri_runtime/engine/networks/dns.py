@@ -21,7 +21,7 @@ from knarr.dns.upstream import PORT, NoResponse, Upstream
 from knarr.linux import nft, resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.conntrack import TCP, UDP
-from knarr.linux.host_access import HOST_NAMES
+from knarr.linux.host_access import HOST_NAMES, lima_host_address
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 from knarr.linux.netns import entered
 
@@ -71,7 +71,8 @@ def find(name: str, kind: int, view: View) -> server.LookupResult | None:
             data = [AAAA(ip) if ":" in ip else A(ip) for ip in ips if kind == (QTYPE.AAAA if ":" in ip else QTYPE.A)]
             return server.LookupResult(tuple(RR(name, kind, ttl=TTL_S, rdata=rdata) for rdata in data))
     if name in HOST_NAMES and view.host_address:
-        return server.LookupResult((RR(name, kind, ttl=TTL_S, rdata=A(view.host_address)),) if kind == QTYPE.A else ())
+        address = lima_host_address(name) or view.host_address
+        return server.LookupResult((RR(name, kind, ttl=TTL_S, rdata=A(address)),) if kind == QTYPE.A else ())
     return None
 
 

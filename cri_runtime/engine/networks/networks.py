@@ -305,7 +305,7 @@ class Networks:
             return {}
         ips = [*dict.fromkeys(ip for network in member.networks for ip in member.ips(network))]
         extra = [
-            (name, self.host_gateway(ips) if ip == endpoints.HOST_GATEWAY else ip)
+            (name, self.host_gateway(ips, name) if ip == endpoints.HOST_GATEWAY else ip)
             for name, ip in endpoints.extra_hosts(container)
         ]
         for alias, target, ip in self._resolve_links(container, is_strict=False):
@@ -313,15 +313,15 @@ class Networks:
         is_host = HOST in container.endpoints
         if is_host or (member.gateway and not member.dns):  # in the other networks, the DNS server has these names
             defined = {name.lower() for names, _ in extra for name in names.split()}
-            extra += [(name, self.host_gateway(ips)) for name in host_access.HOST_NAMES if name not in defined]
+            extra += [(name, self.host_gateway(ips, name)) for name in host_access.HOST_NAMES if name not in defined]
         base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
         node = resolver.read_for_host_network() if is_host else resolver.read_for_pods().text
         texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))
         return dict(zip(files.NAMES, texts, strict=True))
 
-    def host_gateway(self, ips: list[str]) -> str:
-        """The address at which a container with these addresses reaches the host."""
-        return host_access.host_address(self._node_address(ips))
+    def host_gateway(self, ips: list[str], name: str = "") -> str:
+        """The address at which a container with these addresses reaches the host under ``name``."""
+        return host_access.lima_host_address(name) or host_access.host_address(self._node_address(ips))
 
     def _node_address(self, ips: list[str]) -> str:
         """The node's address in the default network, or else the address from which it reaches the container."""
