@@ -85,7 +85,8 @@ def down(
         supervisor_client.interrupt(layout)
         lock = exclusive(layout)
     elif purge and layout.state_dir.exists():
-        _check_is_state_dir(layout)  # first, so that no lock file is left among the user's files
+        with suppress(FileNotFoundError):  # another purge has just removed it
+            _check_is_state_dir(layout)  # first, so that no lock file is left among the user's files
         lock = locked_directory(layout.state_dir)
     else:
         return _finish_without_cluster(layout, purge)

@@ -18,7 +18,7 @@ async def work(duration_s: float) -> str:
 @pytest.mark.parametrize("starved", [True, False])
 def test_time_spent_starved_does_not_count_toward_the_timeout(monkeypatch: pytest.MonkeyPatch, starved: bool) -> None:
     monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
-    monkeypatch.setattr(readiness.children, "activity", lambda _: (0.0, starved))
+    monkeypatch.setattr(readiness.liveness, "activity", lambda _: (0.0, starved))
     waiting = readiness.wait_adjusted_for_load(work(0.5 if starved else 3600), lambda: identify(os.getpid()), 0.2)
     if starved:
         assert run_in_virtual_time(waiting) == "done"
