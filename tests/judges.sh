@@ -106,7 +106,8 @@ from_apt
 # Debian 12 has none of these.
 from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
 from_conda helm3 helm:kubernetes-helm=3
-from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node kind:kubernetes-kind
+from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node kind:kubernetes-kind \
+    coredns:coredns
 from_conda dockerd runc:runc runc:libseccomp
 from_debian dockerd/bin docker.io:usr/sbin/dockerd docker.io:usr/sbin/docker-proxy \
     tini-static:usr/bin/tini-static || echo "tests: dockerd could not be unpacked, so the comparison with it will skip"

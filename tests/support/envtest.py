@@ -117,6 +117,18 @@ class ControlPlane:
 
         until(is_up, f"{program} to start", self.start_timeout_s, max_delay_s=0.02)
 
+    def write_kubeconfig(self) -> Path:
+        """Write a kubeconfig for the administrator, with the context ``test``, and return its path."""
+        entries = {
+            "cluster": {"server": self.url, "certificate-authority": self.ca},
+            "user": {"client-certificate": self.admin[0], "client-key": self.admin[1]},
+            "context": {"cluster": "test", "user": "test"},
+        }
+        config = {f"{key}s": [{"name": "test", key: value}] for key, value in entries.items()}
+        kubeconfig = self.directory / "kubeconfig"
+        kubeconfig.write_text(json.dumps(config | {"current-context": "test"}, default=str))
+        return kubeconfig
+
     def connect(self, as_admin: bool = True) -> http.client.HTTPSConnection:
         """A connection with the administrator's certificate, or without one. The caller closes it."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

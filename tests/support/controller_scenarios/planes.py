@@ -1,6 +1,5 @@
 """Starts the two control planes: each has a store, an API server, a scheduler and controllers."""
 
-import json
 import subprocess
 import sys
 import tempfile
@@ -43,14 +42,7 @@ def kubernetes_cluster(programs: Path, etcd: Path) -> Iterator[Cluster]:
 
 
 def _run(plane: ControlPlane, commands: Sequence[Sequence[str | Path]]) -> Iterator[Cluster]:
-    entries = {
-        "cluster": {"server": plane.url, "certificate-authority": plane.ca},
-        "user": {"client-certificate": plane.admin[0], "client-key": plane.admin[1]},
-        "context": {"cluster": "test", "user": "test"},
-    }
-    config = {f"{key}s": [{"name": "test", key: value}] for key, value in entries.items()}
-    kubeconfig = plane.directory / "kubeconfig"
-    kubeconfig.write_text(json.dumps(config | {"current-context": "test"}, default=str))
+    kubeconfig = plane.write_kubeconfig()
     with ExitStack() as stack:
         for command in commands:
             process = stack.enter_context(subprocess.Popen([*command, f"--kubeconfig={kubeconfig}"]))
