@@ -1,0 +1,84 @@
+"""Marks the places where a computation that runs under ``offload.compute`` may be stopped.
+
+In the event loop, a computation that is stopped starts again in a thread. In a thread, it is stopped only if its caller
+has given up. Outside of ``compute``, the functions in this module do nothing.
+
+Call them before an expensive step, and never in the middle of checking a signature or a permission.
+"""
+
+import time
+from contextvars import ContextVar
+
+BYTES_IN_LOOP = 16 << 10
+"""The size of the largest input that is processed in the event loop."""
+ITEMS_IN_LOOP = 200
+"""The length of the longest list that is processed in the event loop without checking the budget for each item."""
+
+
+class Stopped(BaseException):
+    """Stops a computation. It is not an ``Exception``, so that no handler mistakes it for a fault in the input."""
+
+
+class LoopBudget:
+    """The CPU time that a computation may use in the event loop."""
+
+    def __init__(self, seconds: float) -> None:
+        self._cpu_end_s = time.thread_time() + seconds
+        self._earliest_end_s = time.perf_counter() + seconds
+
+    def is_exceeded(self, items: int) -> bool:
+        """Return whether the computation should move to a thread before it processes ``items`` more items."""
+        if items > ITEMS_IN_LOOP:
+            return True
+        # The ordinary clock is read first, because reading the CPU time takes a system call.
+        return time.perf_counter() > self._earliest_end_s and time.thread_time() > self._cpu_end_s
+
+
+class ThreadBudget:
+    """Lets a computation in a thread continue until its caller times out or is canceled."""
+
+    is_abandoned = False
+
+    def is_exceeded(self, items: int) -> bool:
+        """Return whether the computation should stop."""
+        return self.is_abandoned
+
+
+current_budget: ContextVar[LoopBudget | ThreadBudget | None] = ContextVar("cpu_budget", default=None)
+
+
+def check_budget(items: int = 0) -> None:
+    """Stop if the budget is used up. ``items`` is the length of a list that the caller is about to process."""
+    budget = current_budget.get()
+    if budget is not None and budget.is_exceeded(items):
+        raise Stopped
+
+
+def leave_loop() -> None:
+    """Move to a thread, because the next step is slow."""
+    check_budget(ITEMS_IN_LOOP + 1)
+
+
+def check_size(*inputs: object, bytes_max: int = BYTES_IN_LOOP) -> None:
+    """Move to a thread if an input is large. Only strings, bytes, protobuf messages, lists and dicts are measured."""
+    if isinstance(current_budget.get(), LoopBudget):
+        for value in inputs:
+            if _is_larger(value, bytes_max):
+                raise Stopped
+
+
+def _is_larger(value: object, bytes_left: int) -> bool:
+    """Estimate a value's size only as far as needed, so that a huge value takes no longer than one at the limit."""
+    pending = [value]
+    for part in pending:
+        if isinstance(part, (str, bytes)):
+            bytes_left -= len(part)
+        elif isinstance(part, (list, dict)):
+            bytes_left -= 8 * len(part)
+            if bytes_left >= 0:
+                pending += [*part, *part.values()] if isinstance(part, dict) else part
+        elif not isinstance(part, type) and hasattr(part, "ByteSize"):
+            bytes_left -= part.ByteSize()
+        if bytes_left < 0:
+            return True
+    return False
