@@ -155,6 +155,7 @@ async def serve(config: Config) -> None:
         stack.callback(layers.close)
         stack.push_async_callback(_disconnect, runtime)
         runtime.tasks = await stack.enter_async_context(TaskGroup())
+        await stack.enter_async_context(runtime.operations)
         streaming = StreamingServer(config.stream_listen)
         await streaming.start()
         stack.push_async_callback(streaming.aclose)  # before the tasks end: closing a stream starts one

@@ -86,7 +86,7 @@ class BridgeNetwork:
         subnets: Sequence[str | Subnet] = user.subnets if user else [pod_cidr]
         self._pools = [AddressPool(state_dir / name, subnet) for name, subnet in zip(POOLS, subnets, strict=False)]
         self._pool = self._pools[0]  # that of IPv4
-        self._ports = HostPorts(state_dir / "hostports", bridge, on_machine=host is None)
+        self._ports = HostPorts(state_dir / "hostports", bridge, on_machine=host is None, is_user_defined=bool(user))
         self._namespace: HostNamespace | None = None
         if host:
             self._pool.reserve(IPv4Address(host.address))

@@ -92,10 +92,10 @@ def add_requests(table: str, ports: Iterable[HostPort]) -> list[Request]:
     return [nft.add_elements(table, port.map, {port.key: port.target}, f"map host port {port}") for port in ports]
 
 
-def list_host_ports(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
+def list_host_ports(kernel: Netlink, chain: str = HOSTPORTS, except_table: str = "") -> Iterator[HostPort]:
     """Yield the host ports in all of knarr's nftables tables that contain ``chain``. The pod fields are left empty."""
     for (_, table), named in chains(kernel.request(nft.dump(nft.GETCHAIN))).items():
-        if table.startswith(TABLE_PREFIX) and chain in named:
+        if table.startswith(TABLE_PREFIX) and chain in named and table != except_table:
             with suppress(NetlinkError):  # the network was just removed
                 for name in (HOSTPORTS, HOSTPORTS_AT):
                     for key, _ in nft.parse_counters(kernel.request(nft.dump_elements(table, name))):
@@ -107,10 +107,11 @@ class HostPorts:
     """The host ports of all sandboxes on one bridge, kept in sync between memory, disk and nftables.
 
     ``on_machine`` is true if the ports are on the real host's addresses, where they can conflict with Docker
-    containers' ports.
+    containers' ports. ``is_user_defined`` is true for the bridge of a user-defined Docker network.
     """
 
-    def __init__(self, directory: Path, bridge: str, on_machine: bool = True) -> None:
+    def __init__(self, directory: Path, bridge: str, on_machine: bool = True, is_user_defined: bool = False) -> None:
+        self._is_user_defined = is_user_defined
         self._directory = directory
         self._on_machine = on_machine
         self._table = table_of(bridge)
@@ -153,6 +154,12 @@ class HostPorts:
             if err.errno == errno.EEXIST:
                 raise HostPortTaken(f"one of the host ports {', '.join(map(str, ports))} is already mapped") from err
             raise
+        # The runtime and the engine share no lock. If both have just claimed a port, at least one of them sees it now.
+        try:
+            self._refuse_published(ports, kernel, except_table=self._table)
+        except HostPortTaken:
+            self.release(owner, kernel)
+            raise
         forget_ports(kernel, {port.host_port for port in ports if port.protocol == UDP})
 
     def release(self, owner: str, kernel: Netlink) -> None:
@@ -179,11 +186,16 @@ class HostPorts:
         for port in ports:
             if (port.map, port.key) in holders:
                 raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
+        self._refuse_published(ports, kernel)
+
+    def _refuse_published(self, ports: list[HostPort], kernel: Netlink, except_table: str = "") -> None:
         # The pod networks of other clusters on this host may have the same port. Docker networks may not.
         numbers = {port.host_port for port in ports}
         if self._on_machine:
-            for other in list_host_ports(kernel, ISOLATE):
+            for other in list_host_ports(kernel, HOSTPORTS if self._is_user_defined else ISOLATE, except_table):
                 if other.host_port in numbers and any(map(other.collides, ports)):
+                    if self._is_user_defined:
+                        raise HostPortTaken(f"host port {other} is published by a pod or a container: choose another")
                     raise HostPortTaken(f"host port {other} is published by a container: 'ctl container ls' shows it")
 
     def _write(self, owner: str, ports: list[HostPort]) -> None:

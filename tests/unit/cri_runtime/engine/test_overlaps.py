@@ -5,6 +5,9 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from support.gates import Gate
+from support.recording_engine import IMAGE_ID, S, host_of, serve_node
+from support.waiting import run_ready_tasks, until_async
 
 from knarr.cri_runtime.engine.containers import attempts, lifecycle
 from knarr.cri_runtime.engine.errors import Conflict, EngineError, Forbidden
@@ -16,9 +19,6 @@ from knarr.cri_runtime.engine.networks.definition import from_request
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import Volume
 from knarr.protos.cri import runtime_pb2 as cri
-from tests.support.gates import Gate
-from tests.support.recording_engine import IMAGE_ID, S, host_of, serve_node
-from tests.support.waiting import run_ready_tasks, until_async
 
 RUNNING = cri.ContainerStatus(state=cri.CONTAINER_RUNNING, started_at=2 * S), Process()
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from support.recording_engine import IMAGE_ID, S, container_of, host_of, serve_node
 
 from knarr.cri_runtime.engine.containers.journal import JournalEntry
 from knarr.cri_runtime.engine.containers.lifecycle import anonymous_volumes
@@ -23,7 +24,6 @@ from knarr.cri_runtime.engine.volumes import ANONYMOUS, Volume
 from knarr.cri_runtime.pod.extensions import CONTAINER
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2 as pb
-from tests.support.recording_engine import IMAGE_ID, S, container_of, host_of, serve_node
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
+from support.recording_engine import serve_node
 
 from knarr.concurrency.tasks import gather, outcomes
 from knarr.cri_runtime.build import cache
@@ -14,7 +15,6 @@ from knarr.cri_runtime.engine.images import names
 from knarr.cri_runtime.images.errors import ImageNotFound
 from knarr.cri_runtime.service.images_knarr import Images
 from knarr.storage import files
-from tests.support.recording_engine import serve_node
 
 OLD, NEW = "docker.io/library/web:old", "docker.io/library/web:new"
 

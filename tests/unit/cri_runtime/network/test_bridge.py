@@ -25,6 +25,8 @@ from knarr.cri_runtime.network.errors import (
     KernelRefused,
     NetworkError,
 )
+from knarr.cri_runtime.network.hostports import list_host_ports
+from knarr.cri_runtime.network.types import Subnet, UserNetwork
 from knarr.linux.netlink import Netlink
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -218,6 +220,23 @@ async def test_nodes_on_one_host_can_use_the_same_host_port_at_their_own_address
         with listener(pod, 80) as server:
             assert connect(socket.socket(), f"10.250.{number}.1", 8080, server) == f"10.250.{number}.1"
         await network.aclose()
+
+
+@pytest.mark.parametrize("is_pod_late", [False, True])
+async def test_a_pod_and_a_container_that_claim_a_port_at_once_do_not_both_get_it(
+    network: BridgeNetwork, make_pod: Callable[[], Pod], tmp_path: Path, is_pod_late: bool
+) -> None:
+    user = UserNetwork((Subnet("172.18.0.0/24"),))
+    async with aclosing(BridgeNetwork("ktestuser", "", tmp_path / "user", user=user)) as docker:
+        early, late = (docker, network) if is_pod_late else (network, docker)
+        winner, loser = make_pod(), make_pod()
+        await early.join(winner.sandbox_id, winner.netns)
+        await late.join(loser.sandbox_id, loser.netns)
+        # The record is written between the first check and the claim.
+        late._ports._write = lambda *_: early._publish(winner.sandbox_id, [Mapping(80, 8080)])
+        with pytest.raises(HostPortTaken, match="8080/TCP is published"):
+            await late.publish(loser.sandbox_id, [Mapping(80, 8080)])
+        assert [port.host_port for port in list_host_ports(late._tables)] == [8080]
 
 
 async def test_a_taken_host_port_is_refused_and_leaves_nothing(

@@ -6,6 +6,8 @@ from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
+from support.gates import Gate
+from support.waiting import run_ready_tasks
 
 from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.errors import NotFound, WrongState
@@ -15,8 +17,6 @@ from knarr.cri_runtime.pod.sandboxes import Sandboxes
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from knarr.cri_runtime.service.pods import PodsService
 from knarr.protos.cri import runtime_pb2 as cri
-from tests.support.gates import Gate
-from tests.support.waiting import run_ready_tasks
 
 LIMITS = cri.LinuxContainerResources(cpu_shares=512)
 
