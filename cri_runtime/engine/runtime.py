@@ -19,6 +19,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2, pods_pb2
 from knarr.rpc.blocking_client import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
+from knarr.rpc.serving import UNIX_PING_INTERVAL_S
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -35,12 +36,17 @@ class Process(NamedTuple):
     cgroup: str = ""
 
 
+def _open_channel(endpoint: str) -> Channel:
+    """Return a channel that outlasts a stall of the runtime. Losing it would disconnect all of the engine's clients."""
+    return Channel(endpoint, ping_interval_s=UNIX_PING_INTERVAL_S)
+
+
 class Runtime:
     """A gRPC client for the node's container runtime, covering both CRI and knarr's extensions."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
-        self._channel = Channel(endpoint)
+        self._channel = _open_channel(endpoint)
         self.cri = cast("RuntimeServiceStub", self._stub(cri.DESCRIPTOR, "RuntimeService"))
         self.cri_images = cast("ImageServiceStub", self._stub(cri.DESCRIPTOR, "ImageService"))
         self.images = cast("ImagesStub", self._stub(images_pb2.DESCRIPTOR, "Images"))
@@ -160,7 +166,7 @@ class Stub:
 
         async def upload(requests: AsyncIterable[Any], **options: Any) -> AsyncIterator[Any]:
             async with (
-                Channel(self._endpoint) as channel,  # the runtime limits the unread bytes of each connection
+                _open_channel(self._endpoint) as channel,  # the runtime limits the unread bytes of each connection
                 aclosing(_responses(Stream(channel, path, *coding, None, **options), requests)) as responses,
             ):
                 async for response in responses:

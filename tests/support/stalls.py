@@ -187,7 +187,15 @@ class Site:
                     parents[pid] = procfs.Stat(pid).parent
         for parent in family:
             family += [pid for pid in parents if parents[pid] == parent]
-        return family
+        # A pod's supervisor deliberately fails a container that gets SIGSTOP during its setup. Sleep sends no signal.
+        return [pid for pid in family if not _is_in_setup(pid)]
+
+
+def _is_in_setup(pid: int) -> bool:
+    """Return whether a process belongs to a container, but has not executed the container's program yet."""
+    with suppress(OSError):
+        return procfs.name(pid) != "busybox" and procfs.name(procfs.Stat(pid).parent).startswith("pod:")
+    return False
 
 
 def _resume(pidfd: int) -> None:

@@ -205,7 +205,9 @@ class Connection(asyncio.Protocol):
     def _schedule_keepalive(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.loop.call_later(self.server.keepalive_interval_s, self._keepalive)
+        # The kernel reports when a Unix socket's client exits, so a PING could only cut off a client that has stalled.
+        if self.peer != "unix:":
+            self._timer = self.loop.call_later(self.server.keepalive_interval_s, self._keepalive)
 
     def _keepalive(self) -> None:
         """Send a PING if the client has been silent for an interval."""
